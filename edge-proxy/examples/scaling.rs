@@ -33,12 +33,12 @@ struct Bench {
 
 impl Bench {
     /// Returns the transactions per second on `threads` threads.
-    fn rate(&self, mode: Mode, threads: usize) -> f64 {
+    fn measure_throughput(&self, mode: Mode, threads: usize) -> f64 {
         let stop = AtomicBool::new(false);
         let (done, took) = thread::scope(|scope| {
             let work = || {
                 let of_session = || {
-                    let journal = self.journal.of_session(&writ_edge_testkit::workload::profile());
+                    let journal = self.journal.for_session(&writ_edge_testkit::workload::profile());
                     Hot::recording(journal, Arc::clone(&self.state), mode, true)
                 };
                 let mut sessions: Vec<_> = (0..SESSIONS).map(|_| of_session()).collect();
@@ -61,7 +61,7 @@ impl Bench {
     }
 }
 
-fn median(mut values: Vec<f64>) -> (f64, f64, f64) {
+fn min_median_max(mut values: Vec<f64>) -> (f64, f64, f64) {
     values.sort_by(f64::total_cmp);
     (values[0], values[values.len() / 2], values[values.len() - 1])
 }
@@ -90,11 +90,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "| mode | one thread | two threads | ratio, smallest / median / largest |\n|---|---|---|---|"
     );
     for mode in MODES {
-        let rounds: Vec<_> =
-            (0..rounds.max(1)).map(|_| (bench.rate(mode, 1), bench.rate(mode, 2))).collect();
-        let (_, one, _) = median(rounds.iter().map(|(one, _)| *one).collect());
-        let (_, two, _) = median(rounds.iter().map(|(_, two)| *two).collect());
-        let (least, middle, most) = median(rounds.iter().map(|(one, two)| two / one).collect());
+        let rounds: Vec<_> = (0..rounds.max(1))
+            .map(|_| (bench.measure_throughput(mode, 1), bench.measure_throughput(mode, 2)))
+            .collect();
+        let (_, one, _) = min_median_max(rounds.iter().map(|(one, _)| *one).collect());
+        let (_, two, _) = min_median_max(rounds.iter().map(|(_, two)| *two).collect());
+        let (least, middle, most) =
+            min_median_max(rounds.iter().map(|(one, two)| two / one).collect());
         println!("| {mode:?} | {one:.0} | {two:.0} | {least:.2} / {middle:.2} / {most:.2} |");
     }
     Ok(())

@@ -23,14 +23,14 @@ use writ_proto::v1;
 
 use crate::accept::acceptor::ClientAcceptor;
 use crate::accept::authentication::Authenticator;
-use crate::accept::listener::accept;
+use crate::accept::listener::run_accept_loop;
 use crate::control_plane::approvals::ApprovalClient;
-use crate::control_plane::commands::keep_following;
+use crate::control_plane::commands::run_command_loop;
 use crate::control_plane::shared_usage::SharedUsage;
 use crate::database::registry::DatabaseRegistry;
 use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
-use crate::health::{EdgeHealth, behind_pooler, errors, unreached};
+use crate::health::{EdgeHealth, database_errors, databases_behind_pooler, unready_databases};
 use crate::limits::{LimitsConfig, ResourceLimiter};
 use crate::login::{LoginService, OPENINGS_MAX};
 use crate::mask_key::MaskKey;
@@ -110,11 +110,11 @@ pub struct EdgeProcessConfig {
 #[derive(Debug, Clone)]
 pub struct RestartConfig {
     /// Grace period for sessions to finish their work at shutdown.
-    pub drain_patience: Duration,
+    pub drain_timeout: Duration,
     /// The time for which sessions stay open after another process has taken over.
     pub keep_sessions: Duration,
     /// The longest wait at shutdown for the lake to acknowledge the last records.
-    pub flush: Duration,
+    pub flush_timeout: Duration,
     /// Takes over from the process that is serving from this data directory, if there is one.
     pub take_over: bool,
 }
@@ -125,7 +125,7 @@ pub struct EdgePorts {
     /// The current time.
     pub clock: Clock,
     /// Generates session ids that are unique across the fleet.
-    pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
+    pub new_session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
     pub random: crate::login::RandomSource,
 }
@@ -137,7 +137,7 @@ pub struct RunningEdge {
     /// The address of the metrics listener.
     pub metrics_address: Option<SocketAddr>,
     stop: watch::Sender<bool>,
-    shipping: CancellationToken,
+    stop_shipping: CancellationToken,
     drain: Arc<DrainController>,
     restart: RestartConfig,
     workers: Arc<SessionWorkers>,
@@ -153,18 +153,22 @@ impl RunningEdge {
     /// closes the spool.
     pub async fn shutdown(mut self) {
         // The listener stays open during the drain, so that new clients learn why they are refused.
-        self.drain.end(self.restart.drain_patience).await;
-        let _ = tokio::time::timeout(self.restart.flush, backlog::shipped(&self.spool)).await;
+        self.drain.drain_for_shutdown(self.restart.drain_timeout).await;
+        let _ = tokio::time::timeout(
+            self.restart.flush_timeout,
+            backlog::wait_until_shipped(&self.spool),
+        )
+        .await;
         self.stop.send_replace(true);
-        self.shipping.cancel();
+        self.stop_shipping.cancel();
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}
         // Dropping the workers ends any remaining sessions. This must happen before the spool
         // closes.
         drop(self.workers);
-        self.databases.end();
+        self.databases.shut_down();
         if let Some(traces) = self.traces {
-            traces.end().await;
+            traces.shut_down().await;
         }
         if let Err(error) = self.spool.close() {
             tracing::error!(%error, "could not close the audit spool cleanly");
@@ -173,7 +177,7 @@ impl RunningEdge {
 
     /// Waits until another process has taken over and the last session has ended. The caller should
     /// then call [`RunningEdge::shutdown`].
-    pub async fn retired(&mut self) {
+    pub async fn wait_retired(&mut self) {
         if self.retired.wait_for(|retired| *retired).await.is_err() {
             // Nothing can take over any more.
             std::future::pending().await
@@ -181,7 +185,7 @@ impl RunningEdge {
     }
 
     /// Waits until one of the edge's tasks exits, which happens only on a fault.
-    pub async fn wait(&mut self) {
+    pub async fn wait_for_task_exit(&mut self) {
         self.tasks.join_next().await;
     }
 }
@@ -189,33 +193,34 @@ impl RunningEdge {
 /// Starts an edge.
 pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<RunningEdge, StartError> {
     let mut offered = match config.restart.take_over {
-        true => successor::begin(&config.data_dir, config.name.as_str()).await?,
+        true => successor::request_takeover(&config.data_dir, config.name.as_str()).await?,
         false => None,
     };
-    let serving = match offered.as_mut().and_then(TakeoverOffer::serving) {
+    let serving = match offered.as_mut().and_then(TakeoverOffer::take_serving_lock) {
         Some(serving) => serving,
-        None => directories::serve_from(&config.data_dir)?
+        None => directories::try_serving_lock(&config.data_dir)?
             .ok_or_else(|| StartError::Busy(config.data_dir.clone()))?,
     };
     let mut holdings = HandoverDescriptors::new(serving);
     let listener =
-        listen(&mut offered, &mut holdings, ListenerRole::Clients, config.listen).await?;
+        inherit_or_bind(&mut offered, &mut holdings, ListenerRole::Clients, config.listen).await?;
     let metrics_listener = match config.metrics_listen {
-        Some(address) => {
-            Some(listen(&mut offered, &mut holdings, ListenerRole::Metrics, address).await?)
-        }
+        Some(address) => Some(
+            inherit_or_bind(&mut offered, &mut holdings, ListenerRole::Metrics, address).await?,
+        ),
         None => None,
     };
     let mcp_listener = match &config.mcp {
         Some(mcp) => {
-            let socket = listen(&mut offered, &mut holdings, ListenerRole::Mcp, mcp.http.listen);
+            let socket =
+                inherit_or_bind(&mut offered, &mut holdings, ListenerRole::Mcp, mcp.http.listen);
             Some(McpListener::new(socket.await?, mcp)?)
         }
         None => None,
     };
     let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
     let control = PendingControlSocket::new(&config.data_dir)
-        .map_err(|e| control_error(&config.data_dir, e))?;
+        .map_err(|e| control_socket_error(&config.data_dir, e))?;
     let port = listener.local_addr().map_err(|e| listen_error(config.listen, e))?.port();
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
@@ -229,7 +234,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         bytes_max: config.spool_bytes_max,
         segment_bytes: SEGMENT_BYTES.min(config.spool_bytes_max / 4),
     };
-    let (spool, recovered) = spools.open()?;
+    let (spool, recovered) = spools.open_unlocked()?;
     let mut lone_id = [0; LONE_ID_BYTES];
     (ports.random)(&mut lone_id);
     let (telemetry, traces) = start_traces(&config, &ports, &metrics)?;
@@ -246,20 +251,20 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let credentials =
         CredentialSources::new(config.credentials.clone()).map_err(StartError::Vault)?;
     let databases = Arc::new(DatabaseRegistry::new(
-        classifier::port(),
+        classifier::column_classifier(),
         Arc::new(classifier::SensitiveValueDetector::default()),
-        report_port(config.control_plane.clone(), identity_seen.clone()),
+        classification_reporter(config.control_plane.clone(), identity_seen.clone()),
         Arc::clone(&metrics),
         Arc::new(credentials),
         Handle::current(),
         Arc::clone(&clock),
     ));
-    databases.keep_in(&config.data_dir);
-    databases.count_for(
+    databases.set_bindings_dir(&config.data_dir);
+    databases.enable_census(
         CensusPorts {
-            records: journal.of_servers(&clock),
+            records: journal.server_record_sink(&clock),
             process_since: clock(),
-            every: config.watching.census_every,
+            interval: config.watching.census_every,
         },
         config.watching.clone(),
     );
@@ -267,7 +272,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let followed = follow(
         node,
         identity,
-        follow_ports(
+        build_follower_ports(
             (&ports, port, mcp_url),
             &databases,
             &sessions,
@@ -278,12 +283,12 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         ),
     )?;
     let config_seen = followed.config.clone();
-    databases.heard(*followed.last_heard.borrow());
+    databases.record_contact(*followed.last_heard.borrow());
     // Apply a known removal before any client is accepted. A later removal takes the same path.
     if let Some(removal) = *followed.removed.borrow() {
-        drain.leave(removal);
+        drain.handle_removal(removal);
     }
-    let process = process_name(config.name.as_str(), (ports.session_id)().as_str());
+    let process = process_name(config.name.as_str(), (ports.new_session_id)().as_str());
     let usage =
         SharedUsage::open(&config.data_dir, process, databases.ledger(), Arc::clone(&clock));
 
@@ -318,11 +323,13 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
             sessions: Arc::clone(&sessions),
             drain: Arc::clone(&drain),
             sessions_max: config.sessions_max,
-            rooms: Arc::new(Semaphore::new(config.sessions_max.min(Semaphore::MAX_PERMITS))),
-            openings: Arc::new(Semaphore::new(OPENINGS_MAX)),
+            session_permits: Arc::new(Semaphore::new(
+                config.sessions_max.min(Semaphore::MAX_PERMITS),
+            )),
+            handshake_permits: Arc::new(Semaphore::new(OPENINGS_MAX)),
             limits: Arc::clone(&limits),
-            shared: Arc::new(shared),
-            session_id: ports.session_id,
+            services: Arc::new(shared),
+            new_session_id: ports.new_session_id,
             random: ports.random,
         }),
     });
@@ -333,8 +340,10 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let shipping = CancellationToken::new();
     let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
     let mut tasks = JoinSet::new();
-    tasks.spawn(acceptor.login.shared.approvals.clone().watch_databases(Arc::clone(&databases)));
-    tasks.spawn(keep_following(
+    tasks.spawn(
+        acceptor.login.services.approvals.clone().run_background_tasks(Arc::clone(&databases)),
+    );
+    tasks.spawn(run_command_loop(
         followed,
         identity_sent,
         Arc::clone(&databases),
@@ -349,26 +358,26 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         let journal = journal.clone();
         let environment = config.environment.to_string();
         let clock = Arc::clone(&clock);
-        move || journal.started(clock(), &environment, &recovered)
+        move || journal.record_start(clock(), &environment, &recovered)
     };
     let ours = spools.clone();
     match config.lake_ingest {
         Some(lake) => {
             let route = shipper::lake_route(identity_seen, config_seen, format!("https://{lake}"));
-            tasks.spawn(directories::ship_left_behind(spools, route.clone(), shipping.clone()));
+            tasks.spawn(directories::ship_orphaned_spools(spools, route.clone(), shipping.clone()));
             let ports = ShipPorts { route, status, metrics: metrics.shipper.clone() };
             tasks.spawn(shipper::run(spool.clone(), ports, shipping.clone()));
             if recovered.fresh {
                 let agreed = status_seen.wait_for(|status| *status != ShipStatus::Connecting);
                 if tokio::time::timeout(FIRST_CONTACT, agreed).await.is_err() {
-                    ours.go_alone(&spool, lone_id)?;
+                    ours.switch_to_new_stream(&spool, lone_id)?;
                 }
             }
             started();
         }
         None => {
             // No lake is configured. Assume that a future one accepts the current record version.
-            spool.note_lake_takes(RECORD_VERSION);
+            spool.set_lake_format_version(RECORD_VERSION);
             started();
         }
     }
@@ -383,10 +392,10 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     });
     // Initialization is complete. From here on this process serves clients.
     if let Some(offered) = offered
-        && let Some(before) = offered.finish(|| health.position()).await?
+        && let Some(before) = offered.complete_takeover(|| health.takeover_readiness()).await?
     {
         let cancels = Arc::clone(&cancels);
-        tasks.spawn(async move { cancels.pass_on(before).await });
+        tasks.spawn(async move { cancels.forward_to_predecessor(before).await });
     }
     if let Some(listener) = metrics_listener {
         let router = metrics::router(metrics, Arc::clone(&health) as Arc<dyn HealthSource>);
@@ -396,21 +405,21 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         let edge = (config.name.to_string(), &*config.data_dir);
         tasks.spawn(listener.serve(edge, (&acceptor, &workers), stopped.clone()));
     }
-    tasks.spawn(accept(listener, Arc::clone(&acceptor), Arc::clone(&workers), stopped));
+    tasks.spawn(run_accept_loop(listener, Arc::clone(&acceptor), Arc::clone(&workers), stopped));
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
-        old: Arc::new(TakeoverServer::new(
+        server: Arc::new(TakeoverServer::new(
             config.name.to_string(),
             holdings,
-            Arc::new(move || health.position()),
+            Arc::new(move || health.takeover_readiness()),
         )),
-        socket: in_place(control),
+        socket: publish_control_socket(control),
         cancels,
         stop: stop.clone(),
         drain: Arc::clone(&drain),
         login: Arc::clone(&acceptor.login),
         keep_sessions: config.restart.keep_sessions,
-        patience: config.restart.drain_patience,
+        drain_timeout: config.restart.drain_timeout,
         retired,
     };
     tasks.spawn(retiring.run());
@@ -418,7 +427,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         address,
         metrics_address,
         stop,
-        shipping,
+        stop_shipping: shipping,
         drain,
         restart: config.restart,
         workers,
@@ -450,30 +459,30 @@ fn listen_error(address: SocketAddr, source: std::io::Error) -> StartError {
 
 /// Moves the takeover socket to its final path. A failure is only logged, because clients already
 /// depend on this process.
-fn in_place(control: PendingControlSocket) -> Option<UnixListener> {
-    let placed = control.put_in_place();
+fn publish_control_socket(control: PendingControlSocket) -> Option<UnixListener> {
+    let placed = control.publish();
     let failed = |error: &_| tracing::error!(%error, "could not install the takeover socket; --take-over cannot replace this process");
     placed.inspect_err(failed).ok()
 }
 
-fn control_error(data_dir: &std::path::Path, source: std::io::Error) -> StartError {
-    StartError::Control { path: control_socket::path(data_dir), source }
+fn control_socket_error(data_dir: &std::path::Path, source: std::io::Error) -> StartError {
+    StartError::Control { path: control_socket::socket_path(data_dir), source }
 }
 
 /// Returns a listener for `address`: the one inherited from the running process if there is one,
 /// otherwise a new one. Keeps a duplicate in `holdings` for the next takeover.
-async fn listen(
+async fn inherit_or_bind(
     offered: &mut Option<TakeoverOffer>,
     holdings: &mut HandoverDescriptors,
     role: ListenerRole,
     address: SocketAddr,
 ) -> Result<TcpListener, StartError> {
     let failed = |e| listen_error(address, e);
-    let listener = match offered.as_mut().and_then(|offered| offered.listener(role, address)) {
+    let listener = match offered.as_mut().and_then(|offered| offered.take_listener(role, address)) {
         Some(listener) => TcpListener::from_std(listener).map_err(failed)?,
         None => bind(address).await?,
     };
-    holdings.add(role, address, &listener).map_err(failed)?;
+    holdings.add_listener(role, address, &listener).map_err(failed)?;
     Ok(listener)
 }
 
@@ -507,7 +516,7 @@ fn last_gap_micros(metrics: Arc<EdgeMetrics>, clock: writ_node::Clock) -> impl F
     }
 }
 
-fn follow_ports(
+fn build_follower_ports(
     (ports, port, mcp_url): (&EdgePorts, u16, String),
     databases: &Arc<DatabaseRegistry>,
     sessions: &Arc<SessionRegistry>,
@@ -525,28 +534,28 @@ fn follow_ports(
     FollowPorts {
         clock: Arc::clone(&ports.clock),
         apply: Arc::new(move |config| {
-            databases.apply(&config)?;
-            swept.sweep(&config);
-            swept.tell_all(|| SessionEvent::Recheck);
+            databases.apply_config(&config)?;
+            swept.end_revoked_sessions(&config);
+            swept.broadcast(|| SessionEvent::Recheck);
             Ok(())
         }),
         heartbeat: Arc::new(move || {
-            let (epoch, mut unreached) = unreached(&served);
+            let (epoch, mut unreached) = unready_databases(&served);
             unreached.truncate(UNREACHED_TOLD_MAX);
             let (stats, now) = (spool.stats(), clock());
             v1::EdgeHeartbeat {
                 now_micros: now.0,
-                audit_lag_ms: lag.measure(stats.acked_seq, stats.last_seq, now).0,
+                audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
                 sessions: sessions.count() as u64,
                 spool_bytes: stats.bytes_used,
                 held: metrics.held.get(),
-                draining: drain.reason().is_some(),
+                draining: drain.refusal_reason().is_some(),
                 diverged: shipping.borrow().divergence(),
                 epoch,
-                database_errors: errors(&served, &unreached),
-                behind_pooler: behind_pooler(&served, &unreached),
+                database_errors: database_errors(&served, &unreached),
+                behind_pooler: databases_behind_pooler(&served, &unreached),
                 unreached,
-                grounds: sessions.grounds(),
+                grounds: sessions.credential_digests(),
                 port: port.into(),
                 mcp_url: mcp_url.clone(),
                 last_gap_micros: last_gap(),
@@ -555,7 +564,7 @@ fn follow_ports(
     }
 }
 
-fn report_port(
+fn classification_reporter(
     control_plane: String,
     identity: watch::Receiver<Arc<NodeIdentity>>,
 ) -> crate::database::registry::ReportPort {

@@ -44,8 +44,8 @@ pub struct DrainDirective {
 /// The conditions under which the edge refuses new sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct DrainStatus {
-    order: Option<DrainDirective>,
-    ending: bool,
+    directive: Option<DrainDirective>,
+    shutting_down: bool,
     /// Set if the edge was removed from the fleet. Holds the reason that its sessions end with.
     removed: Option<Arc<TerminationNotice>>,
 }
@@ -73,44 +73,44 @@ impl DrainController {
         if let Some(DrainDirective { by, .. }) = &order {
             tracing::warn!(%by, "this edge is drained; run `writ edges resume` to accept sessions again");
         }
-        let (state, _) = watch::channel(DrainStatus { order, ..DrainStatus::default() });
+        let (state, _) = watch::channel(DrainStatus { directive: order, ..DrainStatus::default() });
         Ok(Self { file, sessions, state, deadline: Mutex::default() })
     }
 
     /// Applies a drain or resume order from the control plane.
-    pub fn follow(self: &Arc<Self>, said: v1::Drain) {
+    pub fn apply_directive(self: &Arc<Self>, said: v1::Drain) {
         let v1::Drain { draining, ends_in_ms, by, reason } = said;
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
         let order = draining.then_some(DrainDirective { by, reason });
-        if let Err(error) = self.keep(order.as_ref()) {
+        if let Err(error) = self.save_directive(order.as_ref()) {
             tracing::error!(%error, "could not save the drain state; the change will be lost on restart");
         }
-        let before = self.state.borrow().order.is_some();
-        self.state.send_modify(|state| state.order = order);
+        let before = self.state.borrow().directive.is_some();
+        self.state.send_modify(|state| state.directive = order);
         match (before, draining) {
             (false, false) => {}
             (true, false) => {
                 tracing::info!("this edge is accepting sessions again");
-                if !self.state.borrow().ending {
-                    self.sessions.tell_all(|| SessionEvent::Resume);
+                if !self.state.borrow().shutting_down {
+                    self.sessions.broadcast(|| SessionEvent::Resume);
                 }
             }
             (_, true) => {
                 tracing::info!(ends_in_ms, "this edge is drained");
-                self.sessions.tell_all(|| SessionEvent::Drain);
+                self.sessions.broadcast(|| SessionEvent::Drain);
                 let sessions = Arc::clone(&self.sessions);
                 let timer = tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(ends_in_ms)).await;
-                    sessions.tell_all(|| SessionEvent::Kill);
+                    sessions.broadcast(|| SessionEvent::Kill);
                 });
                 *self.deadline.lock() = Some(timer);
             }
         }
     }
 
-    fn keep(&self, order: Option<&DrainDirective>) -> Result<(), NodeError> {
+    fn save_directive(&self, order: Option<&DrainDirective>) -> Result<(), NodeError> {
         match order {
             Some(order) => {
                 let failed = |source| NodeError::File { path: self.file.clone(), source };
@@ -123,7 +123,7 @@ impl DrainController {
 
     /// Handles removal from the fleet. Terminates all sessions, and refuses new ones until the edge
     /// restarts with a new join token.
-    pub fn leave(&self, removal: NodeRemoval) {
+    pub fn handle_removal(&self, removal: NodeRemoval) {
         let killed = Arc::new(TerminationNotice {
             by: "the control plane".to_owned(),
             reason: format!("this edge is out of service: {removal}"),
@@ -131,22 +131,22 @@ impl DrainController {
             next_step: REMOVED_NEXT_STEP,
         });
         self.state.send_modify(|state| state.removed = Some(Arc::clone(&killed)));
-        self.sessions.tell_all(|| SessionEvent::Killed(Arc::clone(&killed)));
+        self.sessions.broadcast(|| SessionEvent::Killed(Arc::clone(&killed)));
     }
 
     /// Drains for shutdown. Returns when all sessions have ended, and terminates those that remain
     /// after `patience`.
-    pub async fn end(&self, patience: Duration) {
-        self.state.send_modify(|state| state.ending = true);
-        self.sessions.tell_all(|| SessionEvent::Drain);
-        if tokio::time::timeout(patience, self.empty()).await.is_err() {
-            self.sessions.tell_all(|| SessionEvent::Kill);
-            let _ = tokio::time::timeout(LAST_WORDS, self.empty()).await;
+    pub async fn drain_for_shutdown(&self, patience: Duration) {
+        self.state.send_modify(|state| state.shutting_down = true);
+        self.sessions.broadcast(|| SessionEvent::Drain);
+        if tokio::time::timeout(patience, self.wait_until_empty()).await.is_err() {
+            self.sessions.broadcast(|| SessionEvent::Kill);
+            let _ = tokio::time::timeout(LAST_WORDS, self.wait_until_empty()).await;
         }
     }
 
     /// Waits until no session is open.
-    pub(crate) async fn empty(&self) {
+    pub(crate) async fn wait_until_empty(&self) {
         while self.sessions.count() > 0 {
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -154,21 +154,22 @@ impl DrainController {
 
     /// Returns the reason that the edge was removed from the fleet, if it was.
     #[must_use]
-    pub fn removed(&self) -> Option<String> {
+    pub fn removal_reason(&self) -> Option<String> {
         self.state.borrow().removed.as_ref().map(|killed| killed.reason.clone())
     }
 
     /// Returns the drain or removal event that a newly registered session may have missed.
-    pub(crate) fn missed(&self) -> Option<SessionEvent> {
+    pub(crate) fn missed_event(&self) -> Option<SessionEvent> {
         let removed = self.state.borrow().removed.clone();
-        let drained = || self.reason().map(|_| SessionEvent::Drain);
+        let drained = || self.refusal_reason().map(|_| SessionEvent::Drain);
         removed.map(SessionEvent::Killed).or_else(drained)
     }
 
     /// Returns the reason that new sessions are refused, or `None` if they are accepted.
     #[must_use]
-    pub fn reason(&self) -> Option<String> {
-        let DrainStatus { order, ending, removed } = &*self.state.borrow();
+    pub fn refusal_reason(&self) -> Option<String> {
+        let DrainStatus { directive: order, shutting_down: ending, removed } =
+            &*self.state.borrow();
         if let Some(killed) = removed {
             return Some(killed.reason.clone());
         }
@@ -182,13 +183,13 @@ impl DrainController {
     }
 
     /// Returns an error if the edge is not accepting new sessions.
-    pub(crate) fn admit(&self) -> Result<(), ClientRefusal> {
-        let hint = match self.removed() {
+    pub(crate) fn check_accepting(&self) -> Result<(), ClientRefusal> {
+        let hint = match self.removal_reason() {
             Some(_) => REMOVED_NEXT_STEP,
             None => "connect to another edge, or try again when this one is back in service",
         };
         let refused = |reason| ClientRefusal::new(sqlstate::CANNOT_CONNECT_NOW, reason, hint);
-        self.reason().map_or(Ok(()), |reason| Err(refused(reason)))
+        self.refusal_reason().map_or(Ok(()), |reason| Err(refused(reason)))
     }
 }
 
@@ -197,9 +198,9 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::open_sessions::registry::testing::enter;
+    use crate::open_sessions::registry::testing::register_session;
 
-    fn said(draining: bool, ends_in_ms: u64) -> v1::Drain {
+    fn directive(draining: bool, ends_in_ms: u64) -> v1::Drain {
         v1::Drain { draining, ends_in_ms, by: "user:ada".into(), reason: "new kernel".into() }
     }
 
@@ -210,63 +211,66 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_drained_edge_stays_so_until_it_is_resumed() {
+    async fn drain_persists_across_restarts_until_resumed() {
         let dir = tempfile::tempdir().expect("a directory");
         let (first, _) = drain(dir.path());
-        assert!(first.admit().is_ok(), "control");
-        first.follow(said(true, 60_000));
-        let refused = first.admit().expect_err("drained");
+        assert!(first.check_accepting().is_ok(), "control");
+        first.apply_directive(directive(true, 60_000));
+        let refused = first.check_accepting().expect_err("drained");
         assert_eq!(refused.code, sqlstate::CANNOT_CONNECT_NOW);
         assert_eq!(refused.reason, "this edge is being drained");
         let (restarted, sessions) = drain(dir.path());
-        assert!(restarted.admit().is_err(), "the file says so");
-        let (_place, mut events) = enter(&sessions, "user:dana", "s");
-        restarted.follow(said(false, 0));
-        assert!(restarted.admit().is_ok());
+        assert!(restarted.check_accepting().is_err(), "the file says so");
+        let (_place, mut events) = register_session(&sessions, "user:dana", "s");
+        restarted.apply_directive(directive(false, 0));
+        assert!(restarted.check_accepting().is_ok());
         assert!(matches!(events.try_recv(), Some(SessionEvent::Resume)));
-        restarted.follow(said(false, 0));
+        restarted.apply_directive(directive(false, 0));
         assert!(events.try_recv().is_none(), "nothing new");
-        assert!(drain(dir.path()).0.admit().is_ok());
+        assert!(drain(dir.path()).0.check_accepting().is_ok());
     }
 
     #[tokio::test]
-    async fn a_removed_edge_ends_its_sessions_and_takes_none() {
+    async fn removed_edge_ends_its_sessions_and_refuses_new_ones() {
         let dir = tempfile::tempdir().expect("a directory");
         let (drain, sessions) = drain(dir.path());
-        let (_place, mut events) = enter(&sessions, "user:dana", "s");
-        assert!(drain.missed().is_none() && drain.removed().is_none(), "control");
-        drain.leave(NodeRemoval { event: 57, replaced: false });
+        let (_place, mut events) = register_session(&sessions, "user:dana", "s");
+        assert!(drain.missed_event().is_none() && drain.removal_reason().is_none(), "control");
+        drain.handle_removal(NodeRemoval { event: 57, replaced: false });
         let Some(SessionEvent::Killed(killed)) = events.try_recv() else { panic!("not told") };
         assert_eq!(killed.event, Some(57));
         assert!(killed.reason.contains("removed from the fleet"), "{}", killed.reason);
-        assert!(matches!(drain.missed(), Some(SessionEvent::Killed(_))), "whoever just came in");
+        assert!(
+            matches!(drain.missed_event(), Some(SessionEvent::Killed(_))),
+            "whoever just came in"
+        );
         // An operator who resumes it does not bring it back.
-        drain.follow(said(false, 0));
-        let refused = drain.admit().expect_err("removed");
+        drain.apply_directive(directive(false, 0));
+        let refused = drain.check_accepting().expect_err("removed");
         assert_eq!(refused.code, sqlstate::CANNOT_CONNECT_NOW);
-        assert_eq!(Some(refused.reason), drain.removed());
+        assert_eq!(Some(refused.reason), drain.removal_reason());
     }
 
     #[tokio::test]
-    async fn what_cannot_be_read_counts_as_drained() {
+    async fn corrupt_drain_file_counts_as_drained() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join(FILE), b"{").expect("written");
-        assert!(drain(dir.path()).0.admit().is_err());
+        assert!(drain(dir.path()).0.check_accepting().is_err());
     }
 
     #[tokio::test]
-    async fn sessions_are_told_at_once_and_ended_at_the_deadline() {
+    async fn drain_notifies_sessions_at_once_and_kills_them_at_the_deadline() {
         let dir = tempfile::tempdir().expect("a directory");
         let (drain, sessions) = drain(dir.path());
-        let (_place, mut events) = enter(&sessions, "user:dana", "s");
+        let (_place, mut events) = register_session(&sessions, "user:dana", "s");
         let began = Instant::now();
-        drain.follow(said(true, 300));
+        drain.apply_directive(directive(true, 300));
         assert!(matches!(events.recv().await, Some(SessionEvent::Drain)));
         assert!(matches!(events.recv().await, Some(SessionEvent::Kill)));
         assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
-        drain.follow(said(true, 60_000));
+        drain.apply_directive(directive(true, 60_000));
         let timer = drain.deadline.lock().as_ref().map(JoinHandle::abort_handle);
-        drain.follow(said(false, 0));
+        drain.apply_directive(directive(false, 0));
         assert!(matches!(events.recv().await, Some(SessionEvent::Drain)));
         assert!(matches!(events.recv().await, Some(SessionEvent::Resume)));
         let timer = timer.expect("a deadline");
@@ -277,25 +281,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_ends_waits_for_its_sessions_and_not_for_ever() {
+    async fn shutdown_waits_for_sessions_up_to_the_grace_period() {
         let dir = tempfile::tempdir().expect("a directory");
         let (drain, sessions) = drain(dir.path());
-        let (place, mut events) = enter(&sessions, "user:dana", "s");
+        let (place, mut events) = register_session(&sessions, "user:dana", "s");
         let goes = async {
             let told = events.recv().await;
             drop(place);
             told
         };
         let began = Instant::now();
-        let ((), told) = tokio::join!(drain.end(Duration::from_secs(60)), goes);
+        let ((), told) = tokio::join!(drain.drain_for_shutdown(Duration::from_secs(60)), goes);
         assert!(matches!(told, Some(SessionEvent::Drain)));
         assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
-        let (_stays, mut events) = enter(&sessions, "user:dana", "s");
-        drain.end(Duration::from_millis(50)).await;
+        let (_stays, mut events) = register_session(&sessions, "user:dana", "s");
+        drain.drain_for_shutdown(Duration::from_millis(50)).await;
         assert!(matches!(events.try_recv(), Some(SessionEvent::Drain)));
         assert!(matches!(events.try_recv(), Some(SessionEvent::Kill)), "its time was over");
         // An operator who resumes it does not stop a process that ends.
-        drain.follow(said(false, 0));
-        assert!(drain.admit().is_err());
+        drain.apply_directive(directive(false, 0));
+        assert!(drain.check_accepting().is_err());
     }
 }

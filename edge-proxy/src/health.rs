@@ -25,7 +25,7 @@ pub(crate) struct EdgeHealth {
 
 /// Returns the configuration's epoch, and the names of the databases whose catalog has not been
 /// loaded yet.
-pub(crate) fn unreached(databases: &DatabaseRegistry) -> (u64, Vec<String>) {
+pub(crate) fn unready_databases(databases: &DatabaseRegistry) -> (u64, Vec<String>) {
     let config = databases.config();
     let unready = |name: &&DatabaseName| !databases.get(name).is_some_and(|one| one.is_ready());
     let names = config.iter().flat_map(|config| config.databases.keys());
@@ -34,28 +34,32 @@ pub(crate) fn unreached(databases: &DatabaseRegistry) -> (u64, Vec<String>) {
 }
 
 /// Returns those of the databases whose address is a connection pooler.
-pub(crate) fn behind_pooler(databases: &DatabaseRegistry, names: &[String]) -> Vec<String> {
+pub(crate) fn databases_behind_pooler(
+    databases: &DatabaseRegistry,
+    names: &[String],
+) -> Vec<String> {
     let served = |name: &str| databases.get(&name.parse().ok()?);
     let is_behind = |name: &&String| served(name).is_some_and(|one| one.watch().is_behind_pooler());
     names.iter().filter(is_behind).cloned().collect()
 }
 
 /// Returns the latest error of each of the first 100 databases. The control plane keeps no more.
-pub(crate) fn errors(
+pub(crate) fn database_errors(
     databases: &DatabaseRegistry,
     names: &[String],
 ) -> std::collections::BTreeMap<String, String> {
-    let error =
-        |name: &String| Some((name.clone(), databases.get(&name.parse().ok()?)?.watch().error()?));
+    let error = |name: &String| {
+        Some((name.clone(), databases.get(&name.parse().ok()?)?.watch().last_error()?))
+    };
     names.iter().take(100).filter_map(error).collect()
 }
 
 impl EdgeHealth {
     /// Returns the process's epoch, its last control plane contact and its unready databases, for
     /// comparison during a takeover.
-    pub(crate) fn position(&self) -> EdgeReadiness {
-        let (epoch, unready) = unreached(&self.databases);
-        let last_heard = self.databases.last_heard((self.clock)());
+    pub(crate) fn takeover_readiness(&self) -> EdgeReadiness {
+        let (epoch, unready) = unready_databases(&self.databases);
+        let last_heard = self.databases.last_contact((self.clock)());
         EdgeReadiness { epoch, last_heard_micros: last_heard.0, unready }
     }
 }
@@ -65,7 +69,7 @@ impl HealthSource for EdgeHealth {
         let stats = self.spool.stats();
         let epoch = self.databases.config().map_or(0, |c| c.epoch.0);
         let now = (self.clock)();
-        let behind = now.since(self.databases.last_heard(now)).0;
+        let behind = now.since(self.databases.last_contact(now)).0;
         vec![
             ("epoch", "The configuration's epoch", epoch),
             ("behind_milliseconds", "Time since the last contact with the control plane", behind),
@@ -74,9 +78,13 @@ impl HealthSource for EdgeHealth {
             (
                 "draining",
                 "1 if the edge refuses new sessions",
-                u64::from(self.drain.reason().is_some()),
+                u64::from(self.drain.refusal_reason().is_some()),
             ),
-            ("buffer_bytes", "Bytes in sessions' buffers", self.limits.buffers().held() as u64),
+            (
+                "buffer_bytes",
+                "Bytes in sessions' buffers",
+                self.limits.buffers().used_bytes() as u64,
+            ),
             (
                 "records_unshipped",
                 "Records not yet acknowledged by the lake",
@@ -85,11 +93,11 @@ impl HealthSource for EdgeHealth {
         ]
     }
 
-    fn not_ready(&self) -> Option<String> {
-        if let Some(reason) = self.drain.removed() {
+    fn not_ready_reason(&self) -> Option<String> {
+        if let Some(reason) = self.drain.removal_reason() {
             return Some(format!("{reason}; see the edge's log for how to enroll it again"));
         }
-        if let Some(reason) = self.drain.reason() {
+        if let Some(reason) = self.drain.refusal_reason() {
             let left = self.sessions.count();
             return Some(format!("draining: {reason}; {left} sessions are left"));
         }
@@ -97,6 +105,6 @@ impl HealthSource for EdgeHealth {
     }
 
     fn unreached_database(&self) -> Option<String> {
-        self.position().unready.into_iter().next()
+        self.takeover_readiness().unready.into_iter().next()
     }
 }

@@ -108,7 +108,7 @@ pub struct SessionSlot(Arc<PrincipalCounters>, Option<DatabaseName>);
 impl SessionSlot {
     /// Returns the principal's statement rate limiter, or `None` if the rate is unlimited.
     #[must_use]
-    pub fn rate(&self) -> Option<Arc<TokenBucket>> {
+    pub fn rate_limiter(&self) -> Option<Arc<TokenBucket>> {
         self.0.rate.clone()
     }
 }
@@ -128,7 +128,7 @@ pub struct ResourceLimiter {
     config: LimitsConfig,
     principals: Mutex<HashMap<PrincipalId, Arc<PrincipalCounters>>>,
     buffers: Arc<BufferBudget>,
-    vain_cancels: Mutex<HashMap<IpAddr, TokenBucket>>,
+    invalid_cancels: Mutex<HashMap<IpAddr, TokenBucket>>,
 }
 
 impl ResourceLimiter {
@@ -145,19 +145,19 @@ impl ResourceLimiter {
         Self {
             config,
             principals: Mutex::default(),
-            buffers: Arc::new(BufferBudget { max, held: AtomicUsize::new(0) }),
-            vain_cancels: Mutex::default(),
+            buffers: Arc::new(BufferBudget { max, used_bytes: AtomicUsize::new(0) }),
+            invalid_cancels: Mutex::default(),
         }
     }
 
     /// Counts a new session of `principal`. Fails if the principal is at its session limit or the
     /// buffer budget is exhausted.
-    pub fn enter(
+    pub fn acquire_slot(
         &self,
         principal: &PrincipalId,
     ) -> Result<SessionSlot, (LimitKind, ClientRefusal)> {
         if self.buffers.is_full() {
-            return Err((LimitKind::Buffers, self.buffers.refusal()));
+            return Err((LimitKind::Buffers, self.buffers.exhausted_refusal()));
         }
         let (max, per_second) = match principal.kind() {
             PrincipalKind::Agent => {
@@ -195,7 +195,7 @@ impl ResourceLimiter {
 
     /// Counts a session against its database, which can have `available` sessions. Unless a limit is configured, one principal
     /// gets three quarters of them, so that a DBA can still connect when an application leaks connections.
-    pub fn open(
+    pub fn reserve_in_database(
         &self,
         seat: &mut SessionSlot,
         principal: &PrincipalId,
@@ -231,13 +231,13 @@ impl ResourceLimiter {
 
     /// Returns false if `address` recently sent too many invalid cancel requests.
     #[must_use]
-    pub fn hears_cancel(&self, address: IpAddr, now: Timestamp) -> bool {
-        self.vain_cancels.lock().get(&address).is_none_or(|rate| rate.has_room(now))
+    pub fn accepts_cancel(&self, address: IpAddr, now: Timestamp) -> bool {
+        self.invalid_cancels.lock().get(&address).is_none_or(|rate| rate.has_room(now))
     }
 
     /// Records a cancel request from `address` that had an unknown process id or a wrong key.
-    pub fn note_vain_cancel(&self, address: IpAddr, now: Timestamp) {
-        let mut vain = self.vain_cancels.lock();
+    pub fn record_invalid_cancel(&self, address: IpAddr, now: Timestamp) {
+        let mut vain = self.invalid_cancels.lock();
         if vain.len() >= ADDRESSES_MAX {
             vain.retain(|_, rate| !rate.is_full(now));
         }
@@ -246,13 +246,13 @@ impl ResourceLimiter {
             // clients.
             vain.clear();
         }
-        let _ = vain.entry(address).or_insert_with(cancel_rate).take_now(now);
+        let _ = vain.entry(address).or_insert_with(new_cancel_limiter).take_now(now);
     }
 }
 
 /// Returns a new rate limiter for cancel requests.
 #[must_use]
-pub fn cancel_rate() -> TokenBucket {
+pub fn new_cancel_limiter() -> TokenBucket {
     TokenBucket::new(CANCELS_PER_SECOND)
 }
 
@@ -260,14 +260,14 @@ pub fn cancel_rate() -> TokenBucket {
 #[derive(Debug)]
 pub struct BufferBudget {
     max: usize,
-    held: AtomicUsize,
+    used_bytes: AtomicUsize,
 }
 
 impl BufferBudget {
     /// Returns the number of bytes in use.
     #[must_use]
-    pub fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the limit in bytes, or [`usize::MAX`] if there is none.
@@ -277,10 +277,10 @@ impl BufferBudget {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.held() >= self.max
+        self.used_bytes() >= self.max
     }
 
-    pub(crate) fn refusal(&self) -> ClientRefusal {
+    pub(crate) fn exhausted_refusal(&self) -> ClientRefusal {
         ClientRefusal::new(
             SqlState("53200"),
             format!("this edge's session buffers have reached their limit of {} bytes", self.max),
@@ -292,7 +292,7 @@ impl BufferBudget {
 /// One session's share of the buffer budget. It is released on drop.
 #[derive(Debug)]
 pub struct BufferShare {
-    all: Arc<BufferBudget>,
+    budget: Arc<BufferBudget>,
     /// In units of [`COUNTED_BYTES`].
     units: usize,
 }
@@ -301,15 +301,15 @@ impl BufferShare {
     /// Creates an empty share.
     #[must_use]
     pub fn new(all: &Arc<BufferBudget>) -> Self {
-        Self { all: Arc::clone(all), units: 0 }
+        Self { budget: Arc::clone(all), units: 0 }
     }
 
     /// Sets the size of the session's buffers. Returns true if the counted size grew.
-    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+    pub(crate) fn set_size(&mut self, bytes: usize) -> bool {
         let units = bytes / COUNTED_BYTES;
         let grows = units > self.units;
         if units != self.units {
-            let held = &self.all.held;
+            let held = &self.budget.used_bytes;
             if grows {
                 held.fetch_add((units - self.units) * COUNTED_BYTES, Ordering::Relaxed);
             } else {
@@ -320,14 +320,14 @@ impl BufferShare {
         grows
     }
 
-    pub(crate) fn all(&self) -> &Arc<BufferBudget> {
-        &self.all
+    pub(crate) fn budget(&self) -> &Arc<BufferBudget> {
+        &self.budget
     }
 }
 
 impl Drop for BufferShare {
     fn drop(&mut self) {
-        self.all.held.fetch_sub(self.units * COUNTED_BYTES, Ordering::Relaxed);
+        self.budget.used_bytes.fetch_sub(self.units * COUNTED_BYTES, Ordering::Relaxed);
     }
 }
 
@@ -341,13 +341,15 @@ mod tests {
         text.parse().expect("an id")
     }
 
-    fn limit(found: Result<SessionSlot, (LimitKind, ClientRefusal)>) -> (LimitKind, &'static str) {
+    fn exceeded_limit(
+        found: Result<SessionSlot, (LimitKind, ClientRefusal)>,
+    ) -> (LimitKind, &'static str) {
         let (limit, refused) = found.expect_err("a refusal");
         (limit, refused.code.0)
     }
 
     #[test]
-    fn each_principal_has_its_own_number_of_sessions() {
+    fn session_limit_applies_per_principal() {
         let config = LimitsConfig {
             sessions_per_principal_max: Some(2),
             sessions_per_agent_max: 1,
@@ -355,31 +357,39 @@ mod tests {
         };
         let limits = ResourceLimiter::new(config);
         let ada = id("user:ada");
-        let first = limits.enter(&ada).expect("a place");
-        let _second = limits.enter(&ada).expect("a place");
-        assert_eq!(limit(limits.enter(&ada)), (LimitKind::PrincipalSessions, "53300"));
-        let _other = limits.enter(&id("user:bob")).expect("control: another principal");
-        let _agent = limits.enter(&id("agent:a")).expect("a place");
-        assert_eq!(limit(limits.enter(&id("agent:a"))), (LimitKind::PrincipalSessions, "53300"));
+        let first = limits.acquire_slot(&ada).expect("a place");
+        let _second = limits.acquire_slot(&ada).expect("a place");
+        assert_eq!(
+            exceeded_limit(limits.acquire_slot(&ada)),
+            (LimitKind::PrincipalSessions, "53300")
+        );
+        let _other = limits.acquire_slot(&id("user:bob")).expect("control: another principal");
+        let _agent = limits.acquire_slot(&id("agent:a")).expect("a place");
+        assert_eq!(
+            exceeded_limit(limits.acquire_slot(&id("agent:a"))),
+            (LimitKind::PrincipalSessions, "53300")
+        );
         drop(first);
-        let _third = limits.enter(&ada).expect("a place that became free");
+        let _third = limits.acquire_slot(&ada).expect("a place that became free");
         let unlimited =
             ResourceLimiter::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
-        let all: Vec<_> = (0..1_000).map(|_| unlimited.enter(&ada)).collect();
+        let all: Vec<_> = (0..1_000).map(|_| unlimited.acquire_slot(&ada)).collect();
         assert!(all.iter().all(Result::is_ok), "control: no limit");
     }
 
     #[test]
     fn by_default_one_principal_leaves_a_quarter_of_a_database_to_others() {
         let open = |limits: &ResourceLimiter, who: &str, database: &str| {
-            let mut seat = limits.enter(&id(who))?;
-            limits.open(&mut seat, &id(who), &database.parse().expect("a name"), 8).map(|()| seat)
+            let mut seat = limits.acquire_slot(&id(who))?;
+            limits
+                .reserve_in_database(&mut seat, &id(who), &database.parse().expect("a name"), 8)
+                .map(|()| seat)
         };
         let limits = ResourceLimiter::new(LimitsConfig::default());
         let mut seats: Vec<_> =
             (0..6).map(|_| open(&limits, "service:app", "shop").expect("a place")).collect();
         assert_eq!(
-            limit(open(&limits, "service:app", "shop")),
+            exceeded_limit(open(&limits, "service:app", "shop")),
             (LimitKind::PrincipalSessions, "53300")
         );
         open(&limits, "user:ada", "shop").expect("another principal");
@@ -393,17 +403,22 @@ mod tests {
     }
 
     #[test]
-    fn coming_again_does_not_fill_the_bucket() {
+    fn reconnecting_does_not_reset_the_rate_limit() {
         let limits = ResourceLimiter::new(LimitsConfig::default());
         let agent = id("agent:a");
-        let rate = || limits.enter(&agent).expect("a place").rate().expect("a rate");
+        let rate = || limits.acquire_slot(&agent).expect("a place").rate_limiter().expect("a rate");
         while rate().take_now(NOW) {}
         assert!(!rate().take_now(NOW), "a new session has the old bucket");
         assert!(
-            limits.enter(&id("agent:b")).expect("a place").rate().expect("a rate").take_now(NOW)
+            limits
+                .acquire_slot(&id("agent:b"))
+                .expect("a place")
+                .rate_limiter()
+                .expect("a rate")
+                .take_now(NOW)
         );
         assert!(
-            limits.enter(&id("user:ada")).expect("a place").rate().is_none(),
+            limits.acquire_slot(&id("user:ada")).expect("a place").rate_limiter().is_none(),
             "users have none"
         );
     }
@@ -414,40 +429,43 @@ mod tests {
             LimitsConfig { buffer_bytes_max: 4 * COUNTED_BYTES, ..LimitsConfig::default() };
         let limits = ResourceLimiter::new(config);
         let mut small = BufferShare::new(limits.buffers());
-        assert!(!small.set(COUNTED_BYTES - 1), "a short statement is not counted");
-        assert!(small.set(3 * COUNTED_BYTES));
-        assert!(!small.set(3 * COUNTED_BYTES + 1), "the same again");
+        assert!(!small.set_size(COUNTED_BYTES - 1), "a short statement is not counted");
+        assert!(small.set_size(3 * COUNTED_BYTES));
+        assert!(!small.set_size(3 * COUNTED_BYTES + 1), "the same again");
         let mut large = BufferShare::new(limits.buffers());
-        assert!(!large.all().is_full());
-        assert!(large.set(COUNTED_BYTES));
-        assert!(large.all().is_full(), "all that they may");
-        assert_eq!(limit(limits.enter(&id("user:ada"))), (LimitKind::Buffers, "53200"));
-        assert!(!small.set(0));
-        assert_eq!(limits.buffers().held(), COUNTED_BYTES);
+        assert!(!large.budget().is_full());
+        assert!(large.set_size(COUNTED_BYTES));
+        assert!(large.budget().is_full(), "all that they may");
+        assert_eq!(
+            exceeded_limit(limits.acquire_slot(&id("user:ada"))),
+            (LimitKind::Buffers, "53200")
+        );
+        assert!(!small.set_size(0));
+        assert_eq!(limits.buffers().used_bytes(), COUNTED_BYTES);
         drop((small, large));
-        assert_eq!(limits.buffers().held(), 0);
-        limits.enter(&id("user:ada")).expect("control: room again");
+        assert_eq!(limits.buffers().used_bytes(), 0);
+        limits.acquire_slot(&id("user:ada")).expect("control: room again");
     }
 
     #[test]
-    fn guessing_keys_makes_an_address_unheard_for_a_while() {
+    fn address_is_throttled_after_invalid_cancel_requests() {
         let limits = ResourceLimiter::new(LimitsConfig::default());
         let (guesser, other) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
         for _ in 0..CANCELS_PER_SECOND {
-            assert!(limits.hears_cancel(guesser, NOW));
-            limits.note_vain_cancel(guesser, NOW);
+            assert!(limits.accepts_cancel(guesser, NOW));
+            limits.record_invalid_cancel(guesser, NOW);
         }
-        assert!(!limits.hears_cancel(guesser, NOW));
-        assert!(limits.hears_cancel(other, NOW), "control: another address");
-        assert!(limits.hears_cancel(guesser, Timestamp(NOW.0 + 100_000)), "a while later");
+        assert!(!limits.accepts_cancel(guesser, NOW));
+        assert!(limits.accepts_cancel(other, NOW), "control: another address");
+        assert!(limits.accepts_cancel(guesser, Timestamp(NOW.0 + 100_000)), "a while later");
     }
 
     #[test]
-    fn addresses_are_remembered_up_to_a_number() {
+    fn cancel_throttle_tracks_a_bounded_number_of_addresses() {
         let limits = ResourceLimiter::new(LimitsConfig::default());
         for n in 0..u32::try_from(ADDRESSES_MAX).expect("small") * 2 {
-            limits.note_vain_cancel(IpAddr::from(n.to_be_bytes()), NOW);
-            assert!(limits.vain_cancels.lock().len() <= ADDRESSES_MAX);
+            limits.record_invalid_cancel(IpAddr::from(n.to_be_bytes()), NOW);
+            assert!(limits.invalid_cancels.lock().len() <= ADDRESSES_MAX);
         }
     }
 }

@@ -60,7 +60,7 @@ impl MaskKey {
         let failed = |source| MaskKeyError::File { path: path.to_owned(), source };
         let secret = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && file.is_none() => {
-                create(path, random).map_err(failed)?
+                create_key_file(path, random).map_err(failed)?
             }
             read => read.map_err(failed)?,
         };
@@ -68,10 +68,10 @@ impl MaskKey {
         if secret.len() < SECRET_BYTES_MIN {
             return Err(MaskKeyError::Short(path.to_owned()));
         }
-        Ok(Self::of(secret))
+        Ok(Self::from_secret(secret))
     }
 
-    fn of(secret: &[u8]) -> Self {
+    fn from_secret(secret: &[u8]) -> Self {
         let key = hmac(secret, PURPOSE);
         let settings = MASK_KEY_SETTINGS;
         let [inner, outer] = [(settings[0], 0x36), (settings[1], 0x5c)].map(|(name, pad)| {
@@ -84,7 +84,7 @@ impl MaskKey {
 
     /// Returns the startup parameters for a database connection. `hides` is true if the session has
     /// masked columns.
-    pub fn parameters(&self, hides: bool) -> impl Iterator<Item = (String, String)> + '_ {
+    pub fn startup_parameters(&self, hides: bool) -> impl Iterator<Item = (String, String)> + '_ {
         let key = self.settings.iter().map(|(n, value)| ((*n).to_owned(), value.expose().clone()));
         key.chain(Self::planner_parameters(hides))
     }
@@ -106,7 +106,7 @@ fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
         .unwrap_or_default()
 }
 
-fn create(path: &Path, random: &(dyn Fn(&mut [u8]) + Send + Sync)) -> io::Result<Vec<u8>> {
+fn create_key_file(path: &Path, random: &(dyn Fn(&mut [u8]) + Send + Sync)) -> io::Result<Vec<u8>> {
     let mut bytes = [0; SECRET_BYTES_MIN];
     random(&mut bytes);
     let text = hex(&bytes);
@@ -126,7 +126,7 @@ fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::testing::{Postgres, one};
+    use crate::upstream::testing::{Postgres, query_one};
     use crate::upstream::{ConnectLimits, connect};
 
     fn random(bytes: &mut [u8]) {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_are_the_padded_key_blocks() {
+    fn startup_parameters_are_the_hmac_inner_and_outer_key_blocks() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("key");
         fs::write(&path, "0123456789abcdef0123456789abcdef\n").expect("a file");
@@ -144,7 +144,7 @@ mod tests {
             let padded = (0..64).map(|at| key.get(at).copied().unwrap_or(0) ^ pad);
             padded.map(|b| format!("{b:02x}")).collect::<String>()
         };
-        let parameters: Vec<_> = key.parameters(false).collect();
+        let parameters: Vec<_> = key.startup_parameters(false).collect();
         let expected = [
             ("writ.mask_key_inner".to_owned(), block(0x36)),
             ("writ.mask_key_outer".to_owned(), block(0x5c)),
@@ -154,21 +154,25 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_its_own_is_made_once_for_its_owner_alone() {
+    fn default_key_file_is_created_once_with_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
-        let one: Vec<_> =
-            MaskKey::open(None, dir.path(), &random).expect("a key").parameters(false).collect();
+        let one: Vec<_> = MaskKey::open(None, dir.path(), &random)
+            .expect("a key")
+            .startup_parameters(false)
+            .collect();
         let other = |bytes: &mut [u8]| bytes.fill(8);
-        let two: Vec<_> =
-            MaskKey::open(None, dir.path(), &other).expect("a key").parameters(false).collect();
+        let two: Vec<_> = MaskKey::open(None, dir.path(), &other)
+            .expect("a key")
+            .startup_parameters(false)
+            .collect();
         assert_eq!(one, two);
         let mode = fs::metadata(dir.path().join(FILE)).expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
     #[test]
-    fn no_key_is_made_where_one_is_named_and_none_is_short() {
+    fn configured_key_file_must_exist_and_have_32_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("key");
         let error = MaskKey::open(Some(&path), dir.path(), &random).expect_err("no file");
@@ -181,7 +185,7 @@ mod tests {
     /// An attacker who can insert ten rows could use the order of an index on a masked column to
     /// read its values digit by digit.
     #[tokio::test]
-    async fn no_index_alone_gives_the_order_of_what_is_masked() {
+    async fn index_only_scans_are_disabled_for_masked_sessions() {
         let server = Postgres::start();
         let mut admin = server.connect().await;
         let table = "CREATE TABLE people (id int, ssn text); CREATE INDEX ON people (ssn);
@@ -191,7 +195,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let key = MaskKey::open(None, dir.path(), &random).expect("a key");
         for (hides, scan) in [(false, "Index Only Scan"), (true, "Seq Scan")] {
-            let parameters: Vec<_> = key.parameters(hides).collect();
+            let parameters: Vec<_> = key.startup_parameters(hides).collect();
             let limits = ConnectLimits::default();
             let mut session =
                 connect(&server.database(), &parameters, &limits).await.expect("connected");
@@ -199,7 +203,7 @@ mod tests {
                 .query("SET enable_seqscan = off; SET enable_bitmapscan = off")
                 .await
                 .expect("set");
-            let plan = one(&mut session, "EXPLAIN SELECT 1 FROM people").await;
+            let plan = query_one(&mut session, "EXPLAIN SELECT 1 FROM people").await;
             assert!(plan.starts_with(scan), "{hides}: {plan}");
         }
     }

@@ -16,7 +16,7 @@ impl ClientRefusal {
     }
 }
 
-pub(crate) fn no_configuration() -> ClientRefusal {
+pub(crate) fn no_config_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::UNAVAILABLE,
         "this edge has no configuration yet: it has not reached its control plane",

@@ -52,7 +52,7 @@ impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
     }
 
     /// Waits until the peer disconnects, without consuming any data.
-    pub async fn closed(&self) {
+    pub async fn wait_closed(&self) {
         // The end of a local stream shows only when it is read.
         let Some(tcp) = self.tcp() else { return std::future::pending().await };
         loop {
@@ -159,14 +159,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn that_the_other_side_is_gone_is_noticed_behind_bytes_that_stay() {
+    async fn peer_disconnect_is_detected_without_consuming_unread_data() {
         for said in [&b""[..], b"said before"] {
             let (mut client, mut stream) = pair().await;
             client.write_all(said).await.expect("sent");
-            let still = timeout(CLOSED_LOOK_EVERY * 2, stream.closed()).await;
+            let still = timeout(CLOSED_LOOK_EVERY * 2, stream.wait_closed()).await;
             assert!(still.is_err(), "it is there");
             drop(client);
-            timeout(CLOSED_LOOK_EVERY * 40, stream.closed()).await.expect("it is gone");
+            timeout(CLOSED_LOOK_EVERY * 40, stream.wait_closed()).await.expect("it is gone");
             let mut read = Vec::new();
             stream.read_to_end(&mut read).await.expect("what it sent");
             assert_eq!(read, said);

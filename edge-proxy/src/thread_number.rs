@@ -10,7 +10,7 @@ thread_local! {
 }
 
 /// Returns the current thread's unique number.
-pub(crate) fn number() -> usize {
+pub(crate) fn current() -> usize {
     NUMBER.with(|number| *number)
 }
 
@@ -22,9 +22,9 @@ mod tests {
 
     #[test]
     fn each_thread_has_a_number_of_its_own_and_keeps_it() {
-        let here = number();
-        let other = thread::spawn(|| (number(), number())).join().expect("no panic");
-        assert_eq!(number(), here);
+        let here = current();
+        let other = thread::spawn(|| (current(), current())).join().expect("no panic");
+        assert_eq!(current(), here);
         assert_eq!(other.0, other.1);
         assert_ne!(other.0, here);
     }

@@ -34,7 +34,7 @@ impl RunningPlane {
             }
             #[cfg(feature = "edge")]
             Self::Edge(running) => {
-                running.retired().await;
+                running.wait_retired().await;
                 Ok(())
             }
             #[cfg(feature = "lake")]
@@ -166,7 +166,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     let (mcp, vault) = (mcp_config(&file)?, vault_config(&file)?);
     let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
-    let traces = TracingSettings::read(file.otlp_endpoint, file.otlp_people, variable)
+    let traces = TracingSettings::from_env(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
     let allowed = CredentialAllowList::new(file.credential_sources, &file.credential_hosts)
         .map_err(Failure::usage)?;
@@ -195,9 +195,9 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         sessions_max: file.sessions_max,
         restart: RestartConfig {
             take_over: file.take_over,
-            drain_patience: Duration::from_secs(file.drain_seconds),
+            drain_timeout: Duration::from_secs(file.drain_seconds),
             keep_sessions: Duration::from_secs(file.keep_sessions_seconds),
-            flush: Duration::from_secs(file.flush_seconds),
+            flush_timeout: Duration::from_secs(file.flush_seconds),
         },
         watching: writ_edge_proxy::database::WatchSettings {
             census_every: Duration::from_secs(file.census_seconds),
@@ -217,7 +217,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     };
     let ports = EdgePorts {
         clock: clock(),
-        session_id: Arc::new(new_session_id),
+        new_session_id: Arc::new(new_session_id),
         random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
     };
     let running = start(config, ports).await.map_err(|e| Failure::other(format!("edge: {e}")))?;

@@ -10,7 +10,7 @@ use crate::accept::acceptor::ClientAcceptor;
 use crate::supervision::workers::SessionWorkers;
 
 /// Accepts clients until `stopped` becomes true.
-pub(crate) async fn accept(
+pub(crate) async fn run_accept_loop(
     listener: TcpListener,
     acceptor: Arc<ClientAcceptor>,
     workers: Arc<SessionWorkers>,
@@ -28,7 +28,7 @@ pub(crate) async fn accept(
                     workers.spawn(async move {
                         // Register the socket with the event loop of the session's own thread.
                         match TcpStream::from_std(stream) {
-                            Ok(stream) => acceptor.receive(stream, address).await,
+                            Ok(stream) => acceptor.serve_connection(stream, address).await,
                             Err(error) => {
                                 tracing::warn!(%error, "could not register a connection with its worker thread")
                             }

@@ -29,7 +29,7 @@ fn access_ends_in(config: &EdgeConfig, period: &RangeInclusive<Timestamp>) -> bo
 
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.
-pub(crate) async fn keep_following(
+pub(crate) async fn run_command_loop(
     mut followed: FollowerHandle,
     identity: watch::Sender<Arc<NodeIdentity>>,
     databases: Arc<DatabaseRegistry>,
@@ -47,24 +47,24 @@ pub(crate) async fn keep_following(
         tokio::select! {
             () = usage.urgent.notified() => tell.reset_immediately(),
             _ = tell.tick() => {
-                if let Some(report) = usage.report() {
+                if let Some(report) = usage.save_and_report() {
                     followed.answers.usage(report);
                 }
             }
             _ = expiry.tick() => {
                 let period = std::mem::replace(&mut checked_at, databases.now())..=checked_at;
                 if databases.config().is_some_and(|config| access_ends_in(&config, &period)) {
-                    sessions.tell_all(|| SessionEvent::Recheck);
+                    sessions.broadcast(|| SessionEvent::Recheck);
                 }
             }
             changed = followed.last_heard.changed() => {
                 if changed.is_err() { return; }
-                databases.heard(*followed.last_heard.borrow_and_update());
+                databases.record_contact(*followed.last_heard.borrow_and_update());
             }
             changed = followed.removed.changed() => {
                 if changed.is_err() { return; }
                 if let Some(removal) = *followed.removed.borrow_and_update() {
-                    drain.leave(removal);
+                    drain.handle_removal(removal);
                     // The lake no longer accepts this edge's records, so they stay in the spool.
                     shipping.cancel();
                 }
@@ -76,18 +76,18 @@ pub(crate) async fn keep_following(
             command = followed.commands.recv() => match command {
                 Some(NodeCommand::EndSessions(principal)) => sessions.revoke(&principal),
                 Some(NodeCommand::Revoke(revocation)) => {
-                    sessions.revoke_ahead(revocation, &|| databases.config());
+                    sessions.apply_early_revocation(revocation, &|| databases.config());
                 }
                 Some(NodeCommand::ListSessions(ask)) => {
                     // Run in a separate task, so that listing sessions cannot delay a revocation.
                     let (sessions, answers) = (Arc::clone(&sessions), followed.answers.clone());
-                    asked.spawn(async move { answers.sessions(listing::list(&sessions, ask).await) });
+                    asked.spawn(async move { answers.sessions(listing::list_sessions(&sessions, ask).await) });
                 }
-                Some(NodeCommand::Drain(said)) => drain.follow(said),
-                Some(NodeCommand::Usage(report)) => usage.hear(&report),
-                Some(NodeCommand::Changes(changes)) => databases.may_run(changes),
+                Some(NodeCommand::Drain(said)) => drain.apply_directive(said),
+                Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
+                Some(NodeCommand::Changes(changes)) => databases.set_approved_changes(changes),
                 Some(NodeCommand::EndSession(order)) => {
-                    followed.answers.ended(listing::end(&sessions, order));
+                    followed.answers.ended(listing::end_session(&sessions, order));
                 }
                 None => return,
             },

@@ -17,7 +17,7 @@ pub(crate) struct InFlightEstimates(Arc<Mutex<HashMap<JointDigest, WeakShared<Es
 
 impl InFlightEstimates {
     /// Returns the in-flight estimate for the digest `what`, or `plan` if there is none.
-    pub(crate) fn share(
+    pub(crate) fn join_or_start(
         &self,
         what: JointDigest,
         plan: impl Future<Output = Option<f64>> + Send + 'static,
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_same_question_is_asked_once_at_a_time() {
+    async fn concurrent_identical_estimates_share_one_query() {
         let (estimates, asked) = (InFlightEstimates::default(), Arc::new(AtomicU32::new(0)));
         let question = |rows: f64| {
             let asked = Arc::clone(&asked);
@@ -52,12 +52,16 @@ mod tests {
             }
         };
         let (one, other) = (JointDigest([1; 32]), JointDigest([2; 32]));
-        let first = estimates.share(one, question(1.0));
-        let same = estimates.share(one, question(2.0));
-        let another = estimates.share(other, question(3.0));
+        let first = estimates.join_or_start(one, question(1.0));
+        let same = estimates.join_or_start(one, question(2.0));
+        let another = estimates.join_or_start(other, question(3.0));
         assert_eq!((same.await, another.await), (Some(1.0), Some(3.0)));
         assert_eq!(first.await, Some(1.0));
         assert_eq!(asked.load(Ordering::Relaxed), 2);
-        assert_eq!(estimates.share(one, question(4.0)).await, Some(4.0), "asked again later");
+        assert_eq!(
+            estimates.join_or_start(one, question(4.0)).await,
+            Some(4.0),
+            "asked again later"
+        );
     }
 }

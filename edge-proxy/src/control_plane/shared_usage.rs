@@ -25,7 +25,7 @@ pub(crate) struct SharedUsage {
     path: PathBuf,
     ledger: Arc<UsageLedger>,
     clock: Clock,
-    known: Mutex<UsageSyncState>,
+    sync_state: Mutex<UsageSyncState>,
     /// Signals that a count cannot wait for the next regular report.
     pub(crate) urgent: Arc<Notify>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct SharedUsage {
 struct UsageSyncState {
     table: UsageTable,
     /// The number of the last change that was reported to the control plane.
-    told: u64,
+    last_reported: u64,
     times: u32,
 }
 
@@ -51,14 +51,14 @@ impl SharedUsage {
         let urgent = Arc::new(Notify::new());
         let signal = Arc::clone(&urgent);
         ledger.on_urgent(move || signal.notify_one());
-        let shared = Self { process, path, ledger, clock, known: Mutex::default(), urgent };
+        let shared = Self { process, path, ledger, clock, sync_state: Mutex::default(), urgent };
         let before =
             files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
                 v1::UsageReport::decode(bytes.unwrap_or_default().as_slice())
                     .map_err(|e| e.to_string())
             });
         match before {
-            Ok(report) => shared.hear(&report),
+            Ok(report) => shared.merge_report(&report),
             Err(error) => {
                 tracing::warn!(%error, "could not load the budget usage that was saved before the restart");
             }
@@ -67,9 +67,9 @@ impl SharedUsage {
     }
 
     /// Merges counts from other processes into the ledger.
-    pub(crate) fn hear(&self, report: &v1::UsageReport) {
+    pub(crate) fn merge_report(&self, report: &v1::UsageReport) {
         let now = (self.clock)();
-        let mut known = self.known.lock();
+        let mut known = self.sync_state.lock();
         if known.table.add(report, now) {
             self.ledger.set_elsewhere(known.table.elsewhere(&self.process), now);
         }
@@ -77,19 +77,19 @@ impl SharedUsage {
 
     /// Saves new local counts to disk, and returns those that the control plane may not have yet.
     /// Returns `None` if there are none.
-    pub(crate) fn report(&self) -> Option<v1::UsageReport> {
+    pub(crate) fn save_and_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
         let counts = self.ledger.counted(now).into_iter().flat_map(|(principal, of, steps)| {
             let wire = |step| wire_count(&self.process, &principal, &of, step);
             steps.into_iter().map(wire).collect::<Vec<_>>()
         });
         let own = v1::UsageReport { counts: counts.collect() };
-        let mut known = self.known.lock();
+        let mut known = self.sync_state.lock();
         let is_new = known.table.add(&own, now);
-        let after = if known.times.is_multiple_of(ALL_EVERY) { 0 } else { known.told };
+        let after = if known.times.is_multiple_of(ALL_EVERY) { 0 } else { known.last_reported };
         known.times = known.times.wrapping_add(1);
         let report = known.table.changes(after, Some(&self.process)).map(|(report, last)| {
-            known.told = last;
+            known.last_reported = last;
             report
         });
         if is_new && let Err(error) = files::write(&self.path, &known.table.all().encode_to_vec()) {
@@ -129,23 +129,23 @@ mod tests {
             (account.bits(NOW), account.of_budget(&budget, NOW).rows)
         };
         let (shared, ledger) = open(dir.path(), "one");
-        assert_eq!(shared.report(), None);
+        assert_eq!(shared.save_and_report(), None);
         ledger.account(&who, NOW).charge_bits(NOW, 900);
         ledger.account(&who, NOW).charge_budget(&budget, NOW, 70, 0);
-        let report = shared.report().expect("counts");
-        assert_eq!(shared.report(), None, "told once");
+        let report = shared.save_and_report().expect("counts");
+        assert_eq!(shared.save_and_report(), None, "told once");
         assert_eq!(told(&ledger), (900, 70));
         drop(shared);
 
         let (again, ledger) = open(dir.path(), "two");
         assert_eq!(told(&ledger), (900, 70), "after a restart");
-        again.hear(&report);
+        again.merge_report(&report);
         assert_eq!(told(&ledger), (900, 70), "told twice, counted once");
 
         let elsewhere = tempfile::tempdir().expect("a directory");
         let (other, ledger) = open(elsewhere.path(), "three");
         assert_eq!(told(&ledger), (0, 0), "control");
-        other.hear(&report);
+        other.merge_report(&report);
         assert_eq!(told(&ledger), (900, 70), "at another edge");
     }
 }

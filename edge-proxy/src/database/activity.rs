@@ -67,7 +67,7 @@ impl Default for DatabaseActivity {
 }
 
 impl DatabaseActivity {
-    pub(super) fn enter(&self) -> DatabaseClient {
+    pub(super) fn register_client(&self) -> DatabaseClient {
         self.0.send_modify(|it| {
             it.clients += 1;
             if it.phase == WatchPhase::Idle {
@@ -81,13 +81,13 @@ impl DatabaseActivity {
         self.0.borrow().phase
     }
 
-    pub(super) async fn reaches(&self, phase: WatchPhase) {
+    pub(super) async fn wait_for_phase(&self, phase: WatchPhase) {
         // This cannot fail, because `self` is a sender.
         let _ = self.0.subscribe().wait_for(|it| it.phase == phase).await;
     }
 
     /// Notes that the watcher is current. Returns true if the database has had no client for `idle_after`, and is now idle.
-    pub(super) fn caught_up(&self, idle_after: Option<Duration>) -> bool {
+    pub(super) fn mark_caught_up(&self, idle_after: Option<Duration>) -> bool {
         let mut is_idle = false;
         self.0.send_modify(|it| {
             is_idle =

@@ -14,11 +14,11 @@ use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_node::Clock;
 
-use super::{DatabaseReadError, ask, only_text};
+use super::{DatabaseReadError, run_query, single_text};
 use crate::database::census::{CensusPorts, ServerCensus};
 use crate::database::sampler_task::TableSamplerHandle;
 use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
-use crate::database::{CONNECT, ColumnClassifierFn, DatabaseView, grants, open};
+use crate::database::{CONNECT, ColumnClassifierFn, DatabaseView, grants, open_internal};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, UpstreamConnection};
 
 /// The number of attempts to read the catalog with all unlocked definitions. After that, it is read
@@ -36,20 +36,20 @@ pub(super) async fn read_catalog(
 ) -> Result<ParsedCatalog, DatabaseReadError> {
     let mut left_out = DefinitionOids::default();
     if !unread.is_empty() {
-        left_out = locked(upstream).await?;
+        left_out = locked_definitions(upstream).await?;
     }
     let mut tries = 0;
     let json = loop {
         let without = (tries < TRIES_MAX).then_some(&left_out);
-        match ask(upstream, &catalog_query_without(without)).await {
-            Ok(rows) => break only_text(rows)?,
+        match run_query(upstream, &catalog_query_without(without)).await {
+            Ok(rows) => break single_text(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
             Err(DatabaseReadError::Query(error))
                 if tries < TRIES_MAX && error.connection_is_usable() =>
             {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
                 tries = if is_timeout(&error) { TRIES_MAX } else { tries + 1 };
-                left_out.extend(locked(upstream).await?);
+                left_out.extend(locked_definitions(upstream).await?);
             }
             Err(error) => return Err(error),
         }
@@ -61,10 +61,10 @@ pub(super) async fn read_catalog(
 }
 
 /// Returns the definitions that reference objects locked by other sessions.
-pub(super) async fn locked(
+pub(super) async fn locked_definitions(
     upstream: &mut UpstreamConnection,
 ) -> Result<DefinitionOids, DatabaseReadError> {
-    Ok(parse_definitions(&only_text(ask(upstream, LOCKED_QUERY).await?)?)?)
+    Ok(parse_definitions(&single_text(run_query(upstream, LOCKED_QUERY).await?)?)?)
 }
 
 fn is_timeout(error: &QueryError) -> bool {
@@ -99,10 +99,10 @@ struct PostgresCatalogSource {
     fingerprint: String,
     /// The definitions that could not be read for the published view.
     unread: DefinitionOids,
-    examination: TableSamplerHandle,
+    sampler: TableSamplerHandle,
     census: Option<ServerCensus>,
     /// The findings' change counter at the time of the published view.
-    looks: u64,
+    findings_revision: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
     grants: grants::PrivilegesByLogin,
     observed: Arc<ServerObservations>,
@@ -110,9 +110,9 @@ struct PostgresCatalogSource {
 
 impl PostgresCatalogSource {
     /// Returns the current view, reloading it if the database has changed.
-    async fn read(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         if let Some(upstream) = self.connection.take() {
-            match self.read_on(upstream).await {
+            match self.poll_database(upstream).await {
                 // A restart or a failover ended the connection since the last poll. A session may be
                 // waiting for this catalog, so connect again now.
                 Err(DatabaseReadError::Query(error)) if !error.connection_is_usable() => {}
@@ -120,18 +120,18 @@ impl PostgresCatalogSource {
             }
         }
         let upstream = self.connect().await?;
-        self.read_on(upstream).await
+        self.poll_database(upstream).await
     }
 
-    async fn read_on(
+    async fn poll_database(
         &mut self,
         mut upstream: UpstreamConnection,
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         let asked = (self.clock)();
-        let view = self.read_from(&mut upstream).await?;
+        let view = self.reload_if_changed(&mut upstream).await?;
         self.observed.as_of.fetch_max(asked.0, Ordering::Relaxed);
         if let Some(census) = &mut self.census
-            && let Err(error) = census.look(&mut upstream, asked).await
+            && let Err(error) = census.poll_if_due(&mut upstream, asked).await
         {
             tracing::warn!(database = %self.database.name, %error, "could not read the server's session count");
             return Ok(view);
@@ -143,39 +143,39 @@ impl PostgresCatalogSource {
 
     async fn connect(&self) -> Result<UpstreamConnection, DatabaseReadError> {
         let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
-        let opened = open(target, &CONNECT, CATALOG_TIMEOUT).await;
+        let opened = open_internal(target, &CONNECT, CATALOG_TIMEOUT).await;
         let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
         self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;
-        let connections = only_text(ask(&mut upstream, CONNECTIONS_QUERY).await?)?;
+        let connections = single_text(run_query(&mut upstream, CONNECTIONS_QUERY).await?)?;
         let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
         self.observed.connections_max.store(connections, Ordering::Relaxed);
         Ok(upstream)
     }
 
-    async fn read_from(
+    async fn reload_if_changed(
         &mut self,
         upstream: &mut UpstreamConnection,
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         // Before the catalog: a change in between then shows as a new fingerprint next time.
         let asked = (self.clock)();
-        let mut fingerprint = only_text(ask(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
-        fingerprint += &grants::fingerprint(upstream, &self.database).await?;
+        let mut fingerprint = single_text(run_query(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
+        fingerprint += &grants::roles_fingerprint(upstream, &self.database).await?;
         // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
         let took = (self.clock)().0.saturating_sub(asked.0);
-        self.observed.took_micros.store(took, Ordering::Relaxed);
+        self.observed.check_micros.store(took, Ordering::Relaxed);
         let known = self.publish.borrow().clone();
         let unchanged = known.clone().filter(|_| fingerprint == self.fingerprint);
         let catalog = match &unchanged {
-            Some(view) => self.read_the_rest(upstream, &view.catalog).await?,
-            None => self.read_anew(upstream, known.as_deref()).await?,
+            Some(view) => self.retry_unread_definitions(upstream, &view.catalog).await?,
+            None => self.reload_catalog(upstream, known.as_deref()).await?,
         };
         self.fingerprint = fingerprint;
-        Ok(self.renew(known, catalog))
+        Ok(self.publish_view(known, catalog))
     }
 
     /// Reloads the catalog after the database has changed.
-    async fn read_anew(
+    async fn reload_catalog(
         &mut self,
         upstream: &mut UpstreamConnection,
         known: Option<&DatabaseView>,
@@ -188,24 +188,24 @@ impl PostgresCatalogSource {
         let versions = &reading.catalog.implicit_code().versions;
         let has_new_code =
             known.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
-        if has_new_code && self.observed.ddl.are_read() {
-            drop(self.observed.ddl.begin());
+        if has_new_code && self.observed.ddl.is_catalog_current() {
+            drop(self.observed.ddl.mark_ending());
         }
-        self.grants = grants::read(upstream, &self.database).await?;
+        self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.unread;
         let catalog = Arc::new(reading.catalog);
-        self.examination.look_into(&catalog, wait).await;
+        self.sampler.sample_catalog(&catalog, wait).await;
         Ok(catalog)
     }
 
     /// Retries the definitions that could not be read earlier. Returns the same catalog if none has
     /// become readable.
-    async fn read_the_rest(
+    async fn retry_unread_definitions(
         &mut self,
         upstream: &mut UpstreamConnection,
         catalog: &Arc<Catalog>,
     ) -> Result<Arc<Catalog>, DatabaseReadError> {
-        if self.unread.is_empty() || self.unread.is_subset(&locked(upstream).await?) {
+        if self.unread.is_empty() || self.unread.is_subset(&locked_definitions(upstream).await?) {
             return Ok(Arc::clone(catalog));
         }
         let reading = read_catalog(upstream, Some(Arc::clone(catalog)), &self.unread).await?;
@@ -214,24 +214,24 @@ impl PostgresCatalogSource {
         }
         self.unread = reading.unread;
         let catalog = Arc::new(reading.catalog);
-        self.examination.look_into(&catalog, LOOK_WAIT_MAX).await;
+        self.sampler.sample_catalog(&catalog, LOOK_WAIT_MAX).await;
         Ok(catalog)
     }
 
     /// Publishes a view of `catalog` with the current findings. Returns the previous view if
     /// nothing has changed.
-    fn renew(
+    fn publish_view(
         &mut self,
         known: Option<Arc<DatabaseView>>,
         catalog: Arc<Catalog>,
     ) -> Arc<DatabaseView> {
-        let looks = self.examination.looks();
+        let looks = self.sampler.revision();
         let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
-        if let Some(view) = same.clone().filter(|_| looks == self.looks) {
+        if let Some(view) = same.clone().filter(|_| looks == self.findings_revision) {
             return view;
         }
-        self.looks = looks;
-        let (mut findings, is_classified) = self.examination.of(&catalog);
+        self.findings_revision = looks;
+        let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
         propagate_tags(&mut findings, &catalog);
         // Unchanged findings must not create a new view, which would invalidate results cached for
         // the old one.
@@ -262,7 +262,7 @@ impl DatabaseWatch {
         idle_after: Option<Duration>,
     ) -> Self {
         Self::spawn(database.name.clone(), idle_after, |publish, observed| PostgresCatalogSource {
-            examination: TableSamplerHandle::start(
+            sampler: TableSamplerHandle::start(
                 database.clone(),
                 Arc::clone(&credentials),
                 classifier,
@@ -275,7 +275,7 @@ impl DatabaseWatch {
             connection: None,
             fingerprint: String::new(),
             unread: DefinitionOids::default(),
-            looks: 0,
+            findings_revision: 0,
             publish,
             grants: grants::PrivilegesByLogin::new(),
             observed,
@@ -285,28 +285,28 @@ impl DatabaseWatch {
 
 impl CatalogSource for PostgresCatalogSource {
     async fn current_view(&mut self) -> Result<Arc<DatabaseView>, String> {
-        self.read().await.map_err(|error| error.to_string())
+        self.refresh_view().await.map_err(|error| error.to_string())
     }
 
     async fn wait_for_findings(&mut self) {
-        self.examination.goes_on().await;
+        self.sampler.wait_for_findings().await;
     }
 
     fn is_sampled(&self) -> bool {
-        self.examination.is_done()
+        self.sampler.is_done()
     }
 
     async fn disconnect(&mut self) {
-        self.examination.disconnect();
+        self.sampler.disconnect();
         if let Some(mut upstream) = self.connection.take() {
             if let Some(census) = &mut self.census {
-                census.suspend(&mut upstream, (self.clock)()).await;
+                census.record_before_idle(&mut upstream, (self.clock)()).await;
             }
             upstream.close().await;
         }
     }
 
     async fn start_sampling(&mut self, catalog: &Arc<Catalog>) {
-        self.examination.look_into(catalog, Duration::ZERO).await;
+        self.sampler.sample_catalog(catalog, Duration::ZERO).await;
     }
 }

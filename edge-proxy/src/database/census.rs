@@ -9,7 +9,7 @@ use writ_audit::{LoginRole, RecordBody, ServerDatabase, ServerRoles, ServerSessi
 use writ_model::Timestamp;
 use writ_model::config::{Database, LoginKind};
 
-use super::{DatabaseReadError, ask};
+use super::{DatabaseReadError, run_query};
 use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, opened_name};
 
 /// The longest delay between a server accepting a session and counting it in its statistics.
@@ -40,7 +40,7 @@ pub struct CensusPorts {
     /// The time at which this process started counting the connections that it opens.
     pub process_since: Timestamp,
     /// The interval between queries to a server.
-    pub every: Duration,
+    pub interval: Duration,
 }
 
 /// The periodic session and role census of one database.
@@ -50,22 +50,22 @@ pub(super) struct ServerCensus {
     credentials: Arc<CredentialSources>,
     /// Recent values of this process's connection count, oldest first. The front is the newest
     /// value that the server must already have counted.
-    before: VecDeque<(Timestamp, u64)>,
-    asked: Option<Timestamp>,
+    opened_history: VecDeque<(Timestamp, u64)>,
+    last_polled: Option<Timestamp>,
     /// The roles that were last recorded, and when.
     roles: Option<(Timestamp, ServerRoles)>,
 }
 
-fn is_over(since: Timestamp, now: Timestamp, wait: Duration) -> bool {
+fn has_elapsed(since: Timestamp, now: Timestamp, wait: Duration) -> bool {
     u128::from(now.0.abs_diff(since.0)) >= wait.as_micros()
 }
 
-fn text(row: &ResultRow, at: usize) -> Option<&str> {
+fn text_column(row: &ResultRow, at: usize) -> Option<&str> {
     std::str::from_utf8(row.get(at)?.as_deref()?).ok()
 }
 
-fn time(row: &ResultRow, at: usize) -> Option<Timestamp> {
-    text(row, at)?.parse().ok().map(Timestamp)
+fn timestamp_column(row: &ResultRow, at: usize) -> Option<Timestamp> {
+    text_column(row, at)?.parse().ok().map(Timestamp)
 }
 
 impl ServerCensus {
@@ -75,64 +75,74 @@ impl ServerCensus {
         credentials: Arc<CredentialSources>,
     ) -> Self {
         let (before, asked, roles) = Default::default();
-        Self { ports, database, credentials, before, asked, roles }
+        Self { ports, database, credentials, opened_history: before, last_polled: asked, roles }
     }
 
     /// Queries the server and records the result, if a census is due.
-    pub(super) async fn look(
+    pub(super) async fn poll_if_due(
         &mut self,
         upstream: &mut UpstreamConnection,
         now: Timestamp,
     ) -> Result<(), DatabaseReadError> {
-        let place =
-            place(&self.database, &opened_name(&upstream.cancel_key.server, &self.database.dbname));
-        let count = self.credentials.opened.at(&place.server);
-        self.before.push_back((now, count.opened()));
-        while self.before.get(1).is_some_and(|(at, _)| is_over(*at, now, COUNTED_WITHIN)) {
-            self.before.pop_front();
+        let place = server_database(
+            &self.database,
+            &opened_name(&upstream.cancel_key.server, &self.database.dbname),
+        );
+        let count = self.credentials.connection_counts.counter_for(&place.server);
+        self.opened_history.push_back((now, count.opened()));
+        while self
+            .opened_history
+            .get(1)
+            .is_some_and(|(at, _)| has_elapsed(*at, now, COUNTED_WITHIN))
+        {
+            self.opened_history.pop_front();
         }
-        if self.asked.is_some_and(|asked| !is_over(asked, now, self.ports.every)) {
+        if self.last_polled.is_some_and(|asked| !has_elapsed(asked, now, self.ports.interval)) {
             return Ok(());
         }
-        let rows = ask(upstream, SESSIONS).await?;
+        let rows = run_query(upstream, SESSIONS).await?;
         let row = rows.first();
         let sessions = ServerSessions {
             place: place.clone(),
-            counted: row.and_then(|row| text(row, 0)?.parse().ok()),
-            counted_since: row.and_then(|row| time(row, 1)),
+            counted: row.and_then(|row| text_column(row, 0)?.parse().ok()),
+            counted_since: row.and_then(|row| timestamp_column(row, 1)),
             process_since: self.ports.process_since,
-            opened: self.before.front().map_or(0, |(_, opened)| *opened),
+            opened: self.opened_history.front().map_or(0, |(_, opened)| *opened),
             opened_max: count.opened_max(),
             is_last: false,
         };
         if (self.ports.records)(RecordBody::ServerSessions(sessions)) {
-            self.asked = Some(now);
-            self.roles(upstream, place, now).await?;
+            self.last_polled = Some(now);
+            self.record_roles(upstream, place, now).await?;
         }
         Ok(())
     }
 
     /// Records a last reading before the edge disconnects, so that its silence is not taken for a crash.
-    pub(super) async fn suspend(&mut self, upstream: &mut UpstreamConnection, now: Timestamp) {
-        self.asked = None;
+    pub(super) async fn record_before_idle(
+        &mut self,
+        upstream: &mut UpstreamConnection,
+        now: Timestamp,
+    ) {
+        self.last_polled = None;
         // The counter is cumulative, so the next reading covers a failed one.
-        let _ = self.look(upstream, now).await;
-        self.asked = None;
-        end(&self.ports, &self.database, &self.credentials);
+        let _ = self.poll_if_due(upstream, now).await;
+        self.last_polled = None;
+        record_census_end(&self.ports, &self.database, &self.credentials);
     }
 
-    async fn roles(
+    async fn record_roles(
         &mut self,
         upstream: &mut UpstreamConnection,
         place: ServerDatabase,
         now: Timestamp,
     ) -> Result<(), DatabaseReadError> {
-        let rows = ask(upstream, ROLES).await?;
-        let is = |row: &ResultRow, at: usize| text(row, at) == Some("t");
+        let rows = run_query(upstream, ROLES).await?;
+        let is = |row: &ResultRow, at: usize| text_column(row, at) == Some("t");
         let role = |row: &ResultRow| LoginRole {
-            name: text(row, 0).unwrap_or_default().to_owned(),
+            name: text_column(row, 0).unwrap_or_default().to_owned(),
             superuser: is(row, 2),
-            valid_until: time(row, 3),
+            valid_until: timestamp_column(row, 3),
         };
         let limited =
             LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
@@ -147,7 +157,7 @@ impl ServerCensus {
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
         let is_told = |(at, told): &(Timestamp, ServerRoles)| {
-            *told == roles && !is_over(*at, now, ROLES_EVERY)
+            *told == roles && !has_elapsed(*at, now, ROLES_EVERY)
         };
         if !self.roles.as_ref().is_some_and(is_told)
             && (self.ports.records)(RecordBody::ServerRoles(roles.clone()))
@@ -158,7 +168,7 @@ impl ServerCensus {
     }
 }
 
-fn place(database: &Database, server: &str) -> ServerDatabase {
+fn server_database(database: &Database, server: &str) -> ServerDatabase {
     ServerDatabase {
         database: database.name.clone(),
         environment: database.environment.clone(),
@@ -167,10 +177,14 @@ fn place(database: &Database, server: &str) -> ServerDatabase {
 }
 
 /// Records, for each server of a database, that this process opens no more connections to it.
-pub(crate) fn end(ports: &CensusPorts, database: &Database, credentials: &CredentialSources) {
+pub(crate) fn record_census_end(
+    ports: &CensusPorts,
+    database: &Database,
+    credentials: &CredentialSources,
+) {
     for server in database.servers().unwrap_or_default() {
-        let place = place(database, &opened_name(&server, &database.dbname));
-        let count = credentials.opened.at(&place.server);
+        let place = server_database(database, &opened_name(&server, &database.dbname));
+        let count = credentials.connection_counts.counter_for(&place.server);
         (ports.records)(RecordBody::ServerSessions(ServerSessions {
             place,
             counted: None,

@@ -57,13 +57,13 @@ impl ValueDetector for SensitiveValueDetector {
 
 /// Returns a classifier that tags columns by their name, type and sampled values.
 #[must_use]
-pub fn port() -> ColumnClassifierFn {
-    Arc::new(|tables: &[TableSample]| tables.iter().flat_map(table).collect())
+pub fn column_classifier() -> ColumnClassifierFn {
+    Arc::new(|tables: &[TableSample]| tables.iter().flat_map(classify_columns).collect())
 }
 
-fn table(table: &TableSample) -> Vec<ColumnClassification> {
+fn classify_columns(table: &TableSample) -> Vec<ColumnClassification> {
     let samples: Vec<ColumnSample> =
-        table.columns.iter().map(|column| sample(table, column)).collect();
+        table.columns.iter().map(|column| column_sample(table, column)).collect();
     classify_table(&samples)
         .into_iter()
         .map(|finding| ColumnClassification {
@@ -76,7 +76,7 @@ fn table(table: &TableSample) -> Vec<ColumnClassification> {
         .collect()
 }
 
-fn sample(table: &TableSample, column: &SampledColumn) -> ColumnSample {
+fn column_sample(table: &TableSample, column: &SampledColumn) -> ColumnSample {
     ColumnSample {
         column: ColumnRef {
             schema: table.schema.clone(),

@@ -10,27 +10,27 @@ use writ_edge_postgres::gate::CatalogFreshness;
 #[derive(Debug, Default)]
 pub struct DdlTracker {
     /// Number of DDL transactions that are committing or rolling back now.
-    open: AtomicU64,
+    ending: AtomicU64,
     /// Number of DDL transactions that have finished.
-    changed: AtomicU64,
+    finished: AtomicU64,
     /// The value of `changed` when loading of the cached catalog began.
-    read: AtomicU64,
+    loaded: AtomicU64,
 }
 
 impl DdlTracker {
     /// Returns true if the cached catalog reflects every finished DDL transaction.
     #[must_use]
-    pub fn are_read(&self) -> bool {
-        self.changed.load(Ordering::Acquire) == self.read.load(Ordering::Acquire)
+    pub fn is_catalog_current(&self) -> bool {
+        self.finished.load(Ordering::Acquire) == self.loaded.load(Ordering::Acquire)
     }
 
     /// Returns the state of the cached catalog relative to DDL. `own` is true if one of the ending
     /// transactions is the caller's.
     #[must_use]
-    pub fn now(&self, own: bool) -> CatalogFreshness {
-        if !self.are_read() {
+    pub fn freshness(&self, own: bool) -> CatalogFreshness {
+        if !self.is_catalog_current() {
             CatalogFreshness::Changed
-        } else if self.open.load(Ordering::Acquire) > u64::from(own) {
+        } else if self.ending.load(Ordering::Acquire) > u64::from(own) {
             CatalogFreshness::Changing
         } else {
             CatalogFreshness::Known
@@ -39,21 +39,21 @@ impl DdlTracker {
 
     /// Marks a DDL transaction as ending, until the guard is dropped.
     #[must_use]
-    pub fn begin(self: &Arc<Self>) -> DdlGuard {
-        self.open.fetch_add(1, Ordering::AcqRel);
+    pub fn mark_ending(self: &Arc<Self>) -> DdlGuard {
+        self.ending.fetch_add(1, Ordering::AcqRel);
         DdlGuard(Arc::clone(self))
     }
 
     /// Returns the number of finished DDL transactions. Call this before loading the catalog, and
-    /// pass the result to [`DdlTracker::note_read`] afterwards.
+    /// pass the result to [`DdlTracker::mark_loaded`] afterwards.
     #[must_use]
-    pub fn changed(&self) -> u64 {
-        self.changed.load(Ordering::Acquire)
+    pub fn finished_count(&self) -> u64 {
+        self.finished.load(Ordering::Acquire)
     }
 
     /// Records that the cached catalog reflects the first `changed` DDL transactions.
-    pub fn note_read(&self, changed: u64) {
-        self.read.fetch_max(changed, Ordering::AcqRel);
+    pub fn mark_loaded(&self, changed: u64) {
+        self.loaded.fetch_max(changed, Ordering::AcqRel);
     }
 }
 
@@ -64,8 +64,8 @@ pub struct DdlGuard(Arc<DdlTracker>);
 impl Drop for DdlGuard {
     fn drop(&mut self) {
         // Increment first, so that the transaction is always visible in at least one counter.
-        self.0.changed.fetch_add(1, Ordering::AcqRel);
-        self.0.open.fetch_sub(1, Ordering::AcqRel);
+        self.0.finished.fetch_add(1, Ordering::AcqRel);
+        self.0.ending.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -74,22 +74,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_known_once_the_catalog_was_read_after_it() {
+    fn catalog_is_fresh_only_if_loaded_after_the_ddl_finished() {
         let all = Arc::new(DdlTracker::default());
-        assert_eq!(all.now(false), CatalogFreshness::Known);
-        let (one, other) = (all.begin(), all.begin());
-        assert_eq!(all.now(false), CatalogFreshness::Changing);
-        assert_eq!(all.now(true), CatalogFreshness::Changing, "the other one's");
-        let before = all.changed();
+        assert_eq!(all.freshness(false), CatalogFreshness::Known);
+        let (one, other) = (all.mark_ending(), all.mark_ending());
+        assert_eq!(all.freshness(false), CatalogFreshness::Changing);
+        assert_eq!(all.freshness(true), CatalogFreshness::Changing, "the other one's");
+        let before = all.finished_count();
         drop(one);
         // This reading began too early.
-        all.note_read(before);
-        assert_eq!(all.now(false), CatalogFreshness::Changed);
-        all.note_read(all.changed());
-        assert_eq!(all.now(false), CatalogFreshness::Changing);
-        assert_eq!(all.now(true), CatalogFreshness::Known, "one's own");
+        all.mark_loaded(before);
+        assert_eq!(all.freshness(false), CatalogFreshness::Changed);
+        all.mark_loaded(all.finished_count());
+        assert_eq!(all.freshness(false), CatalogFreshness::Changing);
+        assert_eq!(all.freshness(true), CatalogFreshness::Known, "one's own");
         drop(other);
-        all.note_read(all.changed());
-        assert_eq!(all.now(false), CatalogFreshness::Known);
+        all.mark_loaded(all.finished_count());
+        assert_eq!(all.freshness(false), CatalogFreshness::Known);
     }
 }

@@ -16,8 +16,8 @@ use writ_model::approval::impact::{DryRunResult, RowCounts};
 use writ_model::text::format_thousands;
 use writ_model::{Catalog, JointDigest, PrincipalId};
 
-use super::estimate::{EstimateRequest, begin_as, planned_rows};
-use super::{CONNECT, DatabaseReadError, ask, open};
+use super::estimate::{EstimateRequest, planned_rows, session_context_sql};
+use super::{CONNECT, DatabaseReadError, open_internal, run_query};
 use crate::upstream::{ConnectTarget, QueryError, QueryParameters, UpstreamConnection};
 
 /// The `statement_timeout` of a dry run.
@@ -50,12 +50,12 @@ type RecentDryRuns = VecDeque<(PrincipalId, Instant, Duration)>;
 #[derive(Default)]
 pub(crate) struct DryRuns {
     shared: Mutex<HashMap<DryRunKey, Weak<OnceCell<DryRunResult>>>>,
-    turn: tokio::sync::Mutex<RecentDryRuns>,
+    recent: tokio::sync::Mutex<RecentDryRuns>,
 }
 
 impl DryRuns {
     /// Returns the place for a request's result. It may already have one.
-    pub(crate) fn share(&self, request: &DryRunRequest) -> SharedDryRun {
+    pub(crate) fn result_slot(&self, request: &DryRunRequest) -> SharedDryRun {
         let mut shared = self.shared.lock();
         shared.retain(|_, result| result.strong_count() > 0);
         let known = shared.entry((request.digest, request.is_recheck)).or_default();
@@ -74,7 +74,7 @@ impl DryRuns {
         (principal, catalog): (&PrincipalId, &Catalog),
         request: &DryRunRequest,
     ) -> DryRunResult {
-        let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.turn.lock()).await else {
+        let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.recent.lock()).await else {
             return DryRunResult::not_measured("too many dry runs are waiting for this database");
         };
         recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
@@ -86,10 +86,10 @@ impl DryRuns {
         }
         let began = Instant::now();
         let work = async {
-            let mut upstream = open(target, &CONNECT, TIME_MAX).await?;
-            let result = measure(&mut upstream, (principal, catalog), request).await;
+            let mut upstream = open_internal(target, &CONNECT, TIME_MAX).await?;
+            let result = measure_impact(&mut upstream, (principal, catalog), request).await;
             // Closing would roll back too, but the locks must be gone before anybody is asked.
-            let _ = ask(&mut upstream, "ROLLBACK").await;
+            let _ = run_query(&mut upstream, "ROLLBACK").await;
             upstream.close().await;
             result
         };
@@ -97,12 +97,12 @@ impl DryRuns {
             .await
             .unwrap_or(Err(DatabaseReadError::Silent));
         recent.push_back((principal.clone(), Instant::now(), began.elapsed()));
-        result.unwrap_or_else(|error| DryRunResult::not_measured(reason(&error)))
+        result.unwrap_or_else(|error| DryRunResult::not_measured(failure_reason(&error)))
     }
 }
 
 /// Describes a failure. The server's message is left out, because it can quote rows.
-fn reason(error: &DatabaseReadError) -> String {
+fn failure_reason(error: &DatabaseReadError) -> String {
     let DatabaseReadError::Query(QueryError::Server(said)) = error else {
         tracing::warn!(%error, "a dry run could not reach the database");
         return "the database did not answer".to_owned();
@@ -117,14 +117,14 @@ fn reason(error: &DatabaseReadError) -> String {
     }
 }
 
-async fn measure(
+async fn measure_impact(
     upstream: &mut UpstreamConnection,
     (principal, catalog): (&PrincipalId, &Catalog),
     request: &DryRunRequest,
 ) -> Result<DryRunResult, DatabaseReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
     for obstacle in obstacles {
-        if !ask(upstream, &obstacle.query).await?.is_empty() {
+        if !run_query(upstream, &obstacle.query).await?.is_empty() {
             return Ok(DryRunResult::not_measured(obstacle.reason));
         }
     }
@@ -142,28 +142,29 @@ async fn measure(
     };
     let strings =
         format!("SET LOCAL standard_conforming_strings = {}", names.standard_conforming_strings);
-    ask(upstream, &format!("BEGIN READ WRITE; {}; {strings}", begin_as(session))).await?;
+    run_query(upstream, &format!("BEGIN READ WRITE; {}; {strings}", session_context_sql(session)))
+        .await?;
     let plan = upstream.query_with(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
     if planned_rows(plan)? > f64::from(ROWS_MAX) {
         let reason =
             format!("the planner expects more than {} rows", format_thousands(ROWS_MAX.into()));
         return Ok(DryRunResult::not_measured(reason));
     }
-    let Some(before) = row_counts(upstream, catalog).await? else {
+    let Some(before) = read_row_counts(upstream, catalog).await? else {
         return Ok(DryRunResult::not_measured("track_counts is off in the database"));
     };
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
     upstream.query_with(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters).await?;
-    ask(upstream, RUN_DEFERRED).await?;
-    let after = row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
+    run_query(upstream, RUN_DEFERRED).await?;
+    let after = read_row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
     Ok(DryRunResult::Measured { tables: after.excess_over(&before) })
 }
 
-async fn row_counts(
+async fn read_row_counts(
     upstream: &mut UpstreamConnection,
     catalog: &Catalog,
 ) -> Result<Option<RowCounts>, DatabaseReadError> {
-    let rows = ask(upstream, ROW_COUNTS_QUERY).await?;
+    let rows = run_query(upstream, ROW_COUNTS_QUERY).await?;
     let row: Vec<Option<&[u8]>> = rows.iter().flatten().map(Option::as_deref).collect();
     Ok(parse_row_counts(&row, catalog))
 }

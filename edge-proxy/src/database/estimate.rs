@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use writ_model::PrincipalId;
 
-use super::{DatabaseReadError, ask, only_text, open, quoted};
+use super::{DatabaseReadError, open_internal, quote_ident, run_query, single_text};
 use crate::upstream::{ConnectLimits, ConnectTarget, QueryParameters, ResultRow};
 
 /// The `statement_timeout` for planning.
@@ -36,7 +36,7 @@ pub struct EstimateRequest<'a> {
 ///
 /// Returns `None` on a timeout or if the statement cannot be planned, such as DDL or a statement on
 /// a session's temporary tables.
-pub async fn estimate(
+pub async fn estimate_rows(
     target: impl Into<ConnectTarget<'_>>,
     request: EstimateRequest<'_>,
 ) -> Option<f64> {
@@ -61,7 +61,7 @@ pub async fn expected_rows(
 ) -> Option<u64> {
     let target = target.into();
     let rows = match parameters {
-        0 => estimate(target, request).await,
+        0 => estimate_rows(target, request).await,
         // More than a Bind message has room for: nobody will ever execute it.
         count if count > PARAMETERS_MAX => None,
         count => {
@@ -80,16 +80,17 @@ async fn explain_generic(
     count: u32,
 ) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
-    let mut upstream = open(target, &limits, STATEMENT_TIMEOUT).await?;
-    let path = begin_as(request);
+    let mut upstream = open_internal(target, &limits, STATEMENT_TIMEOUT).await?;
+    let path = session_context_sql(request);
     let generic = "SET LOCAL plan_cache_mode = force_generic_plan";
-    ask(&mut upstream, &format!("BEGIN READ ONLY; {path}; {generic}")).await?;
+    run_query(&mut upstream, &format!("BEGIN READ ONLY; {path}; {generic}")).await?;
     // As an extended query, so that a second statement would be refused and not run.
     let prepare = format!("PREPARE writ_estimate AS {}", request.sql);
     upstream.query_with(&prepare, QueryParameters::default()).await?;
     let nulls = vec!["NULL"; usize::try_from(count).unwrap_or(usize::MAX)].join(", ");
     let rows =
-        ask(&mut upstream, &format!("EXPLAIN (FORMAT JSON) EXECUTE writ_estimate ({nulls})")).await;
+        run_query(&mut upstream, &format!("EXPLAIN (FORMAT JSON) EXECUTE writ_estimate ({nulls})"))
+            .await;
     upstream.close().await;
     planned_rows(rows?)
 }
@@ -99,8 +100,8 @@ async fn explain(
     request: EstimateRequest<'_>,
 ) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
-    let mut upstream = open(target, &limits, STATEMENT_TIMEOUT).await?;
-    ask(&mut upstream, &format!("BEGIN READ ONLY; {}", begin_as(request))).await?;
+    let mut upstream = open_internal(target, &limits, STATEMENT_TIMEOUT).await?;
+    run_query(&mut upstream, &format!("BEGIN READ ONLY; {}", session_context_sql(request))).await?;
     // Always as an extended query: PostgreSQL then refuses a second statement, which would not be explained but run.
     let sql = format!("EXPLAIN (FORMAT JSON) {}", request.sql);
     let rows = upstream.query_with(&sql, request.parameters).await;
@@ -109,7 +110,7 @@ async fn explain(
 }
 
 pub(super) fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
-    let json = only_text(rows)?;
+    let json = single_text(rows)?;
     let explained: Vec<ExplainOutput> =
         serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
     let plan = &explained.first().ok_or(DatabaseReadError::Shape)?.plan;
@@ -118,21 +119,21 @@ pub(super) fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadErro
 
 /// Returns SQL that sets the session's search path, principal and role. Names then resolve as in the
 /// session, row security shows the same rows, and planning runs no code as another role.
-pub(super) fn begin_as(request: EstimateRequest<'_>) -> String {
+pub(super) fn session_context_sql(request: EstimateRequest<'_>) -> String {
     let principal = request.principal.to_string().replace('\\', "\\\\").replace('\'', "''");
-    let path = set_search_path(request.search_path);
+    let path = search_path_sql(request.search_path);
     let session = format!("{path}; SET LOCAL writ.principal = E'{principal}'");
     match request.role {
-        Some(role) => format!("{session}; SET LOCAL ROLE {}", quoted(role)),
+        Some(role) => format!("{session}; SET LOCAL ROLE {}", quote_ident(role)),
         None => session,
     }
 }
 
 /// Returns SQL that sets the search path. Temporary schemas belong to another session and are
 /// omitted.
-fn set_search_path(schemas: &[String]) -> String {
+fn search_path_sql(schemas: &[String]) -> String {
     let schemas = schemas.iter().filter(|schema| !schema.starts_with("pg_temp"));
-    let mut list: Vec<String> = schemas.map(|schema| quoted(schema)).collect();
+    let mut list: Vec<String> = schemas.map(|schema| quote_ident(schema)).collect();
     if list.is_empty() {
         list.push("pg_catalog".to_owned());
     }
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_count_wherever_they_are_in_the_plan() {
+    fn estimate_counts_rows_modified_inside_a_cte() {
         let reads = r#"[{"Plan":{"Node Type":"Seq Scan","Plan Rows":7}}]"#;
         assert_eq!(rows(reads), None);
         let with = r#"[{"Plan":{"Node Type":"CTE Scan","Plan Rows":3,"Plans":[
@@ -193,10 +194,10 @@ mod tests {
     }
 
     #[test]
-    fn schemas_are_quoted_and_others_temporary_ones_left_out() {
+    fn search_path_sql_quotes_schemas_and_omits_temporary_ones() {
         let path = ["pg_temp_3", "pg_catalog", "a\"; DROP"].map(str::to_owned);
-        let set = set_search_path(&path);
+        let set = search_path_sql(&path);
         assert_eq!(set, r#"SET LOCAL search_path = "pg_catalog", "a""; DROP""#);
-        assert_eq!(set_search_path(&[]), "SET LOCAL search_path = pg_catalog");
+        assert_eq!(search_path_sql(&[]), "SET LOCAL search_path = pg_catalog");
     }
 }

@@ -12,7 +12,7 @@ use writ_edge_postgres::policy_gate::hardening::{
 use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_model::config::{Database, LoginKind};
 
-use super::{DatabaseReadError, ask, only_text, open_reader};
+use super::{DatabaseReadError, open_reader, run_query, single_text};
 use crate::upstream::{ConnectTarget, QueryError, UpstreamConnection};
 
 /// The time during which a repair is not repeated if it had no effect, or if somebody undid a grant. Two edges
@@ -26,15 +26,15 @@ const CONFLICTS: [&str; 4] = ["55P03", "40P01", "57014", "XX000"];
 pub(crate) type PrivilegesByLogin = BTreeMap<LoginKind, Arc<RolePrivileges>>;
 
 /// Reads the privileges of the database's limited roles.
-pub(super) async fn read(
+pub(super) async fn read_privileges(
     upstream: &mut UpstreamConnection,
     database: &Database,
 ) -> Result<PrivilegesByLogin, DatabaseReadError> {
     let mut all = PrivilegesByLogin::new();
     for kind in LoginKind::LIMITED {
         let Some(login) = database.limited_login(kind) else { continue };
-        let json = only_text(
-            ask(upstream, &privileges_query(&login.username, &database.username)).await?,
+        let json = single_text(
+            run_query(upstream, &privileges_query(&login.username, &database.username)).await?,
         )?;
         all.insert(
             kind,
@@ -45,13 +45,13 @@ pub(super) async fn read(
 }
 
 /// Returns a value that changes with the attributes and memberships of the database's limited roles.
-pub(super) async fn fingerprint(
+pub(super) async fn roles_fingerprint(
     upstream: &mut UpstreamConnection,
     database: &Database,
 ) -> Result<String, DatabaseReadError> {
     let mut all = String::new();
     for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited_login(kind)) {
-        all += &only_text(ask(upstream, &role_fingerprint_query(&login.username)).await?)?;
+        all += &single_text(run_query(upstream, &role_fingerprint_query(&login.username)).await?)?;
     }
     Ok(all)
 }
@@ -59,7 +59,7 @@ pub(super) async fn fingerprint(
 type Repairs = Vec<(LoginKind, RelationRepair)>;
 
 /// Returns the repairs that the roles need. Analyzing the views can take a while.
-async fn needed(state: &Arc<DatabaseState>) -> Repairs {
+async fn needed_repairs(state: &Arc<DatabaseState>) -> Repairs {
     let state = Arc::clone(state);
     let compare = move || {
         let readable = ReadableColumns::new(&state.catalog, state.sensitive());
@@ -82,7 +82,7 @@ struct Attempt {
     has_worked: bool,
 }
 
-/// The outcome of [`GrantKeeper::repair`].
+/// The outcome of [`GrantKeeper::repair_privileges`].
 #[derive(Debug, Default)]
 pub(super) struct RepairOutcome {
     /// True if a privilege may have changed.
@@ -103,7 +103,7 @@ impl GrantKeeper {
     /// Corrects the privileges that differ from `state`. Returns `None` if that was already done.
     ///
     /// An edge whose configuration may be outdated (`is_current` is false) only makes the first grants on a relation.
-    pub(super) async fn repair(
+    pub(super) async fn repair_privileges(
         &mut self,
         target: ConnectTarget<'_>,
         state: &Arc<DatabaseState>,
@@ -114,7 +114,7 @@ impl GrantKeeper {
         {
             return None;
         }
-        let (needed, mut outcome) = (needed(state).await, RepairOutcome::default());
+        let (needed, mut outcome) = (needed_repairs(state).await, RepairOutcome::default());
         let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
         self.attempts
             .iter_mut()
@@ -136,7 +136,7 @@ impl GrantKeeper {
             .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPEAT_AFTER);
         self.settled = (due.is_empty() && is_current).then(|| Arc::clone(state));
         if !due.is_empty() {
-            match self.run(target, due).await {
+            match self.run_repairs(target, due).await {
                 Ok(has_run) => outcome.has_run = has_run,
                 Err(error) => {
                     tracing::warn!(database = %target.database.name, %error, "could not update the privileges of a role")
@@ -147,17 +147,17 @@ impl GrantKeeper {
     }
 
     /// Runs each repair in a transaction of its own. Returns true if any got as far as the server could take it.
-    async fn run(
+    async fn run_repairs(
         &mut self,
         target: ConnectTarget<'_>,
         repairs: Repairs,
     ) -> Result<bool, DatabaseReadError> {
         let (mut upstream, mut has_run) = (open_reader(target).await?, false);
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
-            match ask(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
+            match run_query(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
                 Ok(_) => {}
                 Err(DatabaseReadError::Query(QueryError::Server(said))) => {
-                    ask(&mut upstream, "ROLLBACK").await?;
+                    run_query(&mut upstream, "ROLLBACK").await?;
                     if CONFLICTS.contains(&said.sqlstate.as_str()) {
                         continue;
                     }

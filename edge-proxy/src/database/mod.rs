@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use activity::{DatabaseClient, WatchSettings};
-pub(crate) use census::end as end_census;
+pub(crate) use census::record_census_end as end_census;
 pub use census::{AuditRecordSink, CensusPorts};
-pub use estimate::{EstimateRequest, estimate, expected_rows};
+pub use estimate::{EstimateRequest, estimate_rows, expected_rows};
 pub use watch::DatabaseWatch;
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER, ColumnClassification};
@@ -124,7 +124,7 @@ enum DatabaseReadError {
 ///
 /// The settings are startup parameters. A `SET` would stay behind on a pooler's server connection and break its next client.
 /// Client sessions depend on startup parameters too, so a server that does not apply them is refused.
-async fn open(
+async fn open_internal(
     target: ConnectTarget<'_>,
     limits: &ConnectLimits,
     statement_timeout: Duration,
@@ -148,7 +148,7 @@ async fn open(
         connected => connected?,
     };
     let applied = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
-    if only_text(ask(&mut upstream, applied).await?)? != "on" {
+    if single_text(run_query(&mut upstream, applied).await?)? != "on" {
         upstream.close().await;
         return Err(DatabaseReadError::Pooler);
     }
@@ -157,12 +157,12 @@ async fn open(
 
 /// Opens a session that reads a database.
 async fn open_reader(target: ConnectTarget<'_>) -> Result<UpstreamConnection, DatabaseReadError> {
-    open(target, &CONNECT, STATEMENT_TIMEOUT).await
+    open_internal(target, &CONNECT, STATEMENT_TIMEOUT).await
 }
 
 /// Runs one simple query with a timeout. After an error, drop the connection unless the error
 /// reports it as usable.
-async fn ask(
+async fn run_query(
     upstream: &mut UpstreamConnection,
     sql: &str,
 ) -> Result<Vec<ResultRow>, DatabaseReadError> {
@@ -173,13 +173,13 @@ async fn ask(
 }
 
 /// Returns the text value of a result that has exactly one row and one column.
-fn only_text(rows: Vec<ResultRow>) -> Result<String, DatabaseReadError> {
+fn single_text(rows: Vec<ResultRow>) -> Result<String, DatabaseReadError> {
     let [row]: [ResultRow; 1] = rows.try_into().map_err(|_| DatabaseReadError::Shape)?;
     let [value]: [Option<Vec<u8>>; 1] = row.try_into().map_err(|_| DatabaseReadError::Shape)?;
     String::from_utf8(value.ok_or(DatabaseReadError::Shape)?).map_err(|_| DatabaseReadError::Shape)
 }
 
 /// Returns `name` as a quoted identifier.
-fn quoted(name: &str) -> String {
+fn quote_ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

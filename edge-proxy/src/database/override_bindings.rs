@@ -13,7 +13,7 @@ use writ_node::{read_file, write_file};
 #[derive(Debug, Default)]
 pub struct OverrideBindingStore {
     file: Option<PathBuf>,
-    meant: OverrideBindings,
+    bindings: OverrideBindings,
 }
 
 impl OverrideBindingStore {
@@ -31,27 +31,27 @@ impl OverrideBindingStore {
             tracing::warn!(%database, %error, "could not load the column bindings of classification overrides; matching them by current column name");
             Vec::new()
         });
-        Self { file: Some(file), meant: known.into_iter().collect() }
+        Self { file: Some(file), bindings: known.into_iter().collect() }
     }
 
     /// Calls [`OverrideBindings::follow_renames`], and saves the bindings if they changed.
-    pub fn follow(
+    pub fn follow_renames(
         &mut self,
         known: &[ColumnClassification],
         now: &Catalog,
     ) -> Vec<ColumnClassification> {
-        let before = self.meant.clone();
-        let all = self.meant.follow_renames(known, now);
-        if let Some(file) = self.file.as_ref().filter(|_| self.meant != before)
-            && let Err(error) = self.keep(file)
+        let before = self.bindings.clone();
+        let all = self.bindings.follow_renames(known, now);
+        if let Some(file) = self.file.as_ref().filter(|_| self.bindings != before)
+            && let Err(error) = self.save(file)
         {
             tracing::error!(%error, "could not save the column bindings of classification overrides; after a restart they will be matched by column name");
         }
         all
     }
 
-    fn keep(&self, file: &Path) -> Result<(), String> {
-        let all: Vec<_> = self.meant.iter().collect();
+    fn save(&self, file: &Path) -> Result<(), String> {
+        let all: Vec<_> = self.bindings.iter().collect();
         let bytes = serde_json::to_vec(&all).map_err(|error| error.to_string())?;
         write_file(file, &bytes).map_err(|error| error.to_string())
     }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_process_knows_which_column_was_meant() {
+    fn override_follows_its_renamed_column_across_a_restart() {
         let dir = tempfile::tempdir().expect("a directory");
         let shop: DatabaseName = "shop".parse().expect("a name");
         let harmless = [ColumnClassification {
@@ -109,16 +109,18 @@ mod tests {
         };
         let before = catalog(["note", "ssn"]);
         assert_eq!(
-            names(OverrideBindingStore::open(dir.path(), &shop).follow(&harmless, &before)),
+            names(OverrideBindingStore::open(dir.path(), &shop).follow_renames(&harmless, &before)),
             ["note"]
         );
         let swapped = catalog(["colour", "note"]);
         assert_eq!(
-            names(OverrideBindingStore::open(dir.path(), &shop).follow(&harmless, &swapped)),
+            names(
+                OverrideBindingStore::open(dir.path(), &shop).follow_renames(&harmless, &swapped)
+            ),
             ["colour"]
         );
         assert_eq!(
-            names(OverrideBindingStore::default().follow(&harmless, &swapped)),
+            names(OverrideBindingStore::default().follow_renames(&harmless, &swapped)),
             ["note"],
             "control"
         );

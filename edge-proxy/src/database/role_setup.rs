@@ -5,7 +5,7 @@ use std::time::Duration;
 use writ_model::config::{CredentialRef, Database, LimitedLogin, UpstreamTls};
 use writ_model::credential::CloudCredential;
 
-use super::{CONNECT, DatabaseReadError, open};
+use super::{CONNECT, DatabaseReadError, open_internal};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, read_password};
 
 /// The time that the script may take. It grants each column of each table.
@@ -24,7 +24,7 @@ pub enum RoleSetupError {
 
 /// Runs `script` as the login of `admin`, and gives each role the password that its credential source has.
 /// Then checks that each role can log in.
-pub async fn apply(
+pub async fn set_up_roles(
     admin: &Database,
     credentials: &CredentialSources,
     script: &str,
@@ -43,7 +43,7 @@ pub async fn apply(
         plain_sql += &plain;
     }
     let mut upstream =
-        open(ConnectTarget { database: admin, credentials }, &CONNECT, SCRIPT_TIME_MAX)
+        open_internal(ConnectTarget { database: admin, credentials }, &CONNECT, SCRIPT_TIME_MAX)
             .await
             .map_err(failed)?;
     let mut done = upstream.query(&sql).await;
@@ -69,7 +69,8 @@ pub async fn apply(
         Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
     }
     for database in &entries {
-        let opened = open(ConnectTarget { database, credentials }, &CONNECT, SCRIPT_TIME_MAX).await;
+        let opened =
+            open_internal(ConnectTarget { database, credentials }, &CONNECT, SCRIPT_TIME_MAX).await;
         let refused = |error| {
             RoleSetupError::Failed(format!(
                 "{} cannot log in; check pg_hba.conf: {error}",
@@ -83,7 +84,7 @@ pub async fn apply(
 
 /// Returns the statement that lets a role log in: with a hash, which keeps the password out of the server's log, and without.
 async fn login_statements(target: ConnectTarget<'_>) -> Result<[String; 2], DatabaseReadError> {
-    let role = super::quoted(&target.database.username);
+    let role = super::quote_ident(&target.database.username);
     Ok(match target.database.credential {
         CredentialRef::Cloud(CloudCredential::RdsIam(_)) => {
             [(); 2].map(|()| format!("GRANT rds_iam TO {role};"))

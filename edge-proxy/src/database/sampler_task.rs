@@ -11,7 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use writ_model::Catalog;
 use writ_model::config::{ColumnClassification, Database};
 
-use super::sample::{DatabaseFindings, look_into};
+use super::sample::{DatabaseFindings, sample_due_tables};
 use super::table_growth::RowCounts;
 use super::{ColumnClassifierFn, DatabaseReadError, open_reader};
 use crate::upstream::{ConnectTarget, CredentialSources, UpstreamConnection};
@@ -55,16 +55,16 @@ impl TableSamplerHandle {
             classifier,
             connection: None,
             findings: Arc::clone(&findings),
-            wanted,
+            catalogs: wanted,
             done: tell,
-            looked_at_empty: Instant::now(),
+            empty_sampled_at: Instant::now(),
         };
         Self { findings, catalogs, done, task: tokio::spawn(examiner.run()) }
     }
 
     /// Starts sampling the tables of a new catalog, and waits up to `wait` for it to finish.
     /// Sampling continues after the timeout.
-    pub(super) async fn look_into(&mut self, catalog: &Arc<Catalog>, wait: Duration) {
+    pub(super) async fn sample_catalog(&mut self, catalog: &Arc<Catalog>, wait: Duration) {
         self.catalogs.send_replace(Some(Arc::clone(catalog)));
         let is_it =
             |done: &SampledCatalog| done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
@@ -83,20 +83,20 @@ impl TableSamplerHandle {
     }
 
     /// Waits until there are new findings. Never returns if the task has ended.
-    pub(super) async fn goes_on(&mut self) {
+    pub(super) async fn wait_for_findings(&mut self) {
         if self.done.changed().await.is_err() {
             std::future::pending().await
         }
     }
 
     /// Returns a counter that increases whenever the findings may have changed.
-    pub(super) fn looks(&self) -> u64 {
-        self.findings.lock().looks()
+    pub(super) fn revision(&self) -> u64 {
+        self.findings.lock().revision()
     }
 
     /// Returns the findings for a catalog's tables, and whether all of them have been sampled.
-    pub(super) fn of(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
-        self.findings.lock().of(catalog)
+    pub(super) fn findings_for(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
+        self.findings.lock().for_catalog(catalog)
     }
 }
 
@@ -107,9 +107,9 @@ struct TableSamplerTask {
     classifier: ColumnClassifierFn,
     connection: Option<UpstreamConnection>,
     findings: Arc<Mutex<DatabaseFindings>>,
-    wanted: watch::Receiver<SampledCatalog>,
+    catalogs: watch::Receiver<SampledCatalog>,
     done: watch::Sender<SampledCatalog>,
-    looked_at_empty: Instant,
+    empty_sampled_at: Instant,
 }
 
 impl TableSamplerTask {
@@ -120,15 +120,15 @@ impl TableSamplerTask {
         loop {
             let is_tick = tokio::select! {
                 _ = ticks.tick() => true,
-                wanted = self.wanted.changed() => match wanted {
+                wanted = self.catalogs.changed() => match wanted {
                     Ok(()) => false,
                     Err(_) => return,
                 },
             };
-            let Some(catalog) = self.wanted.borrow_and_update().clone() else {
+            let Some(catalog) = self.catalogs.borrow_and_update().clone() else {
                 self.done.send_if_modified(|it| it.take().is_some());
                 if let Some(upstream) = self.connection.take() {
-                    self.findings.lock().note_empty();
+                    self.findings.lock().schedule_empty_tables();
                     upstream.close().await;
                 }
                 continue;
@@ -136,9 +136,9 @@ impl TableSamplerTask {
             let is_tick = is_tick || self.done.borrow().is_none();
             // The connection may have been lost while idle, so retry once on a new one.
             let was_open = self.connection.is_some();
-            let mut looked = self.look(&catalog, is_tick).await;
+            let mut looked = self.run_sampling_round(&catalog, is_tick).await;
             if looked.is_err() && was_open {
-                looked = self.look(&catalog, is_tick).await;
+                looked = self.run_sampling_round(&catalog, is_tick).await;
             }
             if let Err(error) = &looked
                 && !trouble
@@ -150,7 +150,7 @@ impl TableSamplerTask {
         }
     }
 
-    async fn look(
+    async fn run_sampling_round(
         &mut self,
         catalog: &Arc<Catalog>,
         is_tick: bool,
@@ -163,22 +163,27 @@ impl TableSamplerTask {
                 open_reader(target).await?
             }
         };
-        let before = self.findings.lock().looks();
+        let before = self.findings.lock().revision();
         if is_tick {
-            let counts = RowCounts::ask(&mut upstream).await?;
-            self.findings.lock().note_growth(&counts, catalog, self.done.borrow().is_none());
+            let counts = RowCounts::fetch(&mut upstream).await?;
+            self.findings.lock().schedule_grown_tables(
+                &counts,
+                catalog,
+                self.done.borrow().is_none(),
+            );
         }
-        if self.looked_at_empty.elapsed() >= EMPTY_TABLES_AGAIN {
-            self.looked_at_empty = Instant::now();
-            self.findings.lock().note_empty();
+        if self.empty_sampled_at.elapsed() >= EMPTY_TABLES_AGAIN {
+            self.empty_sampled_at = Instant::now();
+            self.findings.lock().schedule_empty_tables();
         }
-        let wanted = &self.wanted;
+        let wanted = &self.catalogs;
         let is_over = || wanted.has_changed().unwrap_or(true);
-        look_into(&self.findings, &mut upstream, catalog, &self.classifier, is_over).await?;
+        sample_due_tables(&self.findings, &mut upstream, catalog, &self.classifier, is_over)
+            .await?;
         // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(upstream);
-        if !self.wanted.has_changed().unwrap_or(true) {
-            let looks = self.findings.lock().looks();
+        if !self.catalogs.has_changed().unwrap_or(true) {
+            let looks = self.findings.lock().revision();
             self.done.send_if_modified(|done| {
                 let is_new = !done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
                 *done = Some(Arc::clone(catalog));

@@ -26,7 +26,7 @@ pub(crate) async fn connect(
     let name = served.database().name.as_str();
     let failed = |reason: String| {
         tracing::warn!(database = name, %reason, "could not connect a session to the database");
-        unreachable(name)
+        unreachable_refusal(name)
     };
     let is_named = |kind: &LoginKind| {
         parameters.iter().any(|(name, value)| name == LOGIN && value.starts_with(kind.as_str()))
@@ -34,12 +34,12 @@ pub(crate) async fn connect(
     let login = LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main);
     let target = served
         .session_target(login)
-        .ok_or_else(|| unusable_role(served, login, "is not configured"))?;
+        .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
     let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
         .await
         .map_err(|e| match e {
             ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
-                not_acting(name, &server.to_string())
+                assume_role_refusal(name, &server.to_string())
             }
             // The server rejected the value of one of the client's startup parameters.
             ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
@@ -49,8 +49,8 @@ pub(crate) async fn connect(
                     "correct or remove the startup parameter",
                 )
             }
-            error if login != LoginKind::Main && error.is_everywhere() => {
-                cannot_log_in(served, login, &error.to_string())
+            error if login != LoginKind::Main && error.affects_all_servers() => {
+                login_failed_refusal(served, login, &error.to_string())
             }
             other => failed(other.to_string()),
         })?;
@@ -59,7 +59,7 @@ pub(crate) async fn connect(
         if let Some((_, user)) = upstream.parameters.iter().find(|(name, user)| {
             name == "session_authorization" && !target.database.logs_in_as(user)
         }) {
-            return Err(cannot_log_in(
+            return Err(login_failed_refusal(
                 served,
                 login,
                 &format!(
@@ -72,7 +72,7 @@ pub(crate) async fn connect(
             let [kind, object] = [kind, object].map(|it| String::from_utf8_lossy(it).into_owned());
             let (what, _) = RoleFault { kind, object }.describe();
             upstream.close().await;
-            return Err(unusable_role(
+            return Err(unusable_role_refusal(
                 served,
                 login,
                 &format!("{what}, so it would not protect masked columns"),
@@ -87,7 +87,7 @@ pub(crate) async fn connect(
 }
 
 /// Returns the error for a session that could not get a pooled connection.
-pub(crate) fn no_connection(
+pub(crate) fn pool_acquire_refusal(
     served: &DatabaseHandle,
     error: AcquireError<ClientRefusal>,
 ) -> ClientRefusal {
@@ -106,10 +106,10 @@ pub(crate) fn no_connection(
 }
 
 /// Returns the error for a database whose catalog has not been loaded yet.
-pub(crate) fn not_ready(served: &DatabaseHandle) -> ClientRefusal {
+pub(crate) fn not_ready_refusal(served: &DatabaseHandle) -> ClientRefusal {
     let database = served.database().name.as_str();
     if !served.watch().is_behind_pooler() {
-        return unreachable(database);
+        return unreachable_refusal(database);
     }
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
@@ -118,7 +118,7 @@ pub(crate) fn not_ready(served: &DatabaseHandle) -> ClientRefusal {
     )
 }
 
-pub(crate) fn unreachable(database: &str) -> ClientRefusal {
+pub(crate) fn unreachable_refusal(database: &str) -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!("the database {database} cannot be reached from this edge"),
@@ -127,7 +127,7 @@ pub(crate) fn unreachable(database: &str) -> ClientRefusal {
 }
 
 /// Logs and returns the error for a session that cannot assume its role.
-pub(crate) fn not_acting(database: &str, reason: &str) -> ClientRefusal {
+pub(crate) fn assume_role_refusal(database: &str, reason: &str) -> ClientRefusal {
     tracing::warn!(database, reason, "a session could not act as its role");
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
@@ -136,7 +136,7 @@ pub(crate) fn not_acting(database: &str, reason: &str) -> ClientRefusal {
     )
 }
 
-pub(crate) fn cannot_log_in(
+pub(crate) fn login_failed_refusal(
     served: &DatabaseHandle,
     login: LoginKind,
     reason: &str,
@@ -147,11 +147,11 @@ pub(crate) fn cannot_log_in(
         "the {} cannot log in",
         login.as_str()
     );
-    unusable_role(served, login, "cannot log in")
+    unusable_role_refusal(served, login, "cannot log in")
 }
 
 /// Returns the error for a session whose limited role has a `problem`. There is no fallback to the main login.
-pub(crate) fn unusable_role(
+pub(crate) fn unusable_role_refusal(
     served: &DatabaseHandle,
     login: LoginKind,
     problem: &str,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use writ_model::Catalog;
 
-use super::{DatabaseReadError, ask};
+use super::{DatabaseReadError, run_query};
 use crate::upstream::{ResultRow, UpstreamConnection};
 
 /// The minimum delay before a table that has grown is sampled again. The delay doubles with each
@@ -54,18 +54,20 @@ pub(super) struct RowCounts {
 
 impl RowCounts {
     /// Reads the statistics from the server.
-    pub(super) async fn ask(upstream: &mut UpstreamConnection) -> Result<Self, DatabaseReadError> {
-        let rows = ask(upstream, ROWS_QUERY).await?;
+    pub(super) async fn fetch(
+        upstream: &mut UpstreamConnection,
+    ) -> Result<Self, DatabaseReadError> {
+        let rows = run_query(upstream, ROWS_QUERY).await?;
         let is_standby = rows.first().and_then(|row| row.get(3)?.as_deref()) == Some(b"1");
         Ok(Self {
-            by_oid: rows.iter().filter_map(count).collect(),
+            by_oid: rows.iter().filter_map(parse_stats_row).collect(),
             is_standby,
             resets: rows.first().and_then(|row| row.get(4)?.clone()),
         })
     }
 
     /// Returns the statistics of a relation, including its partitions and inheritance children.
-    pub(super) fn of(&self, catalog: &Catalog, oid: u32) -> TableRowStats {
+    pub(super) fn stats_for(&self, catalog: &Catalog, oid: u32) -> TableRowStats {
         let mut sum = TableRowStats::default();
         let mut open = vec![oid];
         // Each relation once, however often it inherits.
@@ -83,7 +85,7 @@ impl RowCounts {
     }
 }
 
-fn count(row: &ResultRow) -> Option<(u32, TableRowStats)> {
+fn parse_stats_row(row: &ResultRow) -> Option<(u32, TableRowStats)> {
     let number =
         |at: usize| std::str::from_utf8(row.get(at)?.as_deref()?).ok()?.parse::<u64>().ok();
     Some((u32::try_from(number(0)?).ok()?, TableRowStats { written: number(1)?, live: number(2)? }))
@@ -92,13 +94,13 @@ fn count(row: &ResultRow) -> Option<(u32, TableRowStats)> {
 /// The time and table size of the last sample, used to schedule the next one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SampleSchedule {
-    at: Instant,
+    sampled_at: Instant,
     /// The number of rows written before the sample.
     written: u64,
     /// The number of rows in the table at that time.
     rows: u64,
     /// The number of consecutive samples that changed no finding.
-    quiet: u32,
+    unchanged_samples: u32,
     /// True if an unmasked text column had no values. Any write may give it some.
     pub(super) has_empty_column: bool,
 }
@@ -108,17 +110,23 @@ impl SampleSchedule {
     pub(super) fn new(rows: TableRowStats, sampled: usize) -> Self {
         let sampled = u64::try_from(sampled).unwrap_or(u64::MAX);
         let (written, rows) = (rows.written, rows.live.max(sampled));
-        Self { at: Instant::now(), written, rows, quiet: 0, has_empty_column: false }
+        Self {
+            sampled_at: Instant::now(),
+            written,
+            rows,
+            unchanged_samples: 0,
+            has_empty_column: false,
+        }
     }
 
     /// Increases the backoff, because this sample changed none of the findings of `before`.
-    pub(super) fn after(self, before: &Self) -> Self {
-        Self { quiet: before.quiet.saturating_add(1), ..self }
+    pub(super) fn back_off_from(self, before: &Self) -> Self {
+        Self { unchanged_samples: before.unchanged_samples.saturating_add(1), ..self }
     }
 
     /// Returns the time of the sample.
-    pub(super) fn at(&self) -> Instant {
-        self.at
+    pub(super) fn sampled_at(&self) -> Instant {
+        self.sampled_at
     }
 
     /// Returns the number of rows in the table at the time of the sample.
@@ -127,39 +135,43 @@ impl SampleSchedule {
     }
 
     /// Restarts and increases the backoff after a failed attempt to sample again.
-    pub(super) fn put_off(self) -> Self {
-        Self { at: Instant::now(), quiet: self.quiet.saturating_add(1), ..self }
+    pub(super) fn postpone(self) -> Self {
+        Self {
+            sampled_at: Instant::now(),
+            unchanged_samples: self.unchanged_samples.saturating_add(1),
+            ..self
+        }
     }
 
     /// Returns true if the backoff has elapsed.
-    pub(super) fn is_worth_another(&self) -> bool {
-        self.at.elapsed() >= self.wait()
+    pub(super) fn has_backoff_elapsed(&self) -> bool {
+        self.sampled_at.elapsed() >= self.backoff()
     }
 
     /// Returns true if the table has changed enough to be sampled again. A standby does not tell, so
     /// a sample that says little about some column is repeated there after each backoff.
-    pub(super) fn is_outgrown(&self, now: TableRowStats, is_standby: bool) -> bool {
+    pub(super) fn needs_resample(&self, now: TableRowStats, is_standby: bool) -> bool {
         let says_little = self.has_empty_column || self.rows < SETTLED_ROWS_MIN;
-        self.is_outgrown_after(now, self.at.elapsed())
-            || (is_standby && says_little && self.is_worth_another())
+        self.needs_resample_after(now, self.sampled_at.elapsed())
+            || (is_standby && says_little && self.has_backoff_elapsed())
     }
 
-    /// Like [`Self::is_outgrown`], without a backoff.
-    pub(super) fn may_be_outgrown(&self, now: TableRowStats) -> bool {
-        self.is_outgrown_after(now, Duration::MAX) || now.written < self.written
+    /// Like [`Self::needs_resample`], without a backoff.
+    pub(super) fn may_need_resample(&self, now: TableRowStats) -> bool {
+        self.needs_resample_after(now, Duration::MAX) || now.written < self.written
     }
 
     /// Returns true if the backoff has elapsed and at least as many rows were written since the
     /// sample as the table had then. At least half of the current rows are then new. If a column was
     /// empty, one written row is enough.
-    fn is_outgrown_after(&self, now: TableRowStats, passed: Duration) -> bool {
+    fn needs_resample_after(&self, now: TableRowStats, passed: Duration) -> bool {
         // A crash resets the server's statistics.
         let since = now.written.checked_sub(self.written).unwrap_or(now.written);
-        since > 0 && (since >= self.rows || self.has_empty_column) && passed >= self.wait()
+        since > 0 && (since >= self.rows || self.has_empty_column) && passed >= self.backoff()
     }
 
-    fn wait(&self) -> Duration {
-        AGAIN_AFTER.saturating_mul(1 << self.quiet.min(10)).min(AGAIN_AFTER_MAX)
+    fn backoff(&self) -> Duration {
+        AGAIN_AFTER.saturating_mul(1 << self.unchanged_samples.min(10)).min(AGAIN_AFTER_MAX)
     }
 }
 
@@ -172,38 +184,44 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_outgrown_when_it_has_doubled() {
+    fn table_is_resampled_when_it_has_doubled() {
         let look = SampleSchedule::new(rows(20, 20), 20);
-        let outgrown = |written, live| look.is_outgrown_after(rows(written, live), AGAIN_AFTER);
+        let outgrown = |written, live| look.needs_resample_after(rows(written, live), AGAIN_AFTER);
         assert!(outgrown(520, 520));
         assert!(outgrown(40, 20), "all rows were updated");
         let many = SampleSchedule::new(rows(1_000, 20), 20);
-        assert!(many.is_outgrown_after(rows(30, 30), AGAIN_AFTER), "the statistics began anew");
+        assert!(many.needs_resample_after(rows(30, 30), AGAIN_AFTER), "the statistics began anew");
         assert!(!outgrown(39, 39) && !outgrown(20, 20));
-        assert!(!look.is_outgrown_after(rows(520, 520), AGAIN_AFTER / 2));
+        assert!(!look.needs_resample_after(rows(520, 520), AGAIN_AFTER / 2));
         let empty = SampleSchedule::new(rows(0, 0), 0);
-        assert!(empty.is_outgrown_after(rows(1, 1), AGAIN_AFTER));
-        assert!(!empty.is_outgrown_after(rows(0, 0), AGAIN_AFTER));
+        assert!(empty.needs_resample_after(rows(1, 1), AGAIN_AFTER));
+        assert!(!empty.needs_resample_after(rows(0, 0), AGAIN_AFTER));
     }
 
     #[test]
     fn an_empty_column_is_sampled_again_after_any_write_and_always_on_a_standby() {
         let at = Instant::now() - AGAIN_AFTER;
-        let full = SampleSchedule { at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
+        let full =
+            SampleSchedule { sampled_at: at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
         let partly_empty = SampleSchedule { has_empty_column: true, ..full };
         let (same, one_more) = (rows(5_000, 5_000), rows(5_001, 5_001));
-        assert!(partly_empty.is_outgrown(one_more, false) && partly_empty.is_outgrown(same, true));
-        assert!(!partly_empty.is_outgrown(same, false), "control: nothing was written");
-        assert!(!full.is_outgrown(one_more, false) && !full.is_outgrown(same, true), "control");
+        assert!(
+            partly_empty.needs_resample(one_more, false) && partly_empty.needs_resample(same, true)
+        );
+        assert!(!partly_empty.needs_resample(same, false), "control: nothing was written");
+        assert!(
+            !full.needs_resample(one_more, false) && !full.needs_resample(same, true),
+            "control"
+        );
     }
 
     #[test]
-    fn looks_that_change_nothing_become_rare() {
+    fn resampling_backs_off_while_findings_stay_the_same() {
         let mut look = SampleSchedule::new(rows(10, 10), 10);
         for _ in 0..40 {
-            look = SampleSchedule::new(rows(10, 10), 10).after(&look);
+            look = SampleSchedule::new(rows(10, 10), 10).back_off_from(&look);
         }
-        assert!(!look.is_outgrown_after(rows(1_000, 10), AGAIN_AFTER_MAX / 2));
-        assert!(look.is_outgrown_after(rows(1_000, 10), AGAIN_AFTER_MAX));
+        assert!(!look.needs_resample_after(rows(1_000, 10), AGAIN_AFTER_MAX / 2));
+        assert!(look.needs_resample_after(rows(1_000, 10), AGAIN_AFTER_MAX));
     }
 }

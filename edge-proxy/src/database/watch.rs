@@ -33,7 +33,7 @@ const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(45);
 #[derive(Debug, Default)]
 pub(super) struct ServerObservations {
     pub(super) as_of: AtomicI64,
-    pub(super) took_micros: AtomicI64,
+    pub(super) check_micros: AtomicI64,
     pub(super) connections_max: AtomicUsize,
     pub(super) is_behind_pooler: AtomicBool,
     pub(super) ddl: Arc<DdlTracker>,
@@ -86,8 +86,8 @@ impl DatabaseWatch {
 
     /// Counts a client. If the database was idle, the watcher starts to catch up.
     #[must_use]
-    pub fn client(&self) -> DatabaseClient {
-        self.observed.activity.enter()
+    pub fn register_client(&self) -> DatabaseClient {
+        self.observed.activity.register_client()
     }
 
     /// Returns false if the view may be outdated, because the database was idle.
@@ -97,10 +97,10 @@ impl DatabaseWatch {
 
     /// Waits until the view has all changes from the time in which the database was idle. Returns false on timeout.
     pub(super) async fn catch_up(&self) -> bool {
-        let _client = self.client();
+        let _client = self.register_client();
         tokio::time::timeout(
             CATCH_UP_WAIT_MAX,
-            self.observed.activity.reaches(WatchPhase::Watching),
+            self.observed.activity.wait_for_phase(WatchPhase::Watching),
         )
         .await
         .is_ok()
@@ -120,8 +120,8 @@ impl DatabaseWatch {
 
     /// Returns the duration of the last check for catalog changes.
     #[must_use]
-    pub fn look_takes(&self) -> DurationMs {
-        Timestamp(self.observed.took_micros.load(Ordering::Relaxed)).since(Timestamp(0))
+    pub fn check_duration(&self) -> DurationMs {
+        Timestamp(self.observed.check_micros.load(Ordering::Relaxed)).since(Timestamp(0))
     }
 
     /// Returns how many connections the server allows the edge's login; 0 until it has been reached.
@@ -138,14 +138,14 @@ impl DatabaseWatch {
 
     /// Returns the error of the last attempt to read the database, if that failed.
     #[must_use]
-    pub fn error(&self) -> Option<String> {
+    pub fn last_error(&self) -> Option<String> {
         self.observed.error.lock().clone()
     }
 
     /// Returns a view that is at least as new as this call. Calls that arrive during a read share
     /// the next read.
     pub async fn refresh(&self) -> Result<Arc<DatabaseView>, String> {
-        let _client = self.client();
+        let _client = self.register_client();
         let (reply, answer) = oneshot::channel();
         let gone = |_| "the database is no longer being watched".to_owned();
         let answer = async {
@@ -161,7 +161,7 @@ impl DatabaseWatch {
 }
 
 /// Returns the pause between two checks of a catalog that is too large to check every second.
-fn longer_pause(catalog: &Catalog) -> Option<Duration> {
+fn large_catalog_interval(catalog: &Catalog) -> Option<Duration> {
     let columns: usize = catalog.relations().iter().map(|relation| relation.columns.len()).sum();
     let pause = POLL_EVERY * u32::try_from(columns).unwrap_or(u32::MAX) / COLUMNS_PER_POLL;
     (pause > POLL_EVERY).then(|| pause.min(POLL_EVERY_MAX))
@@ -213,7 +213,9 @@ impl<S: CatalogSource> WatchTask<S> {
             }
             let is_sampled = self.source.is_sampled();
             let answer = self.source.current_view().await;
-            if let Some(pause) = answer.as_ref().ok().and_then(|view| longer_pause(&view.catalog)) {
+            if let Some(pause) =
+                answer.as_ref().ok().and_then(|view| large_catalog_interval(&view.catalog))
+            {
                 ticks.reset_after(pause);
             }
             let now = answer.as_ref().err().cloned();
@@ -230,11 +232,11 @@ impl<S: CatalogSource> WatchTask<S> {
             }
             if let Ok(view) = answer
                 && is_sampled
-                && self.observed.activity.caught_up(idle_after)
+                && self.observed.activity.mark_caught_up(idle_after)
             {
                 tracing::info!(database = %self.database, "the database has no clients; disconnecting");
                 self.source.disconnect().await;
-                self.observed.activity.reaches(WatchPhase::CatchingUp).await;
+                self.observed.activity.wait_for_phase(WatchPhase::CatchingUp).await;
                 // E3: tables may have been filled meanwhile.
                 self.source.start_sampling(&view.catalog).await;
                 ticks.reset_immediately();

@@ -13,6 +13,6 @@ use writ_model::login::LoginOptions;
 /// (C6).
 pub(crate) type CurrentConfigFn<'a> = &'a (dyn Fn() -> Option<Arc<EdgeConfig>> + Sync);
 
-pub(crate) fn logins(config: &EdgeConfig) -> Option<&LoginOptions> {
+pub(crate) fn login_options(config: &EdgeConfig) -> Option<&LoginOptions> {
     config.environment.as_ref().map(|environment| &environment.logins)
 }

@@ -8,12 +8,12 @@ use writ_model::{Actor, AuthenticationFacts, Delegation, PrincipalId, Timestamp}
 use writ_node::token::VerifiedToken;
 
 use crate::identity::client_certificates::ClientCas;
-use crate::identity::logins;
+use crate::identity::login_options;
 
 /// The verified identity of a client. Only an engine's authenticator creates one.
 pub struct VerifiedIdentity {
     method: LoginMethod,
-    by: PresentedCredential,
+    credential: PresentedCredential,
 }
 
 /// The credential that a client presented, with the actor as of the login.
@@ -29,16 +29,16 @@ pub(crate) enum PresentedCredential {
 
 impl VerifiedIdentity {
     pub(crate) fn new(by: PresentedCredential, method: LoginMethod) -> Self {
-        Self { method, by }
+        Self { method, credential: by }
     }
 
     #[cfg(test)]
-    pub(crate) fn of_test(actor: Actor) -> Self {
+    pub(crate) fn for_test(actor: Actor) -> Self {
         Self::new(PresentedCredential::Password(actor), LoginMethod::Scram)
     }
 
     fn actor(&self) -> &Actor {
-        match &self.by {
+        match &self.credential {
             PresentedCredential::Token(token) => token.actor(),
             PresentedCredential::Password(actor) | PresentedCredential::Certificate(actor, ..) => {
                 actor
@@ -58,7 +58,7 @@ impl VerifiedIdentity {
 
     /// Returns the facts of the login, if the client's token comes from single sign-on.
     pub(crate) fn authentication(&self) -> Option<&AuthenticationFacts> {
-        match &self.by {
+        match &self.credential {
             PresentedCredential::Token(token) => token.authentication(),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
         }
@@ -66,7 +66,7 @@ impl VerifiedIdentity {
 
     /// Returns the delegation, if the client's token is for one.
     pub(crate) fn delegation(&self) -> Option<&Delegation> {
-        match &self.by {
+        match &self.credential {
             PresentedCredential::Token(token) => token.delegation(),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
         }
@@ -74,8 +74,8 @@ impl VerifiedIdentity {
 
     /// Returns true if the client's access depends on `id`: the client is that principal, acts on
     /// its behalf, or has a token that it issued.
-    pub(crate) fn rests_on(&self, id: &PrincipalId) -> bool {
-        let issued_by = match &self.by {
+    pub(crate) fn depends_on(&self, id: &PrincipalId) -> bool {
+        let issued_by = match &self.credential {
             PresentedCredential::Token(token) => token.issued_by(),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
         };
@@ -84,8 +84,8 @@ impl VerifiedIdentity {
 
     /// Returns every id whose revocation ends this session: the principals that it depends on, and
     /// its token.
-    pub(crate) fn grounds(&self) -> impl Iterator<Item = String> {
-        let token = match &self.by {
+    pub(crate) fn revocation_ids(&self) -> impl Iterator<Item = String> {
+        let token = match &self.credential {
             PresentedCredential::Token(token) => Some(token),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
         };
@@ -95,14 +95,15 @@ impl VerifiedIdentity {
     }
 
     /// Returns true if the credential is still valid under `config`.
-    pub(crate) fn stands(&self, config: &EdgeConfig) -> bool {
-        self.may_act(config) && self.is_trusted(client_cas(config).as_ref())
+    pub(crate) fn is_valid_under(&self, config: &EdgeConfig) -> bool {
+        self.are_principals_active(config)
+            && self.is_certificate_trusted(client_cas(config).as_ref())
     }
 
     /// Returns true if every principal that the session depends on may still act. A principal that
     /// was disabled since the login fails this check, even if it was enabled again.
-    pub(crate) fn may_act(&self, config: &EdgeConfig) -> bool {
-        if let PresentedCredential::Token(token) = &self.by {
+    pub(crate) fn are_principals_active(&self, config: &EdgeConfig) -> bool {
+        if let PresentedCredential::Token(token) = &self.credential {
             return token.stands(config).is_ok();
         }
         let now = config.actor(self.principal());
@@ -111,10 +112,10 @@ impl VerifiedIdentity {
 
     /// Returns true if `cas` trusts the client's certificate, or if the client used another
     /// credential.
-    pub(crate) fn is_trusted(&self, cas: Option<&ClientCas>) -> bool {
-        match &self.by {
+    pub(crate) fn is_certificate_trusted(&self, cas: Option<&ClientCas>) -> bool {
+        match &self.credential {
             PresentedCredential::Certificate(_, shown, at) => {
-                cas.is_some_and(|cas| cas.would_let_in(shown, *at))
+                cas.is_some_and(|cas| cas.accepts_chain_at(shown, *at))
             }
             PresentedCredential::Token(_) | PresentedCredential::Password(_) => true,
         }
@@ -123,8 +124,8 @@ impl VerifiedIdentity {
 
 /// Returns the CAs that are trusted for client certificates, or `None` if there are no usable ones.
 pub(crate) fn client_cas(config: &EdgeConfig) -> Option<ClientCas> {
-    let rule = logins(config)?.certificates.as_ref()?;
-    ClientCas::of(rule).ok()
+    let rule = login_options(config)?.certificates.as_ref()?;
+    ClientCas::from_rule(rule).ok()
 }
 
 #[cfg(test)]
@@ -138,9 +139,9 @@ mod tests {
     use writ_node::token::{Audience, TokenClaims, TokenVerifier, issue};
 
     use super::*;
-    use crate::identity::client_certificates::tests::{Issuer, ca, issued, params};
+    use crate::identity::client_certificates::tests::{Issuer, ca, issue_cert, params};
     use crate::open_sessions::mailbox::EventReceiver;
-    use crate::open_sessions::registry::testing::{config, reach, take_in};
+    use crate::open_sessions::registry::testing::{config, register_unchecked, session_handle};
     use crate::open_sessions::registry::{SessionEvent, SessionRegistration, SessionRegistry};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
@@ -149,13 +150,13 @@ mod tests {
         "service:robot".parse().expect("an id")
     }
 
-    fn opened(
+    fn open_session(
         sessions: &Arc<SessionRegistry>,
         by: PresentedCredential,
     ) -> (SessionRegistration, EventReceiver) {
-        let (mut reach, incoming) = reach("service:robot", "s", &[0; 4]);
-        reach.proven = Arc::new(VerifiedIdentity::new(by, LoginMethod::Token));
-        (take_in(sessions, reach), incoming)
+        let (mut reach, incoming) = session_handle("service:robot", "s", &[0; 4]);
+        reach.identity = Arc::new(VerifiedIdentity::new(by, LoginMethod::Token));
+        (register_unchecked(sessions, reach), incoming)
     }
 
     /// Returns a token for the service, issued by Ada.
@@ -174,23 +175,23 @@ mod tests {
     }
 
     #[test]
-    fn a_session_by_an_issued_token_ends_with_who_issued_it() {
+    fn token_session_ends_when_the_tokens_issuer_is_revoked() {
         let mut all = config("service:robot", false);
         all.principals.extend(config("user:ada", false).principals);
         let sessions = Arc::new(SessionRegistry::default());
         let (_place, mut told) =
-            opened(&sessions, PresentedCredential::Token(token(&mut all).into()));
-        sessions.sweep(&all);
+            open_session(&sessions, PresentedCredential::Token(token(&mut all).into()));
+        sessions.end_revoked_sessions(&all);
         sessions.revoke(&"user:dana".parse().expect("an id"));
         assert!(told.try_recv().is_none(), "control: also after the token's own time");
         sessions.revoke(&"user:ada".parse().expect("an id"));
         assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)));
         all.principals.extend(config("user:ada", true).principals);
-        sessions.sweep(&all);
+        sessions.end_revoked_sessions(&all);
         assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)), "where that was missed");
     }
 
-    fn trusting(ca: Option<&Issuer>, names: CertificateNames) -> EdgeConfig {
+    fn config_trusting(ca: Option<&Issuer>, names: CertificateNames) -> EdgeConfig {
         let certificates = ca.map(|ca| CertificateLogin { ca_pem: ca.pem(), names });
         let environment = Environment {
             name: "prod".parse().expect("a name"),
@@ -203,24 +204,24 @@ mod tests {
     }
 
     #[test]
-    fn a_session_by_a_certificate_ends_when_its_ca_is_taken_away() {
+    fn certificate_session_ends_when_its_ca_is_no_longer_trusted() {
         let (ours, theirs) = (ca("ours"), ca("theirs"));
-        let with_id = issued(&params("writ://principal/service:robot"), &ours);
-        let without = issued(&params("https://robot.example"), &ours);
+        let with_id = issue_cert(&params("writ://principal/service:robot"), &ours);
+        let without = issue_cert(&params("https://robot.example"), &ours);
         let any = CertificateNames::UriOrCommonName;
         let ends = |certificate: &CertificateDer<'static>, next: &EdgeConfig| {
             let sessions = Arc::new(SessionRegistry::default());
-            sessions.sweep(&trusting(Some(&ours), any));
+            sessions.end_revoked_sessions(&config_trusting(Some(&ours), any));
             let actor = next.actor(&robot()).expect("an actor");
             let shown = PresentedCredential::Certificate(actor, vec![certificate.clone()], NOW);
-            let (_place, mut told) = opened(&sessions, shown);
-            sessions.sweep(next);
+            let (_place, mut told) = open_session(&sessions, shown);
+            sessions.end_revoked_sessions(next);
             told.try_recv().is_some()
         };
-        assert!(!ends(&with_id, &trusting(Some(&ours), any)), "control");
-        assert!(!ends(&with_id, &trusting(Some(&ours), CertificateNames::Uri)), "control");
-        assert!(ends(&without, &trusting(Some(&ours), CertificateNames::Uri)));
-        assert!(ends(&with_id, &trusting(Some(&theirs), any)));
-        assert!(ends(&with_id, &trusting(None, any)));
+        assert!(!ends(&with_id, &config_trusting(Some(&ours), any)), "control");
+        assert!(!ends(&with_id, &config_trusting(Some(&ours), CertificateNames::Uri)), "control");
+        assert!(ends(&without, &config_trusting(Some(&ours), CertificateNames::Uri)));
+        assert!(ends(&with_id, &config_trusting(Some(&theirs), any)));
+        assert!(ends(&with_id, &config_trusting(None, any)));
     }
 }

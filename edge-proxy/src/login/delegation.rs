@@ -53,7 +53,7 @@ pub(crate) fn connecting_client(
 
 /// Returns the name under which a client's sessions and statement rate are limited. An agent has
 /// separate limits for each person, so that one person's agent cannot lock out another's.
-pub(crate) fn limited_as(proven: &VerifiedIdentity) -> PrincipalId {
+pub(crate) fn limit_key(proven: &VerifiedIdentity) -> PrincipalId {
     let own = proven.principal();
     let for_person = proven.delegation().map(|it| format!("{own}/{}", it.person.name()));
     for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
@@ -67,7 +67,7 @@ impl LoginService {
         channel: SessionChannel,
     ) -> Result<Option<RecordedDelegation>, ClientRefusal> {
         let Some(Delegation { id, purpose, .. }) = proven.delegation() else { return Ok(None) };
-        if self.shared.spool.lake_takes() < DELEGATION_VERSION {
+        if self.services.spool.lake_format_version() < DELEGATION_VERSION {
             return Err(ClientRefusal::new(
                 sqlstate::UNAVAILABLE,
                 "this edge cannot record delegations: it has not reached the lake yet, or the lake is an older version",
@@ -88,7 +88,7 @@ impl LoginService {
             return Ok(None);
         };
         let begun =
-            self.shared.approvals.follow_deployment(deployment, served, &self.databases).await;
+            self.services.approvals.follow_deployment(deployment, served, &self.databases).await;
         begun.map(Some).map_err(|reason| {
             let reason = format!("the schema could not be read before the deployment: {reason}");
             ClientRefusal::new(sqlstate::UNAVAILABLE, reason, "connect again")
@@ -96,12 +96,12 @@ impl LoginService {
     }
 
     /// Ends a session when its delegation does, even if it is idle or its statement is running.
-    pub(crate) fn end_with(
+    pub(crate) fn end_with_delegation(
         &self,
         delegation: &Delegation,
         events: EventSender,
     ) -> AbortOnDropHandle<()> {
-        let left = Duration::from_millis(delegation.expires_at.since((self.shared.clock)()).0);
+        let left = Duration::from_millis(delegation.expires_at.since((self.services.clock)()).0);
         let (kind, next_step) = match delegation.deployment {
             Some(_) => ("deployment", "run `writ migrate` again, with a longer --for"),
             None => ("delegation", "ask the person you act for to start a new delegation"),
@@ -112,7 +112,7 @@ impl LoginService {
             event: None,
             next_step,
         };
-        AbortOnDropHandle::new(self.shared.background.spawn(async move {
+        AbortOnDropHandle::new(self.services.background.spawn(async move {
             tokio::time::sleep(left).await;
             // Sending fails only if the session has ended.
             let _ = events.send(SessionEvent::Killed(Arc::new(notice)));

@@ -20,7 +20,7 @@ use writ_model::{
 
 use crate::database::DatabaseClient;
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
-use crate::database::session_connection::not_ready;
+use crate::database::session_connection::not_ready_refusal;
 use crate::drain::DrainController;
 use crate::identity::verified::VerifiedIdentity;
 use crate::limits::{BufferShare, LimitKind, ResourceLimiter, SessionSlot};
@@ -40,9 +40,9 @@ pub const OPENINGS_MAX: usize = 4_096;
 
 /// A new session's entry in the registry, with its cancel key and mailbox.
 pub(crate) struct RegisteredSession {
-    pub(crate) place: SessionRegistration,
-    pub(crate) key: Secret<Vec<u8>>,
-    at: Timestamp,
+    pub(crate) registration: SessionRegistration,
+    pub(crate) cancel_key: Secret<Vec<u8>>,
+    opened_at: Timestamp,
     events: (EventSender, EventReceiver),
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn recorded_controls(
         })
 }
 
-pub(crate) fn ended_meanwhile() -> ClientRefusal {
+pub(crate) fn revoked_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::AUTHENTICATION,
         "the client's credentials were revoked during login",
@@ -84,24 +84,24 @@ pub struct LoginService {
     /// Maximum number of concurrent sessions, including those that are still logging in.
     pub sessions_max: usize,
     /// A semaphore with `sessions_max` permits.
-    pub rooms: Arc<Semaphore>,
+    pub session_permits: Arc<Semaphore>,
     /// A semaphore with [`OPENINGS_MAX`] permits, for connections that have not sent a startup
     /// message.
-    pub openings: Arc<Semaphore>,
+    pub handshake_permits: Arc<Semaphore>,
     /// Resource limits for principals and sessions.
     pub limits: Arc<ResourceLimiter>,
     /// The services that all sessions share.
-    pub shared: Arc<SessionServices>,
+    pub services: Arc<SessionServices>,
     /// Generates session ids.
-    pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
+    pub new_session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
     /// Fills a buffer with cryptographically secure random bytes.
     pub random: RandomSource,
 }
 
 /// An authenticated client that has a place among the sessions of the edge, of its principal and of its database.
 pub(crate) struct AdmittedLogin {
-    pub(crate) proven: Arc<VerifiedIdentity>,
-    pub(crate) served: Arc<DatabaseHandle>,
+    pub(crate) identity: Arc<VerifiedIdentity>,
+    pub(crate) database: Arc<DatabaseHandle>,
     pub(crate) slot: SessionSlot,
     delegation: Option<RecordedDelegation>,
     guards: (OwnedSemaphorePermit, DatabaseClient),
@@ -118,12 +118,12 @@ impl AdmittedLogin {
     ) -> SessionProfile {
         SessionProfile {
             session: origin.session.clone(),
-            principal: self.proven.principal().clone(),
+            principal: self.identity.principal().clone(),
             on_behalf_of: actor.chain_ids().cloned().collect(),
             client_address: origin.address.to_string(),
             application_name,
-            database: self.served.database().name.clone(),
-            environment: self.served.database().environment.clone(),
+            database: self.database.database().name.clone(),
+            environment: self.database.database().environment.clone(),
             database_role,
             delegation: self.delegation.clone(),
         }
@@ -141,18 +141,18 @@ pub(crate) struct RecordedSession {
 impl LoginService {
     /// Returns the number of connections that have not finished logging in.
     #[must_use]
-    pub fn logging_in(&self) -> usize {
+    pub fn pending_logins(&self) -> usize {
         let most = self.sessions_max.min(Semaphore::MAX_PERMITS);
-        let opening = OPENINGS_MAX.saturating_sub(self.openings.available_permits());
-        let in_rooms = most.saturating_sub(self.rooms.available_permits());
+        let opening = OPENINGS_MAX.saturating_sub(self.handshake_permits.available_permits());
+        let in_rooms = most.saturating_sub(self.session_permits.available_permits());
         opening + in_rooms.saturating_sub(self.sessions.count())
     }
 
     /// Takes one of the `sessions_max` permits. It comes before authentication, so that concurrent logins count.
     pub(crate) fn reserve(&self) -> Result<OwnedSemaphorePermit, ClientRefusal> {
-        self.drain.admit()?;
-        Arc::clone(&self.rooms).try_acquire_owned().map_err(|_| {
-            self.shared.metrics.limited(LimitKind::Sessions);
+        self.drain.check_accepting()?;
+        Arc::clone(&self.session_permits).try_acquire_owned().map_err(|_| {
+            self.services.metrics.count_limit_refusal(LimitKind::Sessions);
             ClientRefusal::new(
                 SqlState("53300"),
                 format!("this edge has reached its limit of {} sessions", self.sessions_max),
@@ -170,27 +170,28 @@ impl LoginService {
         channel: SessionChannel,
     ) -> Result<AdmittedLogin, ClientRefusal> {
         let delegation = self.recorded_delegation(&proven, channel)?;
-        let (slot, served) = self.seat(&delegation::limited_as(&proven), database).await?;
-        let guards = (reserved, served.watch().client());
-        Ok(AdmittedLogin { proven: Arc::new(proven), served, slot, delegation, guards })
+        let (slot, served) =
+            self.take_session_slot(&delegation::limit_key(&proven), database).await?;
+        let guards = (reserved, served.watch().register_client());
+        Ok(AdmittedLogin { identity: Arc::new(proven), database: served, slot, delegation, guards })
     }
 
     /// Finds the session's database, and counts the session against the principal's limits.
-    async fn seat(
+    async fn take_session_slot(
         &self,
         principal: &PrincipalId,
         wanted: &str,
     ) -> Result<(SessionSlot, Arc<DatabaseHandle>), ClientRefusal> {
         let limited = |(limit, refused)| {
-            self.shared.metrics.limited(limit);
+            self.services.metrics.count_limit_refusal(limit);
             refused
         };
-        let mut seat = self.limits.enter(principal).map_err(limited)?;
+        let mut seat = self.limits.acquire_slot(principal).map_err(limited)?;
         let served = self.ready_database(wanted).await?;
         let available =
             served.pool().map_or(served.watch().connections_max(), |_| self.sessions_max);
         self.limits
-            .open(&mut seat, principal, &served.database().name, available)
+            .reserve_in_database(&mut seat, principal, &served.database().name, available)
             .map_err(limited)?;
         Ok((seat, served))
     }
@@ -200,11 +201,11 @@ impl LoginService {
         &self,
         name: &str,
     ) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
-        let served = self.find(name)?;
-        if served.wait_ready().await { Ok(served) } else { Err(not_ready(&served)) }
+        let served = self.find_database(name)?;
+        if served.wait_ready().await { Ok(served) } else { Err(not_ready_refusal(&served)) }
     }
 
-    fn find(&self, wanted: &str) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+    fn find_database(&self, wanted: &str) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
         let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
         served.ok_or_else(|| {
             let config = self.databases.config();
@@ -230,20 +231,25 @@ impl LoginService {
         let mut key = vec![0; key_bytes];
         (self.random)(&mut key);
         let key = Secret::new(key);
-        let at = (self.shared.clock)();
+        let at = (self.services.clock)();
         let reach = SessionHandle {
-            key: key.clone(),
-            proven: Arc::clone(&admitted.proven),
+            cancel_key: key.clone(),
+            identity: Arc::clone(&admitted.identity),
             profile: Arc::new(profile.clone()),
             opened_at: at,
             events: events.clone(),
         };
         let newest = || self.databases.config();
-        let place = self.sessions.enter(reach, &newest).ok_or_else(ended_meanwhile)?;
-        if let Some(event) = self.drain.missed() {
+        let place = self.sessions.register(reach, &newest).ok_or_else(revoked_refusal)?;
+        if let Some(event) = self.drain.missed_event() {
             let _ = events.send(event);
         }
-        Ok(RegisteredSession { place, key, at, events: (events, incoming) })
+        Ok(RegisteredSession {
+            registration: place,
+            cancel_key: key,
+            opened_at: at,
+            events: (events, incoming),
+        })
     }
 
     /// Records the start of a session, and returns its supervisor, which enforces `terms` and the end of its delegation.
@@ -255,21 +261,21 @@ impl LoginService {
         tls: bool,
         trace: &mut LoginTrace,
     ) -> (RecordedSession, SessionSupervisor) {
-        let AdmittedLogin { proven, slot, guards, .. } = admitted;
-        let RegisteredSession { place, at, events, .. } = registered;
+        let AdmittedLogin { identity: proven, slot, guards, .. } = admitted;
+        let RegisteredSession { registration: place, opened_at: at, events, .. } = registered;
         let (authentication, controls) =
             (proven.method().as_str().to_owned(), recorded_controls(terms, &proven));
-        trace.opened(profile, &authentication, tls);
-        self.shared.journal.opened(
+        trace.finish_opened(profile, &authentication, tls);
+        self.services.journal.record_session_opened(
             at,
             SessionOpened { session: profile.clone(), authentication, tls, epoch, controls },
         );
-        self.shared.metrics.sessions.add(1);
-        self.shared.metrics.sessions_opened.add(1);
-        self.shared.metrics.login.observe_since(trace.began());
-        let ending = proven.delegation().map(|it| self.end_with(it, events.0.clone()));
+        self.services.metrics.sessions.add(1);
+        self.services.metrics.sessions_opened.add(1);
+        self.services.metrics.login.observe_since(trace.started_at());
+        let ending = proven.delegation().map(|it| self.end_with_delegation(it, events.0.clone()));
         let buffers = BufferShare::new(self.limits.buffers());
-        let mut supervisor = SessionSupervisor::new(Arc::clone(&self.shared), events, buffers);
+        let mut supervisor = SessionSupervisor::new(Arc::clone(&self.services), events, buffers);
         supervisor.start_time_limits(terms, at);
         (
             RecordedSession {
@@ -288,12 +294,13 @@ impl LoginService {
         session: RecordedSession,
         SessionSummary { reason, statements }: SessionSummary,
     ) {
-        let now = (self.shared.clock)();
+        let now = (self.services.clock)();
         let duration_us = u64::try_from(now.0.saturating_sub(session.opened_at.0)).unwrap_or(0);
-        self.shared.metrics.sessions.add(-1);
-        self.shared
-            .journal
-            .closed(now, SessionClosed { session: session.id, reason, statements, duration_us });
+        self.services.metrics.sessions.add(-1);
+        self.services.journal.record_session_closed(
+            now,
+            SessionClosed { session: session.id, reason, statements, duration_us },
+        );
     }
 
     /// Records a refused login, with the user and the database that the client named.
@@ -306,6 +313,6 @@ impl LoginService {
         let (client_address, sqlstate) = (address.to_string(), refusal.code.0.to_owned());
         let refused =
             ConnectionRefused { client_address, user, database, sqlstate, reason: refusal.reason };
-        self.shared.journal.refused((self.shared.clock)(), refused);
+        self.services.journal.record_refusal((self.services.clock)(), refused);
     }
 }

@@ -33,7 +33,7 @@ use crate::accept::acceptor::ClientAcceptor;
 use crate::database::registry::DatabaseHandle;
 use crate::login::delegation::{ClientOrigin, connecting_client};
 use crate::mcp::postgres_client::PostgresClient;
-use crate::refusal::{ClientRefusal, no_configuration};
+use crate::refusal::{ClientRefusal, no_config_refusal};
 use crate::start_error::StartError;
 use crate::stream::ClientStream;
 use crate::supervision::workers::SessionWorkers;
@@ -46,7 +46,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// The capacity of a session's stream in each direction, in bytes.
 const STREAM_BYTES: usize = 64 * 1024;
-/// The maximum number of tables on which one `describe` evaluates policy.
+/// The maximum number of tables on which one `describe_table` evaluates policy.
 const TABLES_EXAMINED_MAX: usize = 2_000;
 /// The `application_name` of the tools' sessions.
 const APPLICATION: &str = "writ-mcp";
@@ -103,13 +103,17 @@ struct EdgeGateway {
     workers: Weak<SessionWorkers>,
 }
 
-fn refusal(ClientRefusal { code, reason, hint }: ClientRefusal) -> Refusal {
+fn to_mcp_refusal(ClientRefusal { code, reason, hint }: ClientRefusal) -> Refusal {
     Refusal::of_sqlstate(code.0, reason, hint)
 }
 
 impl EdgeGateway {
     /// Returns the gate that a `query` of the caller would get. It has no database connection.
-    fn gate(&self, caller: &Caller, database: Arc<DatabaseHandle>) -> Result<PolicyGate, Refusal> {
+    fn gate_for_caller(
+        &self,
+        caller: &Caller,
+        database: Arc<DatabaseHandle>,
+    ) -> Result<PolicyGate, Refusal> {
         let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
         let client = connecting_client(facts, (caller.address, SessionChannel::Query), APPLICATION);
         PolicyGate::connect(database, client, SessionNames::default(), self.now()).map_err(
@@ -117,7 +121,7 @@ impl EdgeGateway {
         )
     }
 
-    fn held_request(&self, approval: v1::Approval) -> HeldRequest {
+    fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
         let is_here = approval.sessions.iter().any(|session| session.edge == self.name);
         let stage = match approval.status() {
             ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_here },
@@ -153,16 +157,20 @@ impl EdgeGateway {
 #[async_trait::async_trait]
 impl Gateway for EdgeGateway {
     fn now(&self) -> Timestamp {
-        (self.acceptor.login.shared.clock)()
+        (self.acceptor.login.services.clock)()
     }
 
     fn new_session_id(&self) -> SessionId {
-        (self.acceptor.login.session_id)()
+        (self.acceptor.login.new_session_id)()
     }
 
     fn authenticate(&self, token: &str, address: SocketAddr) -> Result<Caller, Refusal> {
-        let config =
-            self.acceptor.login.databases.config().ok_or_else(|| refusal(no_configuration()))?;
+        let config = self
+            .acceptor
+            .login
+            .databases
+            .config()
+            .ok_or_else(|| to_mcp_refusal(no_config_refusal()))?;
         let verified = self.acceptor.authenticator.verify_token(&config, token);
         let verified = verified.map_err(|error| match error {
             TokenError::Ended => Refusal::invalid_token("the delegation has ended: it was stopped, or its person logged out or was disabled"),
@@ -189,8 +197,9 @@ impl Gateway for EdgeGateway {
         let (databases, config) =
             (&self.acceptor.login.databases, self.acceptor.login.databases.config());
         let names = config.iter().flat_map(|config| config.databases.keys());
-        let may_connect =
-            |name: &&_| databases.get(name).is_some_and(|it| self.gate(caller, it).is_ok());
+        let may_connect = |name: &&_| {
+            databases.get(name).is_some_and(|it| self.gate_for_caller(caller, it).is_ok())
+        };
         names.filter(may_connect).map(ToString::to_string).collect()
     }
 
@@ -210,16 +219,18 @@ impl Gateway for EdgeGateway {
         (database, search): (&str, &str),
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
-        let gate = self
-            .gate(caller, self.acceptor.login.ready_database(database).await.map_err(refusal)?)?;
+        let gate = self.gate_for_caller(
+            caller,
+            self.acceptor.login.ready_database(database).await.map_err(to_mcp_refusal)?,
+        )?;
         let search = search.to_lowercase();
         let described = tokio::task::spawn_blocking(move || {
             let tables = gate.catalog().relations().iter();
             let mut found: Vec<_> =
-                tables.filter_map(|it| Some((rank(it, &search)?, it))).collect();
+                tables.filter_map(|it| Some((search_rank(it, &search)?, it))).collect();
             found.sort_by_key(|(rank, it)| (*rank, &it.schema, &it.name));
             let examined = found.iter().take(TABLES_EXAMINED_MAX);
-            let mut readable = examined.filter_map(|(_, it)| describe(&gate, it));
+            let mut readable = examined.filter_map(|(_, it)| describe_table(&gate, it));
             let shown: Vec<_> = readable.by_ref().take(count).collect();
             (shown, readable.next().is_some() || found.len() > TABLES_EXAMINED_MAX)
         });
@@ -230,7 +241,8 @@ impl Gateway for EdgeGateway {
         let databases = &self.acceptor.login.databases;
         let names: std::collections::BTreeSet<_> =
             databases.templates().iter().map(|it| it.database.clone()).collect();
-        let gates = names.iter().filter_map(|name| self.gate(caller, databases.get(name)?).ok());
+        let gates =
+            names.iter().filter_map(|name| self.gate_for_caller(caller, databases.get(name)?).ok());
         let tool = |it: Arc<ApprovedTemplate>| TemplateTool {
             database: it.database.to_string(),
             sql: it.sql.clone(),
@@ -274,25 +286,26 @@ impl Gateway for EdgeGateway {
         // Without workers the stream is closed, which the caller reports.
         if let Some(workers) = self.workers.upgrade() {
             workers.spawn(async move {
-                let login = LoginTrace::begin(acceptor.login.shared.journal.telemetry(), address);
-                acceptor.session(ClientStream::Local(theirs), startup, origin, login).await;
+                let login = LoginTrace::begin(acceptor.login.services.journal.telemetry(), address);
+                acceptor.run_session(ClientStream::Local(theirs), startup, origin, login).await;
             });
         }
         Ok(Box::new(
-            PostgresClient::open(ours, caller, Arc::clone(&self.acceptor.login.shared)).await?,
+            PostgresClient::open(ours, caller, Arc::clone(&self.acceptor.login.services)).await?,
         ))
     }
 
     async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>> {
-        let approvals = &self.acceptor.login.shared.approvals;
-        let found = approvals.find(session.to_string(), caller.delegation.id.to_string()).await;
-        Some(found.ok()?.into_iter().map(|approval| self.held_request(approval)).collect())
+        let approvals = &self.acceptor.login.services.approvals;
+        let found =
+            approvals.find_approvals(session.to_string(), caller.delegation.id.to_string()).await;
+        Some(found.ok()?.into_iter().map(|approval| self.to_held_request(approval)).collect())
     }
 
     async fn withdraw(&self, request: &HeldRequest, reason: &str) {
         self.acceptor
             .login
-            .shared
+            .services
             .approvals
             .withdraw(&request.id, &request.statement, reason)
             .await;
@@ -307,13 +320,13 @@ impl Gateway for EdgeGateway {
             sqlstate: sqlstate.to_owned(),
             reason,
         };
-        self.acceptor.login.shared.journal.refused(self.now(), refused);
+        self.acceptor.login.services.journal.record_refusal(self.now(), refused);
     }
 }
 
 /// Returns how well a user's relation matches a lower-case search, best first, or `None` if it does
 /// not match.
-fn rank(relation: &Relation, search: &str) -> Option<u8> {
+fn search_rank(relation: &Relation, search: &str) -> Option<u8> {
     if relation.is_system() || relation.schema.starts_with("pg_") || relation.columns.is_empty() {
         return None;
     }
@@ -330,7 +343,7 @@ fn rank(relation: &Relation, search: &str) -> Option<u8> {
     (0..).zip(matches).find_map(|(rank, is_match)| is_match.then_some(rank))
 }
 
-fn describe(gate: &PolicyGate, relation: &Relation) -> Option<TableDescription> {
+fn describe_table(gate: &PolicyGate, relation: &Relation) -> Option<TableDescription> {
     let catalog = gate.catalog();
     let references = |number: i16| {
         let mut keys = catalog.constraints(relation.oid).filter(|key| key.relation == relation.oid);

@@ -45,7 +45,7 @@ impl Drop for PostgresClient {
     }
 }
 
-fn session_ended() -> Refusal {
+fn session_ended_refusal() -> Refusal {
     Refusal::unavailable("the session ended unexpectedly")
 }
 
@@ -63,13 +63,13 @@ impl PostgresClient {
             is_running: false,
             had_notice: false,
         };
-        connection.log_in(caller).await.map_err(|_| session_ended())??;
+        connection.log_in(caller).await.map_err(|_| session_ended_refusal())??;
         Ok(connection)
     }
 
     async fn log_in(&mut self, caller: &Caller) -> io::Result<Result<(), Refusal>> {
         loop {
-            match self.receive().await? {
+            match self.read_message().await? {
                 (b'R', request) if request != [0; 4] => {
                     let mut out = BytesMut::new();
                     frontend::password_message(caller.token.expose().as_bytes(), &mut out)?;
@@ -81,7 +81,7 @@ impl PostgresClient {
                         key: Secret::new(key.to_vec()),
                     })
                 }
-                (b'E', body) => return Ok(Err(Diagnostic(&body).refusal())),
+                (b'E', body) => return Ok(Err(Diagnostic(&body).to_refusal())),
                 (b'Z', _) => return Ok(Ok(())),
                 _ => {}
             }
@@ -89,7 +89,7 @@ impl PostgresClient {
     }
 
     /// Reads a message's tag and the start of its body.
-    async fn receive(&mut self) -> io::Result<(u8, Vec<u8>)> {
+    async fn read_message(&mut self) -> io::Result<(u8, Vec<u8>)> {
         let tag = self.stream.read_u8().await?;
         let length = u64::from(self.stream.read_u32().await?).saturating_sub(4);
         let kept = length.min(MESSAGE_BYTES_MAX);
@@ -103,7 +103,7 @@ impl PostgresClient {
     }
 
     /// Sends messages that end with Sync, and adds the replies to `completed`.
-    async fn exchange(
+    async fn send_and_collect(
         &mut self,
         messages: io::Result<BytesMut>,
         mut completed: Completed,
@@ -112,27 +112,27 @@ impl PostgresClient {
         self.stream.write_all(&messages?).await?;
         let (mut types, mut error) = (Vec::new(), None);
         loop {
-            let (tag, body) = self.receive().await?;
+            let (tag, body) = self.read_message().await?;
             self.had_notice |= tag == b'N';
             match tag {
                 b'T' => {
                     let names;
-                    (names, types) = columns(&body).into_iter().unzip();
+                    (names, types) = parse_row_description(&body).into_iter().unzip();
                     completed.rows.set_columns(names);
                 }
                 b'D' if completed.rows.wants_rows() => {
-                    completed.rows.add_row(values(&body, &types));
+                    completed.rows.add_row(parse_data_row(&body, &types));
                     completed.rows.truncated |= body.len() as u64 == MESSAGE_BYTES_MAX;
                 }
-                b'C' => completed.command = next_text(&mut &body[..]),
-                b'N' => match Diagnostic(&body).detail("request") {
+                b'C' => completed.command = take_cstring(&mut &body[..]),
+                b'N' => match Diagnostic(&body).detail_value("request") {
                     Some(request) => on_held(&request),
                     None => completed.rows.add_notice(&Diagnostic(&body).field(b'M')),
                 },
                 b'E' if Diagnostic(&body).ends_session() => {
-                    return Ok(Err(Failed::Lost(Diagnostic(&body).refusal())));
+                    return Ok(Err(Failed::Lost(Diagnostic(&body).to_refusal())));
                 }
-                b'E' => error = error.or_else(|| Some(Diagnostic(&body).refusal())),
+                b'E' => error = error.or_else(|| Some(Diagnostic(&body).to_refusal())),
                 // The transaction commits at Sync, so only now is the outcome certain.
                 b'Z' => return Ok(error.map_or(Ok(completed), |it| Err(Failed::Rejected(it)))),
                 _ => {}
@@ -152,12 +152,14 @@ impl GatewaySession for PostgresClient {
         self.is_running = true;
         // Parse goes first, by itself. If it is refused, the other messages would each leave an audit
         // record too. Its Sync also releases the tables' locks before any wait for approval.
-        let result = match self.exchange(parse_messages(sql), Completed::default(), &on_held).await
-        {
-            Ok(Ok(parsed)) => self.exchange(execute_messages(rows_max), parsed, &on_held).await,
-            failed => failed,
-        };
-        let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended())));
+        let result =
+            match self.send_and_collect(encode_parse(sql), Completed::default(), &on_held).await {
+                Ok(Ok(parsed)) => {
+                    self.send_and_collect(encode_execute(rows_max), parsed, &on_held).await
+                }
+                failed => failed,
+            };
+        let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended_refusal())));
         self.is_running = matches!(result, Err(Failed::Lost(_)));
         result
     }
@@ -182,7 +184,7 @@ impl GatewaySession for PostgresClient {
 }
 
 /// Encodes Parse and Sync for a statement without parameters.
-fn parse_messages(sql: &str) -> io::Result<BytesMut> {
+fn encode_parse(sql: &str) -> io::Result<BytesMut> {
     let mut out = BytesMut::new();
     frontend::parse("", sql, [], &mut out)?;
     frontend::sync(&mut out);
@@ -190,7 +192,7 @@ fn parse_messages(sql: &str) -> io::Result<BytesMut> {
 }
 
 /// Encodes Bind, Describe, Execute and Sync for that statement.
-fn execute_messages(rows_max: i32) -> io::Result<BytesMut> {
+fn encode_execute(rows_max: i32) -> io::Result<BytesMut> {
     let mut out = BytesMut::new();
     // Two empty names, then no formats, no values and no result formats.
     out.put_slice(b"B\0\0\0\x0c\0\0\0\0\0\0\0\0");
@@ -201,17 +203,17 @@ fn execute_messages(rows_max: i32) -> io::Result<BytesMut> {
 }
 
 /// Takes a NUL-terminated string off the front of `body`.
-fn next_text(body: &mut &[u8]) -> String {
+fn take_cstring(body: &mut &[u8]) -> String {
     let (text, rest) = body.split_at(body.iter().position(|byte| *byte == 0).unwrap_or(body.len()));
     *body = rest.get(1..).unwrap_or_default();
     String::from_utf8_lossy(text).into_owned()
 }
 
 /// Returns the name and the type OID of each column in a RowDescription.
-fn columns(mut body: &[u8]) -> Vec<(String, u32)> {
+fn parse_row_description(mut body: &[u8]) -> Vec<(String, u32)> {
     let count = body.try_get_u16().unwrap_or(0);
     let column = |_| {
-        let name = next_text(&mut body);
+        let name = take_cstring(&mut body);
         let (attributes, rest) = body.split_first_chunk::<18>()?;
         body = rest;
         Some((name, (&attributes[6..]).get_u32()))
@@ -220,7 +222,7 @@ fn columns(mut body: &[u8]) -> Vec<(String, u32)> {
 }
 
 /// Converts a DataRow. If the message was cut, so are its last values.
-fn values(mut body: &[u8], types: &[u32]) -> Vec<Value> {
+fn parse_data_row(mut body: &[u8], types: &[u32]) -> Vec<Value> {
     let _count = body.try_get_u16();
     let value = |oid: &u32| {
         let Ok(length) = body.try_get_i32() else { return Value::from("…") };
@@ -249,7 +251,7 @@ impl Diagnostic<'_> {
     }
 
     /// Returns a value from the DETAIL that Writ gives its own messages: `rule=… request=… epoch=…`.
-    fn detail(&self, name: &str) -> Option<String> {
+    fn detail_value(&self, name: &str) -> Option<String> {
         // The database names the source file of every message that it raises.
         let detail = Some(self.field(b'D')).filter(|_| self.field(b'F').is_empty())?;
         let value = detail.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
@@ -260,8 +262,8 @@ impl Diagnostic<'_> {
         [b'V', b'S'].iter().any(|code| matches!(self.field(*code).as_str(), "FATAL" | "PANIC"))
     }
 
-    fn refusal(&self) -> Refusal {
-        let (rule, detail) = (self.detail("rule"), self.field(b'D'));
+    fn to_refusal(&self) -> Refusal {
+        let (rule, detail) = (self.detail_value("rule"), self.field(b'D'));
         let message = match rule.is_some() || detail.is_empty() {
             true => self.field(b'M'),
             false => format!("{}: {detail}", self.field(b'M')),

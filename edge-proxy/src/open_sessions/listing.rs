@@ -22,28 +22,29 @@ pub const SESSIONS_LISTED_MAX: usize = 1_000;
 pub const SHOWN_TEXT_BYTES_MAX: usize = 200;
 
 /// Handles a `ListSessions` request.
-pub async fn list(sessions: &SessionRegistry, ask: v1::ListSessions) -> v1::LiveSessions {
+pub async fn list_sessions(sessions: &SessionRegistry, ask: v1::ListSessions) -> v1::LiveSessions {
     let v1::ListSessions { number, session, texts_of } = ask;
     let (tell, heard) = mpsc::unbounded_channel();
-    let asked = sessions.describe(&session, &tell);
+    let asked = sessions.request_activity(&session, &tell);
     drop(tell);
-    let answers = gather(heard, asked.len()).await;
+    let answers = collect_reports(heard, asked.len()).await;
     let mut listed: Vec<v1::LiveSession> = asked
         .iter()
         .map(|reach| {
             let shows = texts_of.iter().any(|name| name == reach.profile.database.as_str());
-            row(reach, answers.get(&reach.profile.session), shows)
+            to_live_session(reach, answers.get(&reach.profile.session), shows)
         })
         .collect();
-    listed
-        .sort_by_key(|row| (Reverse(weight(row.state())), row.since_micros, row.opened_at_micros));
+    listed.sort_by_key(|row| {
+        (Reverse(sort_priority(row.state())), row.since_micros, row.opened_at_micros)
+    });
     let left_off = listed.len().saturating_sub(SESSIONS_LISTED_MAX);
     listed.truncate(SESSIONS_LISTED_MAX);
     let left_off = u64::try_from(left_off).unwrap_or(u64::MAX);
     v1::LiveSessions { number, sessions: listed, omitted_sessions: left_off }
 }
 
-async fn gather(
+async fn collect_reports(
     mut heard: mpsc::UnboundedReceiver<ActivityReport>,
     count: usize,
 ) -> HashMap<SessionId, ActivityReport> {
@@ -59,7 +60,7 @@ async fn gather(
 }
 
 /// Returns the sort priority of a state. States that matter most to an operator rank highest.
-fn weight(state: v1::SessionState) -> u8 {
+fn sort_priority(state: v1::SessionState) -> u8 {
     match state {
         v1::SessionState::Held => 6,
         v1::SessionState::Unspecified => 5,
@@ -70,7 +71,7 @@ fn weight(state: v1::SessionState) -> u8 {
     }
 }
 
-fn row(
+fn to_live_session(
     reach: &SessionHandle,
     described: Option<&ActivityReport>,
     shows_text: bool,
@@ -108,7 +109,7 @@ fn row(
 }
 
 /// Ends the session that the control plane names.
-pub fn end(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnded {
+pub fn end_session(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnded {
     let v1::EndSession { number, session, by, reason, event } = order;
     let (event, next_step) =
         (Some(event), "contact the person who ended the session before you reconnect");
@@ -128,9 +129,9 @@ mod tests {
 
     use super::*;
     use crate::open_sessions::registry::SessionEvent;
-    use crate::open_sessions::registry::testing::enter;
+    use crate::open_sessions::registry::testing::register_session;
 
-    fn says(event: Option<SessionEvent>, doing: SessionState, text: &str) {
+    fn report_activity(event: Option<SessionEvent>, doing: SessionState, text: &str) {
         let Some(SessionEvent::Describe(tell)) = event else { panic!("{event:?}") };
         let session: SessionId = text.parse().expect("an id");
         let activity = ActivitySnapshot { doing, statements: 3, text: format!("text of {text}") };
@@ -139,19 +140,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_something_comes_first_and_silence_is_no_state() {
+    async fn held_sessions_sort_first_and_unresponsive_ones_have_no_state() {
         let sessions = Arc::new(SessionRegistry::default());
-        let (_a, mut a) = enter(&sessions, "user:ada", "idle");
-        let (_b, mut b) = enter(&sessions, "user:ada", "held");
-        let (_c, _silent) = enter(&sessions, "user:ada", "busy");
+        let (_a, mut a) = register_session(&sessions, "user:ada", "idle");
+        let (_b, mut b) = register_session(&sessions, "user:ada", "held");
+        let (_c, _silent) = register_session(&sessions, "user:ada", "busy");
         let ask =
             v1::ListSessions { number: 4, session: String::new(), texts_of: vec!["shop".into()] };
         let answering = async {
             let request = Some("apr-1".parse().expect("an id"));
-            says(b.recv().await, SessionState::Held { request }, "held");
-            says(a.recv().await, SessionState::Idle, "idle");
+            report_activity(b.recv().await, SessionState::Held { request }, "held");
+            report_activity(a.recv().await, SessionState::Idle, "idle");
         };
-        let (listed, ()) = tokio::join!(list(&sessions, ask), answering);
+        let (listed, ()) = tokio::join!(list_sessions(&sessions, ask), answering);
         let rows: Vec<_> =
             listed.sessions.iter().map(|s| (s.session.as_str(), s.state())).collect();
         assert_eq!(
@@ -168,18 +169,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_text_is_shown_where_the_caller_answers_for_the_database() {
+    async fn statement_text_is_listed_only_for_permitted_databases() {
         for (texts_of, shown) in [(vec![], ""), (vec!["other"], ""), (vec!["shop"], "text of one")]
         {
             let sessions = Arc::new(SessionRegistry::default());
-            let (_one, mut one) = enter(&sessions, "user:ada", "one");
-            let (_two, mut two) = enter(&sessions, "user:ada", "two");
+            let (_one, mut one) = register_session(&sessions, "user:ada", "one");
+            let (_two, mut two) = register_session(&sessions, "user:ada", "two");
             let texts_of = texts_of.into_iter().map(str::to_owned).collect();
             let ask = v1::ListSessions { number: 1, session: "one".into(), texts_of };
             let answering = async {
-                says(one.recv().await, SessionState::Running { since: Timestamp(9) }, "one")
+                report_activity(
+                    one.recv().await,
+                    SessionState::Running { since: Timestamp(9) },
+                    "one",
+                )
             };
-            let (listed, ()) = tokio::join!(list(&sessions, ask), answering);
+            let (listed, ()) = tokio::join!(list_sessions(&sessions, ask), answering);
             assert_eq!(listed.sessions.len(), 1, "only the one");
             assert_eq!(listed.sessions[0].statement_text, shown);
             assert_eq!(listed.sessions[0].since_micros, 9);
@@ -188,10 +193,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_session_is_ended_and_no_other() {
+    async fn end_session_kills_only_the_named_session() {
         let sessions = Arc::new(SessionRegistry::default());
-        let (_one, mut one) = enter(&sessions, "user:ada", "one");
-        let (_two, mut two) = enter(&sessions, "user:ada", "two");
+        let (_one, mut one) = register_session(&sessions, "user:ada", "one");
+        let (_two, mut two) = register_session(&sessions, "user:ada", "two");
         let order = |session: &str| v1::EndSession {
             number: 5,
             session: session.to_owned(),
@@ -199,10 +204,13 @@ mod tests {
             reason: "too long".into(),
             event: 17,
         };
-        assert!(!end(&sessions, order("three")).found);
-        assert!(!end(&sessions, order("")).found);
+        assert!(!end_session(&sessions, order("three")).found);
+        assert!(!end_session(&sessions, order("")).found);
         assert!(one.try_recv().is_none() && two.try_recv().is_none());
-        assert_eq!(end(&sessions, order("two")), v1::SessionEnded { number: 5, found: true });
+        assert_eq!(
+            end_session(&sessions, order("two")),
+            v1::SessionEnded { number: 5, found: true }
+        );
         let Some(SessionEvent::Killed(killed)) = two.try_recv() else { panic!("not told") };
         assert_eq!(killed.to_string(), "killed by user:ben: too long");
         assert!(one.try_recv().is_none(), "control");

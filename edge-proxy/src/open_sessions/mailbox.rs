@@ -16,7 +16,7 @@ use crate::open_sessions::registry::SessionEvent;
 #[derive(Debug, Default)]
 struct MailboxState {
     /// True if `events` may be non-empty.
-    any: AtomicBool,
+    has_events: AtomicBool,
     /// The queue, or `None` once the session has ended.
     events: Mutex<Option<VecDeque<SessionEvent>>>,
     waker: AtomicWaker,
@@ -50,7 +50,7 @@ impl EventSender {
     /// Queues an event and wakes the session. It never blocks.
     pub fn send(&self, event: SessionEvent) -> Result<(), SessionOver> {
         self.0.events.lock().as_mut().ok_or(SessionOver)?.push_back(event);
-        self.0.any.store(true, Ordering::Release);
+        self.0.has_events.store(true, Ordering::Release);
         self.0.waker.wake();
         Ok(())
     }
@@ -59,13 +59,13 @@ impl EventSender {
 impl EventReceiver {
     /// Returns the next event, if there is one.
     pub(crate) fn try_recv(&mut self) -> Option<SessionEvent> {
-        if !self.0.any.load(Ordering::Acquire) {
+        if !self.0.has_events.load(Ordering::Acquire) {
             return None;
         }
         let mut events = self.0.events.lock();
         let event = events.as_mut().and_then(VecDeque::pop_front);
         if events.as_ref().is_none_or(VecDeque::is_empty) {
-            self.0.any.store(false, Ordering::Relaxed);
+            self.0.has_events.store(false, Ordering::Relaxed);
         }
         event
     }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiting_session_is_woken_and_what_it_leaves_is_let_go() {
+    async fn send_wakes_the_receiver_and_dropping_it_discards_queued_events() {
         let (sender, mut receiver) = mailbox();
         let waits = tokio::spawn(async move {
             let event = std::future::poll_fn(|cx| receiver.poll_recv(cx)).await;

@@ -20,7 +20,7 @@ use writ_proto::{session_credentials, v1};
 
 use crate::identity::CurrentConfigFn;
 use crate::identity::verified::{VerifiedIdentity, client_cas};
-use crate::limits::cancel_rate;
+use crate::limits::new_cancel_limiter;
 use crate::open_sessions::mailbox::EventSender;
 
 /// An event that a session receives from outside its two sockets.
@@ -98,9 +98,9 @@ impl fmt::Display for TerminationNotice {
 #[derive(Clone)]
 pub struct SessionHandle {
     /// The cancel key. It comes from a secure random source.
-    pub key: Secret<Vec<u8>>,
+    pub cancel_key: Secret<Vec<u8>>,
     /// The client's verified identity and credential.
-    pub proven: Arc<VerifiedIdentity>,
+    pub identity: Arc<VerifiedIdentity>,
     /// The session's profile, as it appears in audit records.
     pub profile: Arc<SessionProfile>,
     /// The time at which the session opened.
@@ -111,7 +111,7 @@ pub struct SessionHandle {
 
 /// A registry entry.
 struct RegistryEntry {
-    reach: SessionHandle,
+    handle: SessionHandle,
     cancels: TokenBucket,
 }
 
@@ -131,12 +131,12 @@ pub enum CancelDelivery {
 /// The registry of open sessions.
 #[derive(Default)]
 pub struct SessionRegistry {
-    next: AtomicI32,
+    next_process_id: AtomicI32,
     open: Mutex<HashMap<i32, RegistryEntry>>,
     /// The client certificate rule at the last sweep.
-    swept_for: Mutex<Option<CertificateLogin>>,
+    last_certificate_rule: Mutex<Option<CertificateLogin>>,
     /// Revocations that arrived before the configuration that contains them.
-    ahead: Mutex<Vec<v1::Revocation>>,
+    early_revocations: Mutex<Vec<v1::Revocation>>,
 }
 
 /// A guard that keeps a session in the registry until it is dropped.
@@ -157,40 +157,44 @@ impl SessionRegistry {
     ///
     /// A new configuration takes effect before its sweep, and this function reads the configuration
     /// after it registers the session. One of the two checks therefore sees every revocation (C6).
-    pub(crate) fn enter(
+    pub(crate) fn register(
         self: &Arc<Self>,
         reach: SessionHandle,
         newest: CurrentConfigFn<'_>,
     ) -> Option<SessionRegistration> {
-        let proven = Arc::clone(&reach.proven);
-        let place = self.place(reach);
+        let proven = Arc::clone(&reach.identity);
+        let place = self.insert_session(reach);
         // Check early revocations before the configuration. One is dropped only after the
         // configuration contains it.
-        let is_its = |revoked: &v1::Revocation| proven.grounds().any(|own| own == revoked.ground);
-        let is_revoked = self.ahead.lock().iter().any(is_its);
-        newest().is_some_and(|config| !is_revoked && proven.stands(&config)).then_some(place)
+        let is_its =
+            |revoked: &v1::Revocation| proven.revocation_ids().any(|own| own == revoked.ground);
+        let is_revoked = self.early_revocations.lock().iter().any(is_its);
+        newest()
+            .is_some_and(|config| !is_revoked && proven.is_valid_under(&config))
+            .then_some(place)
     }
 
-    fn place(self: &Arc<Self>, reach: SessionHandle) -> SessionRegistration {
+    fn insert_session(self: &Arc<Self>, reach: SessionHandle) -> SessionRegistration {
         let mut open = self.open.lock();
         let process_id = loop {
-            let id = self.next.fetch_add(1, Ordering::Relaxed) & i32::MAX | FIRST_PROCESS_ID;
+            let id =
+                self.next_process_id.fetch_add(1, Ordering::Relaxed) & i32::MAX | FIRST_PROCESS_ID;
             if !open.contains_key(&id) {
                 break id;
             }
         };
-        open.insert(process_id, RegistryEntry { reach, cancels: cancel_rate() });
+        open.insert(process_id, RegistryEntry { handle: reach, cancels: new_cancel_limiter() });
         SessionRegistration { sessions: Arc::clone(self), process_id }
     }
 
     /// Cancels the running statement of the session with this key. A wrong key is silently ignored.
     pub fn cancel(&self, request: &CancelRequest, now: Timestamp) -> CancelDelivery {
         let open = self.open.lock();
-        let Some(RegistryEntry { reach, cancels }) = open.get(&request.process_id) else {
+        let Some(RegistryEntry { handle: reach, cancels }) = open.get(&request.process_id) else {
             return CancelDelivery::InVain;
         };
         // Compare the whole key in constant time. A prefix must not match.
-        let (key, given) = (reach.key.expose(), request.key.expose());
+        let (key, given) = (reach.cancel_key.expose(), request.key.expose());
         if aws_lc_rs::constant_time::verify_slices_are_equal(key, given).is_err() {
             return CancelDelivery::InVain;
         }
@@ -203,21 +207,26 @@ impl SessionRegistry {
         CancelDelivery::Told(over)
     }
 
-    /// Returns a test for whether [`Self::stop`] would find a session of `principal` under a process id.
-    pub fn of(self: &Arc<Self>, principal: PrincipalId) -> OwnSessionPredicate {
+    /// Returns a test for whether [`Self::stop_own_session`] would find a session of `principal` under a process id.
+    pub fn ownership_predicate(self: &Arc<Self>, principal: PrincipalId) -> OwnSessionPredicate {
         let sessions = Arc::clone(self);
         Box::new(move |process_id| {
             let open = sessions.open.lock();
-            open.get(&process_id).is_some_and(|open| open.reach.proven.rests_on(&principal))
+            open.get(&process_id).is_some_and(|open| open.handle.identity.depends_on(&principal))
         })
     }
 
     /// Cancels or terminates a session on behalf of `principal`. Returns false unless a session
     /// that depends on `principal` has that process id.
-    pub fn stop(&self, principal: &PrincipalId, stop: StopRequest, now: Timestamp) -> bool {
+    pub fn stop_own_session(
+        &self,
+        principal: &PrincipalId,
+        stop: StopRequest,
+        now: Timestamp,
+    ) -> bool {
         let open = self.open.lock();
-        let Some(RegistryEntry { reach, cancels }) =
-            open.get(&stop.process_id).filter(|open| open.reach.proven.rests_on(principal))
+        let Some(RegistryEntry { handle: reach, cancels }) =
+            open.get(&stop.process_id).filter(|open| open.handle.identity.depends_on(principal))
         else {
             return false;
         };
@@ -235,8 +244,8 @@ impl SessionRegistry {
     /// Ends the sessions of `principal`, those that act on its behalf, and those that use a token
     /// that it issued.
     pub fn revoke(&self, principal: &PrincipalId) {
-        for RegistryEntry { reach, .. } in
-            self.open.lock().values().filter(|o| o.reach.proven.rests_on(principal))
+        for RegistryEntry { handle: reach, .. } in
+            self.open.lock().values().filter(|o| o.handle.identity.depends_on(principal))
         {
             let _ = reach.events.send(SessionEvent::Revoked);
         }
@@ -244,18 +253,22 @@ impl SessionRegistry {
 
     /// Ends the sessions that depend on a revoked principal or token. Refuses new ones until the
     /// configuration with that revocation arrives.
-    pub(crate) fn revoke_ahead(&self, revocation: v1::Revocation, newest: CurrentConfigFn<'_>) {
+    pub(crate) fn apply_early_revocation(
+        &self,
+        revocation: v1::Revocation,
+        newest: CurrentConfigFn<'_>,
+    ) {
         let (ground, epoch) = (revocation.ground.clone(), revocation.epoch);
         {
-            let mut ahead = self.ahead.lock();
+            let mut ahead = self.early_revocations.lock();
             // The configuration has already arrived, and its sweep has ended these sessions.
             if newest().is_some_and(|config| config.epoch.0 >= epoch) {
                 return;
             }
             ahead.push(revocation);
         }
-        for (proven, events) in self.all() {
-            if proven.grounds().any(|own| own == ground) {
+        for (proven, events) in self.snapshot() {
+            if proven.revocation_ids().any(|own| own == ground) {
                 let _ = events.send(SessionEvent::Revoked);
             }
         }
@@ -264,32 +277,34 @@ impl SessionRegistry {
     /// Returns digests of the principals and tokens that open sessions depend on, for the
     /// heartbeat.
     #[must_use]
-    pub fn grounds(&self) -> Vec<u32> {
-        let all = self.all();
-        let all = all.iter().flat_map(|(proven, _)| proven.grounds());
+    pub fn credential_digests(&self) -> Vec<u32> {
+        let all = self.snapshot();
+        let all = all.iter().flat_map(|(proven, _)| proven.revocation_ids());
         session_credentials::bounded(
             all.map(|ground| session_credentials::digest(&ground)).collect(),
         )
     }
 
     /// Returns a snapshot of the sessions, so that the caller can iterate without holding the lock.
-    fn all(&self) -> Vec<(Arc<VerifiedIdentity>, EventSender)> {
+    fn snapshot(&self) -> Vec<(Arc<VerifiedIdentity>, EventSender)> {
         let open = self.open.lock();
-        open.values().map(|o| (Arc::clone(&o.reach.proven), o.reach.events.clone())).collect()
+        open.values().map(|o| (Arc::clone(&o.handle.identity), o.handle.events.clone())).collect()
     }
 
     /// Ends the sessions that `config` no longer admits, even if the edge missed the revocation
     /// message (E5). This includes principals that were disabled and then enabled again.
-    pub fn sweep(&self, config: &EdgeConfig) {
+    pub fn end_revoked_sessions(&self, config: &EdgeConfig) {
         let rule = config.environment.as_ref().and_then(|e| e.logins.certificates.clone());
         // Verifying a chain takes about 100 µs, so do it only if the rule changed, and outside the
         // lock.
-        let is_new = std::mem::replace(&mut *self.swept_for.lock(), rule.clone()) != rule;
+        let is_new =
+            std::mem::replace(&mut *self.last_certificate_rule.lock(), rule.clone()) != rule;
         let cas = is_new.then(|| client_cas(config));
-        self.ahead.lock().retain(|revocation| revocation.epoch > config.epoch.0);
-        for (proven, events) in self.all() {
-            let is_trusted = cas.as_ref().is_none_or(|cas| proven.is_trusted(cas.as_ref()));
-            if !is_trusted || !proven.may_act(config) {
+        self.early_revocations.lock().retain(|revocation| revocation.epoch > config.epoch.0);
+        for (proven, events) in self.snapshot() {
+            let is_trusted =
+                cas.as_ref().is_none_or(|cas| proven.is_certificate_trusted(cas.as_ref()));
+            if !is_trusted || !proven.are_principals_active(config) {
                 let _ = events.send(SessionEvent::Revoked);
             }
         }
@@ -297,7 +312,7 @@ impl SessionRegistry {
 
     /// Asks the session with this id, or all sessions if `session` is empty, to send their activity
     /// to `answers`. Returns the sessions that were asked.
-    pub fn describe(
+    pub fn request_activity(
         &self,
         session: &str,
         answers: &mpsc::UnboundedSender<ActivityReport>,
@@ -307,7 +322,7 @@ impl SessionRegistry {
             session.is_empty() || reach.profile.session.as_str() == session
         };
         let asked: Vec<SessionHandle> =
-            open.values().map(|open| &open.reach).filter(wanted).cloned().collect();
+            open.values().map(|open| &open.handle).filter(wanted).cloned().collect();
         for reach in &asked {
             // A session that is ending does not reply, and is listed without its activity.
             let _ = reach.events.send(SessionEvent::Describe(answers.clone()));
@@ -319,15 +334,15 @@ impl SessionRegistry {
     pub fn kill(&self, session: &SessionId, killed: &Arc<TerminationNotice>) -> bool {
         let open = self.open.lock();
         let found =
-            open.values().map(|open| &open.reach).find(|reach| reach.profile.session == *session);
+            open.values().map(|open| &open.handle).find(|reach| reach.profile.session == *session);
         found.is_some_and(|reach| {
             reach.events.send(SessionEvent::Killed(Arc::clone(killed))).is_ok()
         })
     }
 
     /// Sends an event to every session.
-    pub fn tell_all(&self, event: impl Fn() -> SessionEvent) {
-        for RegistryEntry { reach, .. } in self.open.lock().values() {
+    pub fn broadcast(&self, event: impl Fn() -> SessionEvent) {
+        for RegistryEntry { handle: reach, .. } in self.open.lock().values() {
             let _ = reach.events.send(event());
         }
     }
@@ -361,7 +376,11 @@ pub(crate) mod testing {
         EdgeConfig { principals: [(id, principal)].into(), ..EdgeConfig::default() }
     }
 
-    pub(crate) fn reach(who: &str, session: &str, key: &[u8]) -> (SessionHandle, EventReceiver) {
+    pub(crate) fn session_handle(
+        who: &str,
+        session: &str,
+        key: &[u8],
+    ) -> (SessionHandle, EventReceiver) {
         let (events, incoming) = mailbox();
         let principal: PrincipalId = who.parse().expect("an id");
         let actor = config(who, false).actor(&principal).expect("an actor");
@@ -377,8 +396,8 @@ pub(crate) mod testing {
             delegation: None,
         };
         let reach = SessionHandle {
-            key: Secret::new(key.to_vec()),
-            proven: Arc::new(VerifiedIdentity::of_test(actor)),
+            cancel_key: Secret::new(key.to_vec()),
+            identity: Arc::new(VerifiedIdentity::for_test(actor)),
             profile: Arc::new(profile),
             opened_at: Timestamp(1),
             events,
@@ -387,20 +406,20 @@ pub(crate) mod testing {
     }
 
     /// Registers a session without checking the configuration.
-    pub(crate) fn take_in(
+    pub(crate) fn register_unchecked(
         sessions: &Arc<SessionRegistry>,
         reach: SessionHandle,
     ) -> SessionRegistration {
-        sessions.place(reach)
+        sessions.insert_session(reach)
     }
 
-    pub(crate) fn enter(
+    pub(crate) fn register_session(
         sessions: &Arc<SessionRegistry>,
         who: &str,
         session: &str,
     ) -> (SessionRegistration, EventReceiver) {
-        let (reach, incoming) = reach(who, session, &[0; 4]);
-        (sessions.place(reach), incoming)
+        let (reach, incoming) = session_handle(who, session, &[0; 4]);
+        (sessions.insert_session(reach), incoming)
     }
 }
 
@@ -409,7 +428,7 @@ mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
     use writ_model::Principal;
 
-    use super::testing::{config, enter, reach};
+    use super::testing::{config, register_session, session_handle};
     use super::*;
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
@@ -419,12 +438,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_whole_key_of_the_session_cancels() {
+    fn cancel_requires_the_sessions_exact_key() {
         let sessions = Arc::new(SessionRegistry::default());
         let long: Vec<u8> = (0..32).collect();
         for own in [&long[..], &long[..4]] {
-            let (reach, mut incoming) = reach("user:ada", "s", own);
-            let place = sessions.place(reach);
+            let (reach, mut incoming) = session_handle("user:ada", "s", own);
+            let place = sessions.insert_session(reach);
             let mut cancels = |process_id, given: &[u8]| {
                 let request = CancelRequest { process_id, key: key(given) };
                 let cancelled = sessions.cancel(&request, NOW);
@@ -458,8 +477,8 @@ mod tests {
     fn a_flood_of_cancel_requests_reaches_the_database_at_a_bounded_rate() {
         let sessions = Arc::new(SessionRegistry::default());
         let flooding = |session| {
-            let (reach, incoming) = reach("user:ada", session, &[7; 4]);
-            (sessions.place(reach), incoming)
+            let (reach, incoming) = session_handle("user:ada", session, &[7; 4]);
+            (sessions.insert_session(reach), incoming)
         };
         let ((flooded, mut incoming), (other, _incoming)) = (flooding("a"), flooding("b"));
         let cancel = |place: &SessionRegistration, now| {
@@ -475,12 +494,15 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_stopped_by_its_number_for_whom_it_is() {
+    fn principal_can_cancel_or_terminate_only_its_own_sessions() {
         let sessions = Arc::new(SessionRegistry::default());
-        let (place, mut incoming) = enter(&sessions, "user:ada", "a");
+        let (place, mut incoming) = register_session(&sessions, "user:ada", "a");
         let mut stops = |who: &str, process_id, ends| {
             let who: PrincipalId = who.parse().expect("an id");
-            (sessions.stop(&who, StopRequest { process_id, ends }, NOW), incoming.try_recv())
+            (
+                sessions.stop_own_session(&who, StopRequest { process_id, ends }, NOW),
+                incoming.try_recv(),
+            )
         };
         assert!(matches!(stops("user:dana", place.process_id, true), (false, None)), "another's");
         assert!(matches!(stops("user:ada", place.process_id + 1, true), (false, None)));
@@ -491,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_disabled_while_it_logs_in_is_not_let_in() {
+    fn principal_disabled_during_login_is_not_registered() {
         let sessions = Arc::new(SessionRegistry::default());
         let with = |token_generation| {
             let mut config = config("user:dana", false);
@@ -502,18 +524,18 @@ mod tests {
             Arc::new(config)
         };
         // Disabled and enabled again; the sweep was before the session came in.
-        sessions.sweep(&with(1));
-        let (late, _incoming) = reach("user:dana", "late", &[0; 4]);
-        assert!(sessions.enter(late, &|| Some(with(1))).is_none());
-        let (none, _incoming) = reach("user:dana", "none", &[0; 4]);
-        assert!(sessions.enter(none, &|| None).is_none(), "nobody says that it may");
+        sessions.end_revoked_sessions(&with(1));
+        let (late, _incoming) = session_handle("user:dana", "late", &[0; 4]);
+        assert!(sessions.register(late, &|| Some(with(1))).is_none());
+        let (none, _incoming) = session_handle("user:dana", "none", &[0; 4]);
+        assert!(sessions.register(none, &|| None).is_none(), "nobody says that it may");
         assert_eq!(sessions.count(), 0);
-        let (in_time, _incoming) = reach("user:dana", "early", &[0; 4]);
-        assert!(sessions.enter(in_time, &|| Some(with(0))).is_some(), "control");
+        let (in_time, _incoming) = session_handle("user:dana", "early", &[0; 4]);
+        assert!(sessions.register(in_time, &|| Some(with(0))).is_some(), "control");
     }
 
     #[test]
-    fn a_revocation_holds_until_its_configuration_is_there() {
+    fn early_revocation_applies_until_its_configuration_arrives() {
         let sessions = Arc::new(SessionRegistry::default());
         let at = |epoch| {
             Some(Arc::new(EdgeConfig {
@@ -521,31 +543,34 @@ mod tests {
                 ..config("user:dana", false)
             }))
         };
-        let enters =
-            |epoch| sessions.enter(reach("user:dana", "new", &[0; 4]).0, &|| at(epoch)).is_some();
-        let (_ada, mut of_ada) = enter(&sessions, "user:ada", "a");
-        let (_dana, mut of_dana) = enter(&sessions, "user:dana", "d");
-        assert!(sessions.grounds().contains(&session_credentials::digest("user:dana")));
+        let enters = |epoch| {
+            sessions
+                .register(session_handle("user:dana", "new", &[0; 4]).0, &|| at(epoch))
+                .is_some()
+        };
+        let (_ada, mut of_ada) = register_session(&sessions, "user:ada", "a");
+        let (_dana, mut of_dana) = register_session(&sessions, "user:dana", "d");
+        assert!(sessions.credential_digests().contains(&session_credentials::digest("user:dana")));
         let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
-        sessions.revoke_ahead(revocation.clone(), &|| at(8));
+        sessions.apply_early_revocation(revocation.clone(), &|| at(8));
         assert!(
             enters(8) && of_dana.try_recv().is_none(),
             "control: it comes late, and is old news"
         );
-        sessions.revoke_ahead(revocation, &|| at(6));
+        sessions.apply_early_revocation(revocation, &|| at(6));
         assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)));
         assert!(of_ada.try_recv().is_none(), "nobody else");
-        sessions.sweep(&at(7).expect("one"));
+        sessions.end_revoked_sessions(&at(7).expect("one"));
         assert!(!enters(7), "that one does not know of it");
-        sessions.sweep(&at(8).expect("one"));
+        sessions.end_revoked_sessions(&at(8).expect("one"));
         assert!(enters(8), "from here on the configuration decides");
     }
 
     #[test]
-    fn a_configuration_ends_the_sessions_of_those_whom_it_lets_in_no_more() {
+    fn new_configuration_ends_sessions_of_disabled_principals() {
         let sessions = Arc::new(SessionRegistry::default());
-        let (_ada, mut of_ada) = enter(&sessions, "user:ada", "a");
-        let (_dana, mut of_dana) = enter(&sessions, "user:dana", "d");
+        let (_ada, mut of_ada) = register_session(&sessions, "user:ada", "a");
+        let (_dana, mut of_dana) = register_session(&sessions, "user:dana", "d");
         let config = |disabled, token_generation| {
             let mut both = config("user:ada", false);
             let dana = config("user:dana", disabled).principals.into_values();
@@ -553,11 +578,11 @@ mod tests {
             both.principals.extend(dana);
             both
         };
-        sessions.sweep(&config(false, 0));
+        sessions.end_revoked_sessions(&config(false, 0));
         assert!(of_dana.try_recv().is_none(), "control: enabled");
-        sessions.sweep(&config(true, 1));
+        sessions.end_revoked_sessions(&config(true, 1));
         assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)));
-        sessions.sweep(&config(false, 1));
+        sessions.end_revoked_sessions(&config(false, 1));
         assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)), "enabled again");
         assert!(of_ada.try_recv().is_none(), "nobody else");
     }

@@ -9,14 +9,14 @@ use writ_model::Catalog;
 use writ_model::approval::impact::{DryRunResult, WriteCause};
 
 use crate::control_plane::approvals::ApprovalRequester;
-use crate::database::{EstimateRequest, estimate};
+use crate::database::{EstimateRequest, estimate_rows};
 use crate::open_sessions::registry::SessionEvent;
 use crate::session::task::SessionTask;
 use crate::upstream::QueryParameters;
 
 /// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
-fn table_rows(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
+fn written_table_rows(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
     let mut written = ask.touched.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
     let table = written.next().filter(|first| written.all(|other| other == *first))?;
     let rows = catalog.relation(table.0, table.1)?.row_estimate;
@@ -24,20 +24,20 @@ fn table_rows(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
 }
 
 /// Returns the tables that foreign key actions may change because of the statement's writes.
-fn cascades(ask: &ApprovalSubmission) -> Vec<String> {
+fn cascaded_tables(ask: &ApprovalSubmission) -> Vec<String> {
     let writes = ask.impact.iter().flat_map(|impact| &impact.writes);
     writes.filter(|it| it.cause == WriteCause::ForeignKey).map(|it| it.table.clone()).collect()
 }
 
 impl SessionTask {
     pub(crate) fn request_approval(&mut self, mut ask: ApprovalSubmission) {
-        ask.objects.extend(cascades(&ask));
+        ask.objects.extend(cascaded_tables(&ask));
         let requester = ApprovalRequester {
             profile: self.session.profile().clone(),
-            database_owner: self.served.database().owner.clone(),
-            table_rows: table_rows(&ask, self.session.gate_mut().catalog()),
+            database_owner: self.database.database().owner.clone(),
+            table_rows: written_table_rows(&ask, self.session.gate_mut().catalog()),
         };
-        let served = Arc::clone(&self.served);
+        let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login();
         let (path, principal) = (ask.binding.search_path.clone(), ask.binding.principal.clone());
@@ -55,18 +55,18 @@ impl SessionTask {
                 sql: &text,
                 parameters: QueryParameters { types: &[], bind_tail: &bind },
             };
-            estimate(served.session_target(login)?, request).await
+            estimate_rows(served.session_target(login)?, request).await
         };
         self.supervisor.request_approval(ask, requester, rows);
     }
 
-    pub(crate) fn dry_run(&mut self, request: Box<DryRunRequest>) {
-        let (served, events) = (Arc::clone(&self.served), self.supervisor.events.clone());
+    pub(crate) fn start_dry_run(&mut self, request: Box<DryRunRequest>) {
+        let (served, events) = (Arc::clone(&self.database), self.supervisor.events.clone());
         let (principal, gate) = (self.session.profile().principal.clone(), self.session.gate_mut());
         let (catalog, login) = (Arc::clone(&gate.state().catalog), gate.login());
-        let shared = served.dry_runs.share(&request);
+        let shared = served.dry_runs.result_slot(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
-        self.supervisor.shared.background.spawn(async move {
+        self.supervisor.services.background.spawn(async move {
             let run = async || match served.session_target(login) {
                 Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
                 None => DryRunResult::not_measured("the session's role is no longer configured"),
@@ -89,7 +89,7 @@ impl SessionTask {
         match ended {
             Some(reason) if runs => {
                 let text = format!("the approval for the running statement has ended: {reason}");
-                self.close(crate::supervision::shutdown(text), EndReason::Revoked);
+                self.begin_closing(crate::supervision::shutdown_error(text), EndReason::Revoked);
             }
             _ => self.session.on_approval(number, news, &mut cx),
         }

@@ -24,7 +24,7 @@ pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
 }
 
 /// Encodes the messages from AuthenticationOk to the first ReadyForQuery.
-pub(crate) fn greeting(
+pub(crate) fn encode_greeting(
     parameters: &[(String, String)],
     process_id: i32,
     key: &Secret<Vec<u8>>,

@@ -14,22 +14,22 @@ impl SessionTask {
     /// Charges the session's buffers to the edge's budget. While the budget is exhausted, client
     /// messages over `ROOM_BYTES` are refused, and a session that is buffering a server message
     /// over that size is ended.
-    pub(crate) fn note_buffers(&mut self) {
-        let from_upstream = self.link.side().map_or(0, |side| side.inbox.capacity());
+    pub(crate) fn charge_buffers(&mut self) {
+        let from_upstream = self.link.peer_mut().map_or(0, |side| side.inbox.capacity());
         let bytes = self.client.inbox.capacity()
             + from_upstream
             + self.outbox.to_client.capacity()
             + self.outbox.to_upstream().capacity();
-        let grows = self.supervisor.buffers.set(bytes);
-        let full = self.supervisor.buffers.all().is_full();
+        let grows = self.supervisor.buffers.set_size(bytes);
+        let full = self.supervisor.buffers.budget().is_full();
         self.session.set_message_room(if full { ROOM_BYTES } else { usize::MAX });
         let ends = full && grows && from_upstream > ROOM_BYTES;
         if !ends || self.session.ended().is_some() {
             return;
         }
-        self.supervisor.shared.metrics.limited(LimitKind::Buffers);
+        self.supervisor.services.metrics.count_limit_refusal(LimitKind::Buffers);
         let crate::refusal::ClientRefusal { code, reason, hint } =
-            self.supervisor.buffers.all().refusal();
+            self.supervisor.buffers.budget().exhausted_refusal();
         let message = DiagnosticMessage::fatal(code, reason, hint);
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };

@@ -25,18 +25,18 @@ pub struct MainLoginLink {
     parameters: Vec<(String, String)>,
     connecting: Option<BoxFuture<'static, ConnectResult>>,
     /// The writer role's connection, while the session uses the main login.
-    set_aside: Option<Box<UpstreamLink>>,
+    writer_link: Option<Box<UpstreamLink>>,
 }
 
 impl MainLoginLink {
     /// Creates a link that is not connected.
     #[must_use]
     pub fn new(parameters: Vec<(String, String)>) -> Box<Self> {
-        Box::new(Self { parameters, connecting: None, set_aside: None })
+        Box::new(Self { parameters, connecting: None, writer_link: None })
     }
 
     pub(crate) fn is_in_use(&self) -> bool {
-        self.set_aside.is_some()
+        self.writer_link.is_some()
     }
 
     pub(crate) fn poll_connected(&mut self, cx: &mut Context<'_>) -> Poll<ConnectResult> {
@@ -50,7 +50,7 @@ impl MainLoginLink {
 impl SessionTask {
     pub(crate) fn connect_main_login(&mut self) {
         let Some(main_login) = &mut self.main_login else { return };
-        let (served, parameters) = (Arc::clone(&self.served), main_login.parameters.clone());
+        let (served, parameters) = (Arc::clone(&self.database), main_login.parameters.clone());
         main_login.connecting = Some(async move { connect(&served, &parameters).await }.boxed());
     }
 
@@ -60,7 +60,7 @@ impl SessionTask {
             connected.map(|(UpstreamConnection { stream, leftover, cancel_key, .. }, names)| {
                 let link =
                     UpstreamLink::Own { side: BufferedPeer::new(stream, leftover), cancel_key };
-                main_login.set_aside = Some(Box::new(std::mem::replace(&mut self.link, link)));
+                main_login.writer_link = Some(Box::new(std::mem::replace(&mut self.link, link)));
                 names
             });
         let names = names
@@ -72,7 +72,7 @@ impl SessionTask {
     }
 
     pub(crate) fn return_to_writer(&mut self) {
-        let Some(writer) = self.main_login.as_mut().and_then(|it| it.set_aside.take()) else {
+        let Some(writer) = self.main_login.as_mut().and_then(|it| it.writer_link.take()) else {
             return;
         };
         let mut main = std::mem::replace(&mut self.link, *writer);

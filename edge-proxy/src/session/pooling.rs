@@ -6,7 +6,7 @@ use futures::FutureExt;
 use writ_edge_postgres::StepContext;
 use writ_enforcement::{DiagnosticMessage, EndReason};
 
-use crate::database::session_connection::{connect, no_connection};
+use crate::database::session_connection::{connect, pool_acquire_refusal};
 use crate::refusal::ClientRefusal;
 use crate::session::greeting::{client_encoding, put_parameter};
 use crate::session::task::{AcquireResult, PooledLink, SessionTask, UpstreamLink};
@@ -14,16 +14,17 @@ use crate::upstream::pool::LeasedConnection;
 
 impl SessionTask {
     /// Takes an idle connection, or starts to wait for one.
-    pub(crate) fn acquire(&mut self) {
+    pub(crate) fn acquire_connection(&mut self) {
         let UpstreamLink::Shared(sharing) = &mut self.link else { return };
-        let Some(pool) = self.served.pool() else { return };
+        let Some(pool) = self.database.pool() else { return };
         if sharing.leased.is_some() || sharing.acquiring.is_some() {
             return;
         }
-        if let Some(leased) = pool.take(&sharing.key) {
-            return self.attach(leased);
+        if let Some(leased) = pool.try_acquire(&sharing.key) {
+            return self.attach_connection(leased);
         }
-        let (pool, key, served) = (Arc::clone(pool), sharing.key.clone(), Arc::clone(&self.served));
+        let (pool, key, served) =
+            (Arc::clone(pool), sharing.key.clone(), Arc::clone(&self.database));
         // Box the connect future. It is much larger than the wait, and is rarely needed.
         let acquiring =
             async move { pool.acquire(&key, || connect(&served, key.parameters()).boxed()).await };
@@ -38,13 +39,14 @@ impl SessionTask {
     }
 
     /// Attaches the acquired connection, or ends the session if acquiring one failed.
-    pub(crate) fn acquired(&mut self, acquired: AcquireResult) {
+    pub(crate) fn on_acquired(&mut self, acquired: AcquireResult) {
         let UpstreamLink::Shared(sharing) = &mut self.link else { return };
         sharing.acquiring = None;
         match acquired {
-            Ok(leased) => self.attach(leased),
+            Ok(leased) => self.attach_connection(leased),
             Err(error) => {
-                let ClientRefusal { code, reason, hint } = no_connection(&self.served, error);
+                let ClientRefusal { code, reason, hint } =
+                    pool_acquire_refusal(&self.database, error);
                 let message = DiagnosticMessage::fatal(code, reason, hint);
                 let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
@@ -53,20 +55,24 @@ impl SessionTask {
         }
     }
 
-    fn attach(&mut self, mut leased: LeasedConnection) {
+    fn attach_connection(&mut self, mut leased: LeasedConnection) {
         let UpstreamLink::Shared(sharing) = &mut self.link else { return };
         let greeting = &leased.pooled.greeting;
-        if !Arc::ptr_eq(&greeting.parameters, &sharing.told) {
+        if !Arc::ptr_eq(&greeting.parameters, &sharing.reported_parameters) {
             for (name, value) in greeting.parameters.iter() {
-                if !sharing.told.iter().any(|told| told.0 == *name && told.1 == *value) {
+                if !sharing
+                    .reported_parameters
+                    .iter()
+                    .any(|told| told.0 == *name && told.1 == *value)
+                {
                     put_parameter(name, value, &mut self.outbox.to_client);
                 }
             }
-            sharing.told = Arc::clone(&greeting.parameters);
+            sharing.reported_parameters = Arc::clone(&greeting.parameters);
         }
         if let Some(trace) = self.journal.trace() {
             let server = &leased.pooled.cancel_key.server;
-            trace.at_server(&self.served.database().dbname, server);
+            trace.set_server(&self.database.database().dbname, server);
         }
         let backend = std::mem::take(&mut leased.pooled.backend);
         self.session.attach(backend, &greeting.names, client_encoding(&greeting.parameters));
@@ -75,29 +81,29 @@ impl SessionTask {
 
     /// Releases the connection between transactions if other sessions are waiting, so that a
     /// pipelining client cannot starve them.
-    pub(crate) fn give_way(&mut self) {
-        if self.served.pool().is_some_and(|pool| pool.is_contended()) {
-            self.release();
+    pub(crate) fn release_if_contended(&mut self) {
+        if self.database.pool().is_some_and(|pool| pool.is_contended()) {
+            self.release_connection();
         }
     }
 
     /// Returns the connection to the pool if it holds no state or pending I/O of this session.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn release_connection(&mut self) {
         let UpstreamLink::Shared(PooledLink { key, leased, .. }) = &mut self.link else { return };
         let quiet = |leased: &mut LeasedConnection| {
-            let side = &leased.pooled.side;
+            let side = &leased.pooled.peer;
             side.inbox.is_empty() && !side.eof && !side.unflushed
         };
         if !leased.as_mut().is_some_and(quiet) || !self.outbox.to_upstream().is_empty() {
             return;
         }
-        if let Some(pool) = self.served.pool()
+        if let Some(pool) = self.database.pool()
             && let Some(backend) = self.session.detach()
             && let Some(mut given) = leased.take()
         {
             given.pooled.backend = backend;
-            given.pooled.side.end_bulk();
-            pool.put(key, given);
+            given.pooled.peer.stop_batching();
+            pool.release(key, given);
         }
     }
 }

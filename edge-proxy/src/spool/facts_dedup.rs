@@ -15,7 +15,7 @@ const PERIOD: i64 = 24 * 3_600 * 1_000_000;
 const KNOWN_MAX: usize = 65_536;
 
 /// Returns the number of the period that contains `at`. It is never 0.
-pub(crate) fn period(at: Timestamp) -> u64 {
+pub(crate) fn period_number(at: Timestamp) -> u64 {
     at.0.div_euclid(PERIOD).unsigned_abs() + 1
 }
 
@@ -103,7 +103,7 @@ mod tests {
         }
     }
 
-    fn asked(functions: &[&str]) -> EncodedInputs {
+    fn encoded_inputs(functions: &[&str]) -> EncodedInputs {
         let functions = functions.iter().map(|name| (*name).to_owned()).collect();
         let facts = StatementFacts { functions, ..StatementFacts::default() };
         EncodedInputs::new(&RecordedFacts::new(&facts, |_, _| vec![]), |facts| DecisionInputs {
@@ -116,7 +116,7 @@ mod tests {
         })
     }
 
-    fn write(journal: &mut SpoolJournal, at: i64, inputs: &EncodedInputs) {
+    fn write_intent(journal: &mut SpoolJournal, at: i64, inputs: &EncodedInputs) {
         let intent = IntentRef {
             statement: "s-1-1",
             session: &EncodedSession::from(&session()),
@@ -134,12 +134,14 @@ mod tests {
     }
 
     /// Returns a summary of each facts record and intent record in the spool.
-    fn written(spool: &Spool) -> Vec<String> {
+    fn record_summaries(spool: &Spool) -> Vec<String> {
         let records = spool.read_after(0, usize::MAX).expect("read");
         let told = |bytes: &[u8]| match Record::decode(bytes).expect("a record").body {
             RecordBody::Facts(facts) => format!("facts {}", facts.functions.join(",")),
             RecordBody::Intent(intent) => match intent.inputs {
-                Some(inputs) if inputs.facts == asked(&["one"]).digest() => "intent one".to_owned(),
+                Some(inputs) if inputs.facts == encoded_inputs(&["one"]).digest() => {
+                    "intent one".to_owned()
+                }
                 Some(_) => "intent other".to_owned(),
                 None => "intent".to_owned(),
             },
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_are_written_once_a_day_and_before_who_names_them() {
+    fn facts_are_written_once_a_day_before_the_intents_that_use_them() {
         let directory = tempfile::tempdir().expect("a directory");
         let config = SpoolConfig {
             dir: directory.path().to_owned(),
@@ -159,15 +161,20 @@ mod tests {
         };
         let (spool, _) = Spool::open(config).expect("open");
         let mut journal =
-            SpoolJournal::new(spool.clone(), Arc::default(), None).of_session(&session());
-        let (one, same, other) = (asked(&["one"]), asked(&["one"]), asked(&["two"]));
-        write(&mut journal, 0, &one);
-        assert_eq!(written(&spool), ["intent"], "a lake of an earlier version takes no more");
-        spool.note_lake_takes(RECORD_VERSION);
+            SpoolJournal::new(spool.clone(), Arc::default(), None).for_session(&session());
+        let (one, same, other) =
+            (encoded_inputs(&["one"]), encoded_inputs(&["one"]), encoded_inputs(&["two"]));
+        write_intent(&mut journal, 0, &one);
+        assert_eq!(
+            record_summaries(&spool),
+            ["intent"],
+            "a lake of an earlier version takes no more"
+        );
+        spool.set_lake_format_version(RECORD_VERSION);
         for inputs in [&one, &one, &same, &other] {
-            write(&mut journal, 1, inputs);
+            write_intent(&mut journal, 1, inputs);
         }
-        write(&mut journal, DAY + 1, &one);
+        write_intent(&mut journal, DAY + 1, &one);
         let expected = [
             "intent",
             "facts one",
@@ -179,9 +186,9 @@ mod tests {
             "facts one",
             "intent one",
         ];
-        assert_eq!(written(&spool), expected);
-        spool.note_lake_takes(1);
-        write(&mut journal, DAY + 2, &one);
-        assert_eq!(written(&spool).last().map(String::as_str), Some("intent"));
+        assert_eq!(record_summaries(&spool), expected);
+        spool.set_lake_format_version(1);
+        write_intent(&mut journal, DAY + 2, &one);
+        assert_eq!(record_summaries(&spool).last().map(String::as_str), Some("intent"));
     }
 }

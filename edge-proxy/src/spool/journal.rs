@@ -16,7 +16,7 @@ use writ_model::Timestamp;
 use writ_node::Clock;
 
 use crate::database::AuditRecordSink;
-use crate::spool::facts_dedup::{WrittenFacts, period};
+use crate::spool::facts_dedup::{WrittenFacts, period_number};
 use crate::spool::quotas::{SpoolQuota, SpoolQuotas};
 use crate::spool::{Spool, SpoolFull, SpoolRecoveryReport};
 use crate::telemetry::metrics::{EdgeMetrics, StatementMetrics};
@@ -38,13 +38,13 @@ const GAPS_EVERY_US: i64 = 10_000_000;
 struct JournalState {
     spool: Spool,
     metrics: Arc<EdgeMetrics>,
-    shares: SpoolQuotas,
+    quotas: SpoolQuotas,
     /// Number of refused connections that went unrecorded since the last recorded one.
     refusals_unwritten: AtomicU64,
     /// Number of records dropped for lack of space since the last gap record.
-    lost_unnamed: AtomicU64,
+    lost_since_gap: AtomicU64,
     /// Time of the last gap record, in microseconds of Unix time.
-    lost_named_at: AtomicI64,
+    last_gap_at: AtomicI64,
     telemetry: Option<Telemetry>,
     facts: WrittenFacts,
     /// Set once the `SourceStarted` record is written. Server records are rejected until then.
@@ -55,10 +55,10 @@ struct JournalState {
 #[derive(Clone)]
 pub struct SpoolJournal {
     common: Arc<JournalState>,
-    class: Arc<StatementMetrics>,
+    statement_metrics: Arc<StatementMetrics>,
     /// The spool quota of the session's user. Outside a session, it is the quota of all
     /// unauthenticated clients.
-    share: SpoolQuota,
+    quota: SpoolQuota,
     /// The session's trace, if tracing is enabled.
     trace: Option<Box<SessionTrace>>,
 }
@@ -70,16 +70,16 @@ impl SpoolJournal {
         let common = JournalState {
             spool,
             metrics,
-            shares: SpoolQuotas::default(),
+            quotas: SpoolQuotas::default(),
             refusals_unwritten: AtomicU64::new(0),
-            lost_unnamed: AtomicU64::new(0),
-            lost_named_at: AtomicI64::new(i64::MIN),
+            lost_since_gap: AtomicU64::new(0),
+            last_gap_at: AtomicI64::new(i64::MIN),
             telemetry,
             facts: WrittenFacts::default(),
             has_started: AtomicBool::new(false),
         };
         let (class, share) = (Arc::default(), SpoolQuota::default());
-        Self { common: Arc::new(common), class, share, trace: None }
+        Self { common: Arc::new(common), statement_metrics: class, quota: share, trace: None }
     }
 
     /// Returns the span sink, if tracing is enabled.
@@ -90,12 +90,14 @@ impl SpoolJournal {
 
     /// Returns a journal for one session, with that session's metrics, spool quota and trace.
     #[must_use]
-    pub fn of_session(&self, profile: &SessionProfile) -> Self {
+    pub fn for_session(&self, profile: &SessionProfile) -> Self {
         let common = Arc::clone(&self.common);
-        let class = Arc::new(common.metrics.class(&profile.database, &profile.principal));
-        let share = common.shares.of(profile);
-        let trace = common.telemetry.as_ref().map(|telemetry| Box::new(telemetry.session(profile)));
-        Self { common, class, share, trace }
+        let class =
+            Arc::new(common.metrics.statement_metrics(&profile.database, &profile.principal));
+        let share = common.quotas.for_session(profile);
+        let trace =
+            common.telemetry.as_ref().map(|telemetry| Box::new(telemetry.trace_session(profile)));
+        Self { common, statement_metrics: class, quota: share, trace }
     }
 
     /// Returns the session's trace, if tracing is enabled.
@@ -105,14 +107,14 @@ impl SpoolJournal {
 
     /// Returns the metrics that count the session's statements.
     #[must_use]
-    pub fn class(&self) -> &StatementMetrics {
-        &self.class
+    pub fn statement_metrics(&self) -> &StatementMetrics {
+        &self.statement_metrics
     }
 
     /// Writes a record that is not on the hot path.
-    pub fn write(&self, at: Timestamp, body: RecordBody) {
-        self.common.name_lost(at);
-        let counts = SpoolQuotas::count(&self.common.spool);
+    pub fn write_record(&self, at: Timestamp, body: RecordBody) {
+        self.common.write_gap_record(at);
+        let counts = SpoolQuotas::are_enforced(&self.common.spool);
         let mut bytes = 0;
         let written = self.common.spool.append(at, |header, out| {
             let before = out.len();
@@ -121,27 +123,30 @@ impl SpoolJournal {
             bytes = out.len() - before;
         });
         match written {
-            Ok(seq) if counts => self.share.take(seq, bytes),
+            Ok(seq) if counts => self.quota.charge(seq, bytes),
             Ok(_) => {}
-            Err(_full) => self.lost(),
+            Err(_full) => self.count_lost_record(),
         }
     }
 
     /// Records the process start, followed by a gap record for any loss that spool recovery found.
-    pub fn started(&self, at: Timestamp, environment: &str, recovered: &SpoolRecoveryReport) {
+    pub fn record_start(&self, at: Timestamp, environment: &str, recovered: &SpoolRecoveryReport) {
         let SpoolRecoveryReport { clean, fresh, torn_bytes, .. } = *recovered;
         let begins_at = self.common.spool.last_seq();
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let environment = environment.to_owned();
-        self.write(at, RecordBody::SourceStarted(SourceStarted { version, environment, clean }));
+        self.write_record(
+            at,
+            RecordBody::SourceStarted(SourceStarted { version, environment, clean }),
+        );
         if torn_bytes > 0 {
             let text = format!("the last {torn_bytes} bytes of the spool were damaged");
-            self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
+            self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.common.metrics.spool_losses.add(1);
         }
         if fresh && (begins_at > 0 || is_unnumbered_stream(self.common.spool.source())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
-            self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
+            self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.common.metrics.spool_losses.add(1);
         }
         self.common.has_started.store(true, Ordering::Relaxed);
@@ -150,14 +155,14 @@ impl SpoolJournal {
     /// Returns a sink for records about database servers. It rejects them until the start is
     /// recorded and the lake supports them.
     #[must_use]
-    pub fn of_servers(&self, clock: &Clock) -> AuditRecordSink {
+    pub fn server_record_sink(&self, clock: &Clock) -> AuditRecordSink {
         let (journal, clock) = (self.clone(), Arc::clone(clock));
         Arc::new(move |body| {
             let common = &journal.common;
             let is_taken = common.has_started.load(Ordering::Relaxed)
-                && common.spool.lake_takes() >= body.version();
+                && common.spool.lake_format_version() >= body.version();
             if is_taken {
-                journal.write(clock(), body);
+                journal.write_record(clock(), body);
             }
             is_taken
         })
@@ -168,7 +173,7 @@ impl SpoolJournal {
     /// Unauthenticated clients cannot be limited individually, so they share one spool quota.
     /// Refusals beyond the quota are only counted, and the next one that is recorded includes the
     /// count.
-    pub fn refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
+    pub fn record_refusal(&self, at: Timestamp, mut refused: ConnectionRefused) {
         self.common.metrics.connections_refused.add(1);
         for said in [&mut refused.user, &mut refused.database] {
             if said.len() > STRANGERS_NAME_BYTES_MAX {
@@ -177,7 +182,8 @@ impl SpoolJournal {
             }
         }
         let unwritten = &self.common.refusals_unwritten;
-        if SpoolQuotas::count(&self.common.spool) && !self.share.has_room(&self.common.spool) {
+        if SpoolQuotas::are_enforced(&self.common.spool) && !self.quota.has_room(&self.common.spool)
+        {
             unwritten.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -190,20 +196,20 @@ impl SpoolJournal {
                 refused.reason.push_str(&more);
             }
         }
-        self.write(at, RecordBody::ConnectionRefused(refused));
+        self.write_record(at, RecordBody::ConnectionRefused(refused));
     }
 
     /// Records that a session opened.
-    pub fn opened(&self, at: Timestamp, mut opened: SessionOpened) {
+    pub fn record_session_opened(&self, at: Timestamp, mut opened: SessionOpened) {
         opened.controls.take_if(|_| {
-            self.common.spool.lake_takes() < writ_audit::record::SESSION_CONTROLS_VERSION
+            self.common.spool.lake_format_version() < writ_audit::record::SESSION_CONTROLS_VERSION
         });
-        self.write(at, RecordBody::SessionOpened(opened));
+        self.write_record(at, RecordBody::SessionOpened(opened));
     }
 
     /// Records that a session closed.
-    pub fn closed(&self, at: Timestamp, closed: SessionClosed) {
-        self.write(at, RecordBody::SessionClosed(closed));
+    pub fn record_session_closed(&self, at: Timestamp, closed: SessionClosed) {
+        self.write_record(at, RecordBody::SessionClosed(closed));
     }
 
     /// Writes the facts that an intent refers to, unless the spool already has them.
@@ -215,16 +221,16 @@ impl SpoolJournal {
         reserve_bytes: u64,
         counts: bool,
     ) -> Result<(), SpoolFull> {
-        self.common.facts.write_once(inputs, period(at), || {
+        self.common.facts.write_once(inputs, period_number(at), || {
             let mut bytes = 0;
             let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
                 let before = out.len();
                 encode_facts(header, inputs, out);
                 bytes = out.len() - before;
             };
-            let seq = self.common.spool.append_leaving(reserve_bytes, at, encode)?;
+            let seq = self.common.spool.append_with_reserve(reserve_bytes, at, encode)?;
             if counts {
-                self.share.take(seq, bytes);
+                self.quota.charge(seq, bytes);
             }
             Ok(())
         })
@@ -243,19 +249,19 @@ impl SpoolJournal {
         let without;
         let intent = match intent.inputs {
             None => intent,
-            Some(_) if spool.lake_takes() < FACTS_VERSION => {
+            Some(_) if spool.lake_format_version() < FACTS_VERSION => {
                 without = IntentRef { inputs: None, ..*intent };
                 &without
             }
             Some(inputs) => {
-                if inputs.written_period() != period(at) {
+                if inputs.written_period() != period_number(at) {
                     self.write_facts(at, inputs, reserve_bytes, counts)?;
                 }
                 intent
             }
         };
         let mut bytes = 0;
-        let lies_apart = spool.lake_takes() >= APART_VERSION;
+        let lies_apart = spool.lake_format_version() >= APART_VERSION;
         // Compute the seal before the spool is locked.
         let seal = lies_apart.then(|| SaltedDigest::for_intent(intent, rand::random())).flatten();
         let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
@@ -266,18 +272,18 @@ impl SpoolJournal {
             }
             bytes = out.len() - before;
         };
-        let seq = spool.append_leaving(reserve_bytes, at, encode)?;
+        let seq = spool.append_with_reserve(reserve_bytes, at, encode)?;
         if counts {
-            self.share.take(seq, bytes);
+            self.quota.charge(seq, bytes);
         }
         Ok(seq)
     }
 
-    fn lost(&self) {
+    fn count_lost_record(&self) {
         // E6: a loss is never silent. It shows in the metrics, and statements are refused while the
         // spool is full.
         self.common.metrics.records_lost.add(1);
-        self.common.lost_unnamed.fetch_add(1, Ordering::Relaxed);
+        self.common.lost_since_gap.fetch_add(1, Ordering::Relaxed);
         tracing::error!("the audit spool is full: a record was not written");
     }
 }
@@ -288,74 +294,73 @@ impl JournalState {
     }
 
     /// L1: once there is space again, writes a gap record with the number of dropped records.
-    fn name_lost(&self, at: Timestamp) {
-        if self.lost_unnamed.load(Ordering::Relaxed) == 0 {
+    fn write_gap_record(&self, at: Timestamp) {
+        if self.lost_since_gap.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let named_at = self.lost_named_at.load(Ordering::Relaxed);
+        let named_at = self.last_gap_at.load(Ordering::Relaxed);
         let is_due = at.0.saturating_sub(named_at) >= GAPS_EVERY_US;
         // Only one thread writes the gap record.
         let relaxed = Ordering::Relaxed;
-        if !is_due || self.lost_named_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err()
-        {
+        if !is_due || self.last_gap_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err() {
             return;
         }
-        let count = self.lost_unnamed.swap(0, Ordering::Relaxed);
+        let count = self.lost_since_gap.swap(0, Ordering::Relaxed);
         let text = "the spool had no room; statements among them were refused".to_owned();
         let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
-        let written = self.spool.append_leaving(self.reserve_bytes(), at, |header, out| {
+        let written = self.spool.append_with_reserve(self.reserve_bytes(), at, |header, out| {
             Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
         });
         if written.is_err() {
-            self.lost_unnamed.fetch_add(count, Ordering::Relaxed);
-            self.lost_named_at.store(named_at, Ordering::Relaxed);
+            self.lost_since_gap.fetch_add(count, Ordering::Relaxed);
+            self.last_gap_at.store(named_at, Ordering::Relaxed);
         }
     }
 
     /// Counts a statement that is refused because it cannot be recorded.
-    fn refuse(&self) -> JournalFull {
+    fn count_refusal(&self) -> JournalFull {
         self.metrics.statements_unrecorded.add(1);
-        self.lost_unnamed.fetch_add(1, Ordering::Relaxed);
+        self.lost_since_gap.fetch_add(1, Ordering::Relaxed);
         JournalFull
     }
 }
 
 impl Journal for SpoolJournal {
     fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
-        self.common.name_lost(at);
+        self.common.write_gap_record(at);
         let reserve = self.common.reserve_bytes();
-        let counts = SpoolQuotas::count(&self.common.spool);
-        if counts && !self.share.has_room(&self.common.spool) {
-            return Err(self.common.refuse());
+        let counts = SpoolQuotas::are_enforced(&self.common.spool);
+        if counts && !self.quota.has_room(&self.common.spool) {
+            return Err(self.common.count_refusal());
         }
         match self.append_intent(at, intent, reserve, counts) {
             Ok(seq) => {
                 self.common.metrics.statements.add(1);
                 let decided = match intent.decision_label {
-                    "mask" => &self.class.masked,
-                    "hold" => &self.class.held,
-                    "deny" => &self.class.denied,
-                    _ => &self.class.allowed,
+                    "mask" => &self.statement_metrics.masked,
+                    "hold" => &self.statement_metrics.held,
+                    "deny" => &self.statement_metrics.denied,
+                    _ => &self.statement_metrics.allowed,
                 };
                 decided.add(1);
                 if let Some(trace) = &mut self.trace {
-                    trace.intent(at, intent);
+                    trace.record_intent(at, intent);
                 }
                 Ok(seq)
             }
-            Err(_full) => Err(self.common.refuse()),
+            Err(_full) => Err(self.common.count_refusal()),
         }
     }
 
     fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
-        self.class.statement.observe_us(outcome.duration_us);
+        self.statement_metrics.statement.observe_us(outcome.duration_us);
         if let Some(trace) = &mut self.trace {
-            trace.outcome(at, outcome);
+            trace.record_outcome(at, outcome);
         }
-        self.common.name_lost(at);
+        self.common.write_gap_record(at);
         if self.common.spool.append(at, |header, out| encode_outcome(header, outcome, out)).is_err()
         {
-            self.lost();
+            self.count_lost_record();
         }
     }
 }
@@ -393,20 +398,20 @@ mod tests {
     }
 
     #[test]
-    fn what_had_no_room_is_named_once_there_is_some() {
+    fn dropped_records_get_one_gap_record_once_space_is_free() {
         let (_directory, spool, journal) = journal();
         let closed = |n: i64| {
             let reason = "x".repeat(4_000);
             let session = "s-1".parse().expect("an id");
             let closed = SessionClosed { session, reason, statements: 1, duration_us: 1 };
-            journal.closed(Timestamp(n), closed);
+            journal.record_session_closed(Timestamp(n), closed);
         };
         while journal.common.metrics.records_lost.get() < 7 {
             closed(0);
         }
         assert_eq!(gaps(&spool), [""; 0], "there is no room to say so");
         spool.acknowledge(spool.last_seq());
-        while !spool.has_room_beside(spool.bytes_max() / 2) {
+        while !spool.has_free_bytes(spool.bytes_max() / 2) {
             std::thread::yield_now();
         }
         closed(1);
@@ -416,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_start_finds_lost_is_named() {
+    fn startup_writes_gap_records_for_losses_found_in_recovery() {
         let (_directory, spool, journal) = journal();
         let found = |fresh, torn_bytes| SpoolRecoveryReport {
             last_seq: 0,
@@ -424,11 +429,11 @@ mod tests {
             torn_bytes,
             fresh,
         };
-        journal.started(Timestamp(0), "prod", &found(true, 0));
+        journal.record_start(Timestamp(0), "prod", &found(true, 0));
         assert_eq!(gaps(&spool), [""; 0], "the first start of all");
-        journal.started(Timestamp(0), "prod", &found(false, 0));
+        journal.record_start(Timestamp(0), "prod", &found(false, 0));
         assert_eq!(gaps(&spool), [""; 0], "a process was killed, and nothing is lost");
-        journal.started(Timestamp(0), "prod", &found(true, 12));
+        journal.record_start(Timestamp(0), "prod", &found(true, 12));
         let expected = [
             "records were lost: the last 12 bytes of the spool were damaged",
             "records were lost: the edge began with an empty disk: what it had not shipped before, if there was any",
@@ -438,10 +443,10 @@ mod tests {
 
     /// An older lake would accept nothing after a record that it cannot decode.
     #[test]
-    fn what_servers_say_waits_for_a_lake_that_takes_it() {
+    fn server_records_are_rejected_until_the_lake_supports_them() {
         let (_directory, spool, journal) = journal();
         let clock: Clock = Arc::new(|| Timestamp(1));
-        let records = journal.of_servers(&clock);
+        let records = journal.server_record_sink(&clock);
         let said = || {
             let place = ServerDatabase {
                 database: "shop".parse().expect("an id"),
@@ -457,21 +462,21 @@ mod tests {
                 omitted_count: left_out,
             })
         };
-        spool.note_lake_takes(SERVER_VERSION);
+        spool.set_lake_format_version(SERVER_VERSION);
         assert!(!records(said()), "the start comes first");
         let found = SpoolRecoveryReport { last_seq: 0, clean: true, torn_bytes: 0, fresh: true };
-        journal.started(Timestamp(0), "prod", &found);
-        spool.note_lake_takes(FACTS_VERSION);
+        journal.record_start(Timestamp(0), "prod", &found);
+        spool.set_lake_format_version(FACTS_VERSION);
         let before = spool.last_seq();
         assert!(!records(said()), "the lake is of an earlier version");
         assert_eq!(spool.last_seq(), before);
-        spool.note_lake_takes(SERVER_VERSION);
+        spool.set_lake_format_version(SERVER_VERSION);
         assert!(records(said()));
         assert_eq!(spool.last_seq(), before + 1);
     }
 
     #[test]
-    fn strangers_fill_no_spool() {
+    fn refused_connections_cannot_fill_the_spool() {
         let (_directory, spool, journal) = journal();
         let refused = || ConnectionRefused {
             client_address: "10.0.0.1:1".into(),
@@ -481,15 +486,15 @@ mod tests {
             reason: "this edge requires TLS".into(),
         };
         for _ in 0..10_000 {
-            journal.refused(Timestamp(0), refused());
+            journal.record_refusal(Timestamp(0), refused());
         }
         let left = spool.bytes_max() / 100 * 30;
-        assert!(spool.has_room_beside(left), "{:?}", spool.stats());
+        assert!(spool.has_free_bytes(left), "{:?}", spool.stats());
         assert_eq!(journal.common.metrics.records_lost.get(), 0);
         let unwritten = || journal.common.refusals_unwritten.load(Ordering::Relaxed);
         assert!(unwritten() > 1_000);
         spool.acknowledge(spool.last_seq());
-        journal.refused(Timestamp(0), refused());
+        journal.record_refusal(Timestamp(0), refused());
         assert_eq!(unwritten(), 0, "the next record tells");
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct MappedFileWriter {
 
 impl MappedFile {
     /// Returns the published bytes, which never change.
-    pub(super) fn published(&self) -> &[u8] {
+    pub(super) fn published_bytes(&self) -> &[u8] {
         let end = self.published.load(Ordering::Acquire);
         // SAFETY: `end` is at most the mapping's length (see `publish`), the mapping lives as long as `self`,
         // and bytes below `end` are not written again (see the module documentation).
@@ -61,7 +61,7 @@ impl MappedFileWriter {
     }
 
     /// Returns all bytes, published or not.
-    pub(super) fn all(&self) -> &[u8] {
+    pub(super) fn all_bytes(&self) -> &[u8] {
         // SAFETY: the pointer and the length are the mapping's own; writing needs `&mut self`, which this
         // borrow excludes.
         unsafe { slice::from_raw_parts(self.map.raw.as_ptr(), self.map.raw.len()) }
@@ -69,8 +69,8 @@ impl MappedFileWriter {
 
     /// Copies `bytes` to `offset`, which must not be in the published prefix.
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
-        self.check(offset, bytes.len());
-        // SAFETY: the range is inside the mapping and above what readers can see (`check`), `&mut self`
+        self.assert_writable(offset, bytes.len());
+        // SAFETY: the range is inside the mapping and above what readers can see (`assert_writable`), `&mut self`
         // excludes other writers, and `bytes` cannot overlap it because no `&[u8]` of this range exists.
         unsafe {
             let to = self.map.raw.as_mut_ptr().add(offset);
@@ -80,7 +80,7 @@ impl MappedFileWriter {
 
     /// Zeroes `count` bytes, starting at `offset`.
     pub(super) fn zero(&mut self, offset: usize, count: usize) {
-        self.check(offset, count);
+        self.assert_writable(offset, count);
         // SAFETY: as in `write`.
         unsafe { ptr::write_bytes(self.map.raw.as_mut_ptr().add(offset), 0, count) }
     }
@@ -91,9 +91,9 @@ impl MappedFileWriter {
     /// word. A process that is killed in between leaves a zero word, never a word followed by a
     /// partial payload.
     pub(super) fn publish(&mut self, offset: usize, word: u64, end: usize) {
-        self.check(offset, WORD_BYTES);
+        self.assert_writable(offset, WORD_BYTES);
         assert!(offset.is_multiple_of(WORD_BYTES) && end <= self.len(), "misaligned word or end");
-        // SAFETY: in range and above what readers see (`check`), aligned because mappings begin at a page and
+        // SAFETY: in range and above what readers see (`assert_writable`), aligned because mappings begin at a page and
         // the offset is a multiple of the word; only this writer touches it.
         let place = unsafe { AtomicU64::from_ptr(self.map.raw.as_mut_ptr().add(offset).cast()) };
         place.store(word.to_le(), Ordering::Release);
@@ -106,7 +106,7 @@ impl MappedFileWriter {
         self.map.published.store(end, Ordering::Release);
     }
 
-    fn check(&self, offset: usize, count: usize) {
+    fn assert_writable(&self, offset: usize, count: usize) {
         let published = self.map.published.load(Ordering::Relaxed);
         let end = offset.checked_add(count);
         assert!(

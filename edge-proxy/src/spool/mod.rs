@@ -3,8 +3,8 @@
 //! and freed once the lake acknowledges them.
 //!
 //! A strict statement follows this order (E6): append → [`Spool::request_sync`] → wait until
-//! [`Spool::durable`] reaches the record's sequence number ([`Spool::poll_durable`]) → forward. If
-//! the sender of [`Spool::durable`] has been dropped, no more records will become durable, and the
+//! [`Spool::watch_durable`] reaches the record's sequence number ([`Spool::poll_durable`]) → forward. If
+//! the sender of [`Spool::watch_durable`] has been dropped, no more records will become durable, and the
 //! statement must be refused.
 
 pub(crate) mod backlog;
@@ -33,7 +33,7 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use shared::SpoolCore;
-pub use state_file::all_shipped;
+pub use state_file::is_fully_shipped;
 use tokio::sync::watch;
 use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
@@ -240,8 +240,8 @@ impl Drop for SpoolThreads {
 
 impl SpoolThreads {
     fn stop(&self) {
-        self.shared.committer.stop();
-        self.shared.keeper.stop();
+        self.shared.commit_signal.stop();
+        self.shared.maintenance_signal.stop();
         for thread in self.threads.lock().drain(..) {
             // A thread that panicked has nothing more to say here.
             let _ = thread.join();
@@ -272,8 +272,8 @@ impl Spool {
         let (shared, recovered) = SpoolCore::open(config, sync)?;
         let shared = Arc::new(shared);
         let threads = vec![
-            shared.spawn("spool-commit", SpoolCore::commit_loop).map_err(failed)?,
-            shared.spawn("spool-keep", SpoolCore::keep_loop).map_err(failed)?,
+            shared.spawn_thread("spool-commit", SpoolCore::commit_loop).map_err(failed)?,
+            shared.spawn_thread("spool-keep", SpoolCore::maintenance_loop).map_err(failed)?,
         ];
         Ok((Self(Arc::new(SpoolThreads { shared, threads: Mutex::new(threads) })), recovered))
     }
@@ -292,20 +292,20 @@ impl Spool {
 
     /// Like [`Spool::append`], but fails if less than `reserve_bytes` of the spool would remain
     /// free.
-    pub fn append_leaving(
+    pub fn append_with_reserve(
         &self,
         reserve_bytes: u64,
         at: Timestamp,
         encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
-        self.0.shared.room_beside(reserve_bytes)?;
+        self.0.shared.check_free_bytes(reserve_bytes)?;
         self.0.shared.append(at, encode)
     }
 
     /// Returns true if the segments leave at least `reserve_bytes` of the spool free.
     #[must_use]
-    pub fn has_room_beside(&self, reserve_bytes: u64) -> bool {
-        self.0.shared.room_beside(reserve_bytes).is_ok()
+    pub fn has_free_bytes(&self, reserve_bytes: u64) -> bool {
+        self.0.shared.check_free_bytes(reserve_bytes).is_ok()
     }
 
     /// Returns the maximum total size of all segments, in bytes.
@@ -328,21 +328,21 @@ impl Spool {
 
     /// Requests a sync of all records appended so far. Does not wait for it.
     pub fn request_sync(&self) {
-        self.0.shared.committer.ring();
+        self.0.shared.commit_signal.notify();
     }
 
     /// Returns a receiver for the highest sequence number known to be durable. The sender is
     /// dropped when a sync fails or the spool is closed. No more records become durable after that.
     #[must_use]
-    pub fn durable(&self) -> watch::Receiver<u64> {
-        self.0.shared.durable_seen.clone()
+    pub fn watch_durable(&self) -> watch::Receiver<u64> {
+        self.0.shared.durable_receiver.clone()
     }
 
     /// Polls until record `seq` is durable, and returns the highest durable sequence number.
     /// Returns `None` if a sync failed or the spool is closed, so that the record will never be
     /// confirmed. Only the task that polled last for a given record is woken.
     pub fn poll_durable(&self, seq: u64, cx: &Context<'_>) -> Poll<Option<u64>> {
-        self.0.shared.awaited.poll(seq, cx)
+        self.0.shared.durability_waiters.poll(seq, cx)
     }
 
     /// Returns the sequence number of the last appended record.
@@ -352,8 +352,8 @@ impl Spool {
     }
 
     /// Waits for a record after `seq`, and returns the last appended sequence number.
-    pub async fn appended_after(&self, seq: u64) -> u64 {
-        self.0.shared.appended.after(seq).await
+    pub async fn wait_for_append(&self, seq: u64) -> u64 {
+        self.0.shared.appended.wait_past(seq).await
     }
 
     /// Reads the records after `seq` in order, up to `bytes_max` bytes. Returns at least one record
@@ -369,7 +369,7 @@ impl Spool {
         seq: u64,
         limits: ReadLimits,
     ) -> Result<Vec<ChainedRecord>, SpoolError> {
-        self.0.shared.read(seq, limits)
+        self.0.shared.read_records(seq, limits)
     }
 
     /// Notes that the lake has all records up to `seq`. The position is persisted and segments are
@@ -394,14 +394,14 @@ impl Spool {
     /// Returns the newest record format version that the lake last reported as supported, to this
     /// process or an earlier one. Returns 0 if it has reported none.
     #[must_use]
-    pub fn lake_takes(&self) -> u8 {
-        self.0.shared.lake_takes.load(Ordering::Relaxed)
+    pub fn lake_format_version(&self) -> u8 {
+        self.0.shared.lake_format_version.load(Ordering::Relaxed)
     }
 
     /// Stores the newest record format version that the lake supports. Records already in the spool
     /// are unchanged.
-    pub fn note_lake_takes(&self, version: u8) {
-        self.0.shared.note_lake_takes(version);
+    pub fn set_lake_format_version(&self, version: u8) {
+        self.0.shared.set_lake_format_version(version);
     }
 
     /// Makes an empty spool continue after the lake's last record for `source`, which must still be
@@ -413,7 +413,7 @@ impl Spool {
     /// Changes the source name of an empty spool, at most once. Returns true if the spool now has
     /// that name.
     #[must_use]
-    pub fn rename(&self, source: String) -> bool {
+    pub fn rename_source(&self, source: String) -> bool {
         self.0.shared.rename(source)
     }
 

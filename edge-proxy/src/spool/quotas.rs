@@ -21,7 +21,7 @@ const PEOPLE_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 struct QuotaUsage {
     bytes: u64,
-    last: u64,
+    last_seq: u64,
 }
 
 /// One user's spool quota.
@@ -32,17 +32,17 @@ impl SpoolQuota {
     /// Returns true if the user may write another record.
     pub(crate) fn has_room(&self, spool: &Spool) -> bool {
         let mut written = self.0.lock();
-        if written.last <= spool.acknowledged().seq {
+        if written.last_seq <= spool.acknowledged().seq {
             written.bytes = 0;
         }
         written.bytes < spool.bytes_max() / 100 * SHARE_PERCENT
     }
 
     /// Charges a record of `bytes` bytes with sequence number `seq` to the quota.
-    pub(crate) fn take(&self, seq: u64, bytes: usize) {
+    pub(crate) fn charge(&self, seq: u64, bytes: usize) {
         let mut written = self.0.lock();
         written.bytes = written.bytes.saturating_add(bytes as u64);
-        written.last = written.last.max(seq);
+        written.last_seq = written.last_seq.max(seq);
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct SpoolQuotas(Arc<Mutex<HashMap<PrincipalId, SpoolQuota>>>);
 
 impl SpoolQuotas {
     /// Returns a session's quota, which belongs to the last principal in its delegation chain.
-    pub(crate) fn of(&self, profile: &SessionProfile) -> SpoolQuota {
+    pub(crate) fn for_session(&self, profile: &SessionProfile) -> SpoolQuota {
         let person = profile.on_behalf_of.last().unwrap_or(&profile.principal);
         let mut shares = self.0.lock();
         if shares.len() >= PEOPLE_MAX {
@@ -62,8 +62,8 @@ impl SpoolQuotas {
     }
 
     /// Returns true if the spool is full enough for quotas to apply.
-    pub(crate) fn count(spool: &Spool) -> bool {
-        !spool.has_room_beside(spool.bytes_max() / 100 * FREE_PERCENT)
+    pub(crate) fn are_enforced(spool: &Spool) -> bool {
+        !spool.has_free_bytes(spool.bytes_max() / 100 * FREE_PERCENT)
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn who_fills_the_spool_stops_and_the_others_go_on() {
+    fn user_over_its_spool_quota_is_refused_while_others_can_write() {
         let directory = tempfile::tempdir().expect("a directory");
         let config = SpoolConfig {
             dir: directory.path().to_owned(),
@@ -103,7 +103,7 @@ mod tests {
         let (spool, _) = Spool::open(config).expect("open");
         let shares = SpoolQuotas::default();
         let write = |share: &SpoolQuota| {
-            let counts = SpoolQuotas::count(&spool);
+            let counts = SpoolQuotas::are_enforced(&spool);
             if counts && !share.has_room(&spool) {
                 return false;
             }
@@ -111,20 +111,23 @@ mod tests {
                 |_: writ_audit::RecordHeader<'_>, out: &mut Vec<u8>| out.resize(RECORD_BYTES, 0);
             let Ok(seq) = spool.append(Timestamp(0), record) else { return false };
             if counts {
-                share.take(seq, RECORD_BYTES);
+                share.charge(seq, RECORD_BYTES);
             }
             true
         };
-        let agent = shares.of(&profile("agent:copilot", &["user:dana"]));
+        let agent = shares.for_session(&profile("agent:copilot", &["user:dana"]));
         let written = (0..1_000).take_while(|_| write(&agent)).count();
         let room = spool.bytes_max() as usize / RECORD_BYTES;
         assert!((room * 2 / 5..room * 2 / 3).contains(&written), "{written} of {room}");
-        assert!(!write(&shares.of(&profile("user:dana", &[]))), "she and her agents are one");
-        assert!(write(&shares.of(&profile("user:bob", &[]))), "another one works");
+        assert!(
+            !write(&shares.for_session(&profile("user:dana", &[]))),
+            "she and her agents are one"
+        );
+        assert!(write(&shares.for_session(&profile("user:bob", &[]))), "another one works");
         // The lake has all that she wrote: her share is free again, though the spool is not.
         let last = spool.last_seq();
-        let bob = shares.of(&profile("user:bob", &[]));
-        while SpoolQuotas::count(&spool) && write(&bob) {}
+        let bob = shares.for_session(&profile("user:bob", &[]));
+        while SpoolQuotas::are_enforced(&spool) && write(&bob) {}
         spool.acknowledge(last);
         assert!(write(&agent));
     }

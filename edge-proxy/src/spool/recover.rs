@@ -25,18 +25,18 @@ pub(super) struct RecoveredSpool {
     pub(super) lock: File,
     pub(super) state: StateFile,
     pub(super) state_file: File,
-    pub(super) held: VecDeque<IndexedSegment>,
+    pub(super) segments: VecDeque<IndexedSegment>,
     pub(super) active: Option<ActiveSegment>,
     pub(super) last: ChainState,
     pub(super) acked: ChainState,
     pub(super) next_index: u64,
-    pub(super) recovered: SpoolRecoveryReport,
+    pub(super) report: SpoolRecoveryReport,
 }
 
 struct RecoveryScan<'a> {
     source: &'a str,
     dir: &'a Path,
-    held: VecDeque<IndexedSegment>,
+    segments: VecDeque<IndexedSegment>,
     active: Option<ActiveSegment>,
     last: Option<ChainState>,
     /// True once the chain is broken. No later segment can continue it.
@@ -44,50 +44,50 @@ struct RecoveryScan<'a> {
     torn_bytes: u64,
 }
 
-fn io(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
+fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
     let path = path.to_owned();
     |source| SpoolError::File { path, source }
 }
 
 /// Locks the directory for this process and recovers its contents.
-pub(super) fn open(config: &SpoolConfig) -> Result<RecoveredSpool, SpoolError> {
+pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, SpoolError> {
     let dir = &config.dir;
-    fs::create_dir_all(dir).map_err(io(dir))?;
-    let lock = File::create(dir.join(LOCK_FILE)).map_err(io(dir))?;
+    fs::create_dir_all(dir).map_err(file_error(dir))?;
+    let lock = File::create(dir.join(LOCK_FILE)).map_err(file_error(dir))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| SpoolError::Locked(dir.clone()))?;
-    let (state, state_file, remembered) = StateFile::open(dir).map_err(io(dir))?;
+    let (state, state_file, remembered) = StateFile::open(dir).map_err(file_error(dir))?;
     let files = segment_files(dir)?;
     let next_index = files.last().map_or(0, |(index, _)| index.saturating_add(1));
     let mut walk = RecoveryScan {
         source: &config.source,
         dir,
-        held: VecDeque::new(),
+        segments: VecDeque::new(),
         active: None,
         last: None,
         torn: false,
         torn_bytes: 0,
     };
     for (_, path) in files {
-        walk.file(path)?;
+        walk.scan_segment_file(path)?;
     }
     walk.finish(remembered).map(|found| RecoveredSpool {
         lock,
         state,
         state_file,
-        held: found.held,
+        segments: found.segments,
         active: found.active,
         last: found.last,
         acked: found.acked,
         next_index,
-        recovered: found.recovered,
+        report: found.report,
     })
 }
 
 fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, SpoolError> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir).map_err(io(dir))? {
-        let path = entry.map_err(io(dir))?.path();
+    for entry in fs::read_dir(dir).map_err(file_error(dir))? {
+        let path = entry.map_err(file_error(dir))?.path();
         let is_segment = path.extension().is_some_and(|suffix| suffix == SEGMENT_SUFFIX);
         let index = path.file_stem().and_then(|stem| stem.to_str()).and_then(|s| s.parse().ok());
         if let Some(index) = index.filter(|_| is_segment) {
@@ -99,20 +99,20 @@ fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, SpoolError> {
 }
 
 struct RecoveryScanResult {
-    held: VecDeque<IndexedSegment>,
+    segments: VecDeque<IndexedSegment>,
     active: Option<ActiveSegment>,
     last: ChainState,
     acked: ChainState,
-    recovered: SpoolRecoveryReport,
+    report: SpoolRecoveryReport,
 }
 
 impl RecoveryScan<'_> {
-    fn file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
-        let Some(blank) = UnplacedSegment::open(path.clone()).map_err(io(&path))? else {
-            return fs::remove_file(&path).map_err(io(&path));
+    fn scan_segment_file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
+        let Some(blank) = UnplacedSegment::open(path.clone()).map_err(file_error(&path))? else {
+            return fs::remove_file(&path).map_err(file_error(&path));
         };
-        match blank.find(self.source) {
-            SegmentHeaderCheck::Unused => blank.discard().map_err(io(&path)),
+        match blank.check_header(self.source) {
+            SegmentHeaderCheck::Unused => blank.discard().map_err(file_error(&path)),
             SegmentHeaderCheck::OtherSource => {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
@@ -120,39 +120,39 @@ impl RecoveryScan<'_> {
                 // The process died while starting this segment, so it holds no record.
                 self.torn = true;
                 self.torn_bytes = self.torn_bytes.saturating_add(bytes);
-                blank.discard().map_err(io(&path))
+                blank.discard().map_err(file_error(&path))
             }
-            SegmentHeaderCheck::Damaged(bytes) => self.set_aside(&path, bytes),
+            SegmentHeaderCheck::Damaged(bytes) => self.quarantine_segment(&path, bytes),
             SegmentHeaderCheck::Placed(before)
                 if self.torn || self.last.is_some_and(|last| last != before) =>
             {
-                self.set_aside(&path, blank.bytes())
+                self.quarantine_segment(&path, blank.size_bytes())
             }
             SegmentHeaderCheck::Placed(before) => {
-                let walked = blank.walk(before);
+                let walked = blank.verify_and_truncate(before);
                 self.torn_bytes = self.torn_bytes.saturating_add(walked.torn_bytes);
                 self.torn |= walked.torn_bytes > 0;
                 self.last = Some(walked.last);
                 self.active = Some(walked.active);
-                self.held.push_back(walked.held);
+                self.segments.push_back(walked.indexed);
                 Ok(())
             }
         }
     }
 
-    fn set_aside(&mut self, path: &Path, bytes: u64) -> Result<(), SpoolError> {
+    fn quarantine_segment(&mut self, path: &Path, bytes: u64) -> Result<(), SpoolError> {
         self.torn = true;
         self.torn_bytes = self.torn_bytes.saturating_add(bytes);
         let aside = path.with_extension(TORN_SUFFIX);
         tracing::error!(file = %aside.display(), "a spool segment does not continue the hash chain; it is set aside and not shipped");
-        fs::rename(path, &aside).map_err(io(path))
+        fs::rename(path, &aside).map_err(file_error(path))
     }
 
     fn finish(
         mut self,
         remembered: Option<PersistedSpoolState>,
     ) -> Result<RecoveryScanResult, SpoolError> {
-        let first = self.held.front().map(|held| held.before);
+        let first = self.segments.front().map(|held| held.chain_before);
         let acked = match (remembered, first) {
             (Some(state), _) => state.acked,
             (None, Some(before)) => before,
@@ -167,11 +167,11 @@ impl RecoveryScan<'_> {
             Some(last) if last.seq >= acked.seq => last,
             // The lake has every record that remains here, and more.
             _ => {
-                self.drop_all()?;
+                self.delete_all_segments()?;
                 acked
             }
         };
-        let known = self.held.iter().rev().find_map(|held| held.chain_at(acked.seq));
+        let known = self.segments.iter().rev().find_map(|held| held.chain_at(acked.seq));
         if known.is_some_and(|chain| chain != acked.chain) {
             return Err(SpoolError::Forked { dir: self.dir.to_owned(), seq: acked.seq });
         }
@@ -183,14 +183,20 @@ impl RecoveryScan<'_> {
             torn_bytes: self.torn_bytes,
             fresh,
         };
-        Ok(RecoveryScanResult { held: self.held, active: self.active, last, acked, recovered })
+        Ok(RecoveryScanResult {
+            segments: self.segments,
+            active: self.active,
+            last,
+            acked,
+            report: recovered,
+        })
     }
 
-    fn drop_all(&mut self) -> Result<(), SpoolError> {
+    fn delete_all_segments(&mut self) -> Result<(), SpoolError> {
         self.active = None;
-        for held in self.held.drain(..) {
+        for held in self.segments.drain(..) {
             let path = &held.segment.path;
-            fs::remove_file(path).map_err(io(path))?;
+            fs::remove_file(path).map_err(file_error(path))?;
         }
         Ok(())
     }

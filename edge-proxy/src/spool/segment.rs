@@ -45,7 +45,7 @@ pub(super) fn entry_bytes(payload: usize) -> usize {
 
 /// Creates a file for reading and writing, and allocates `bytes` of disk space for it. Fails if the
 /// disk is full.
-pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<File> {
+pub(super) fn allocate_file(path: &Path, bytes: u64) -> io::Result<File> {
     let file =
         OpenOptions::new().read(true).write(true).create_new(true).mode(PRIVATE_MODE).open(path)?;
     let allocated = match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
@@ -53,7 +53,9 @@ pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<File> {
         other => other.map_err(io::Error::from),
     };
     // Remove a partially allocated file, or recovery would find it at the next start.
-    if let Err(error) = allocated.and_then(|()| file.sync_all()).and_then(|()| sync_parent(path)) {
+    if let Err(error) =
+        allocated.and_then(|()| file.sync_all()).and_then(|()| sync_parent_dir(path))
+    {
         let _ = fs::remove_file(path);
         return Err(error);
     }
@@ -71,7 +73,7 @@ fn write_zeros(mut file: &File, bytes: u64) -> io::Result<()> {
     file.rewind()
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+fn sync_parent_dir(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
 }
 
@@ -101,7 +103,7 @@ pub(super) struct Segment {
 pub(super) struct IndexedSegment {
     pub(super) segment: Arc<Segment>,
     /// The chain state before the first record.
-    pub(super) before: ChainState,
+    pub(super) chain_before: ChainState,
     /// The last record's sequence number, or `before.seq` if the segment is empty.
     pub(super) last_seq: u64,
     index: Vec<usize>,
@@ -115,7 +117,7 @@ pub(super) struct ActiveSegment {
 
 /// The result of scanning a segment during recovery.
 pub(super) struct SegmentScan {
-    pub(super) held: IndexedSegment,
+    pub(super) indexed: IndexedSegment,
     pub(super) active: ActiveSegment,
     /// The chain state after the last complete record.
     pub(super) last: ChainState,
@@ -139,7 +141,7 @@ impl UnplacedSegment {
     /// Creates a fully allocated segment file.
     pub(super) fn create(dir: &Path, index: u64, bytes: u64) -> io::Result<Self> {
         let path = segment_path(dir, index);
-        let file = allocate(&path, bytes)?;
+        let file = allocate_file(&path, bytes)?;
         let writer =
             MappedFileWriter::new(&file, usize::try_from(bytes).map_err(io::Error::other)?)?;
         Ok(Self { path, file, writer })
@@ -157,15 +159,15 @@ impl UnplacedSegment {
     }
 
     /// Returns the file size, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn size_bytes(&self) -> u64 {
         self.writer.len() as u64
     }
 
     /// Reads and checks the header.
-    pub(super) fn find(&self, source: &str) -> SegmentHeaderCheck {
-        let all = self.writer.all();
+    pub(super) fn check_header(&self, source: &str) -> SegmentHeaderCheck {
+        let all = self.writer.all_bytes();
         let header = all.get(..SEGMENT_HEADER_BYTES).unwrap_or_default();
-        let extent = extent(all);
+        let extent = used_len(all);
         if extent == 0 {
             return SegmentHeaderCheck::Unused;
         }
@@ -173,7 +175,7 @@ impl UnplacedSegment {
             return SegmentHeaderCheck::Damaged(extent as u64);
         };
         let before = ChainState { seq: first.saturating_sub(1), chain };
-        if header == header_bytes(before, source) {
+        if header == encode_header(before, source) {
             SegmentHeaderCheck::Placed(before)
         } else if extent <= SEGMENT_HEADER_BYTES && before.seq == 0 {
             // The header was written, and then the source was renamed.
@@ -184,38 +186,38 @@ impl UnplacedSegment {
     }
 
     /// Writes the header, which gives an unused file its position in the chain.
-    pub(super) fn place(
+    pub(super) fn activate(
         mut self,
         before: ChainState,
         source: &str,
     ) -> (IndexedSegment, ActiveSegment) {
-        self.writer.write(0, &header_bytes(before, source));
-        self.split(before, before.seq, SEGMENT_HEADER_BYTES, Vec::new())
+        self.writer.write(0, &encode_header(before, source));
+        self.into_parts(before, before.seq, SEGMENT_HEADER_BYTES, Vec::new())
     }
 
     /// Verifies the chain from `before`, and zeroes everything after the last valid record.
-    pub(super) fn walk(mut self, before: ChainState) -> SegmentScan {
+    pub(super) fn verify_and_truncate(mut self, before: ChainState) -> SegmentScan {
         let mut last = before;
         let mut end = SEGMENT_HEADER_BYTES;
         let mut index = Vec::new();
-        let all = self.writer.all();
+        let all = self.writer.all_bytes();
         while let Some((record, next)) = entry_at(all, end) {
             if last.accept(record).is_err() {
                 break;
             }
-            note(&mut index, before, record.seq, end);
+            update_sparse_index(&mut index, before, record.seq, end);
             end = next;
         }
-        let torn = extent(all.get(end..).unwrap_or_default());
+        let torn = used_len(all.get(end..).unwrap_or_default());
         self.writer.zero(end, torn);
         if last.seq > before.seq {
             self.writer.publish_recovered(end);
         }
-        let (held, active) = self.split(before, last.seq, end, index);
-        SegmentScan { held, active, last, torn_bytes: torn as u64 }
+        let (held, active) = self.into_parts(before, last.seq, end, index);
+        SegmentScan { indexed: held, active, last, torn_bytes: torn as u64 }
     }
 
-    fn split(
+    fn into_parts(
         self,
         before: ChainState,
         last_seq: u64,
@@ -225,7 +227,10 @@ impl UnplacedSegment {
         let Self { path, file, writer } = self;
         let (map, bytes) = (writer.reader(), writer.len() as u64);
         let segment = Arc::new(Segment { path, file, map, bytes, synced: AtomicUsize::new(0) });
-        (IndexedSegment { segment, before, last_seq, index }, ActiveSegment { writer, end })
+        (
+            IndexedSegment { segment, chain_before: before, last_seq, index },
+            ActiveSegment { writer, end },
+        )
     }
 
     /// Removes the file.
@@ -237,18 +242,18 @@ impl UnplacedSegment {
 impl Segment {
     /// Returns true if some published bytes are not known to be durable.
     pub(super) fn is_dirty(&self) -> bool {
-        self.synced.load(Ordering::Acquire) < self.map.published().len()
+        self.synced.load(Ordering::Acquire) < self.map.published_bytes().len()
     }
 }
 
 impl IndexedSegment {
     /// Returns the offset of record `seq`, or of the first record after it.
-    pub(super) fn place_of(&self, seq: u64) -> usize {
-        let nth = seq.saturating_sub(self.before.seq).saturating_sub(1) / INDEX_EVERY;
+    pub(super) fn offset_of(&self, seq: u64) -> usize {
+        let nth = seq.saturating_sub(self.chain_before.seq).saturating_sub(1) / INDEX_EVERY;
         let nth = usize::try_from(nth).unwrap_or(usize::MAX);
         let start = self.index.get(nth).or(self.index.last()).copied();
         let mut at = start.unwrap_or(SEGMENT_HEADER_BYTES);
-        let bytes = self.segment.map.published();
+        let bytes = self.segment.map.published_bytes();
         while let Some((record, next)) = entry_at(bytes, at) {
             if record.seq >= seq {
                 break;
@@ -260,28 +265,28 @@ impl IndexedSegment {
 
     /// Returns the chain hash after record `seq`, or `None` if the record is not in this segment.
     pub(super) fn chain_at(&self, seq: u64) -> Option<ChainHash> {
-        if seq == self.before.seq {
-            return Some(self.before.chain);
+        if seq == self.chain_before.seq {
+            return Some(self.chain_before.chain);
         }
-        let (record, _) = entry_at(self.segment.map.published(), self.place_of(seq))?;
+        let (record, _) = entry_at(self.segment.map.published_bytes(), self.offset_of(seq))?;
         (record.seq == seq).then_some(record.chain)
     }
 
     /// Notes a record that was just appended at offset `at`.
-    pub(super) fn appended(&mut self, seq: u64, at: usize) {
-        note(&mut self.index, self.before, seq, at);
+    pub(super) fn record_append(&mut self, seq: u64, at: usize) {
+        update_sparse_index(&mut self.index, self.chain_before, seq, at);
         self.last_seq = seq;
     }
 }
 
 impl ActiveSegment {
     /// Returns true if a payload of this size still fits.
-    pub(super) fn fits(&self, payload: usize) -> bool {
+    pub(super) fn has_room_for(&self, payload: usize) -> bool {
         self.writer.len().saturating_sub(self.end) >= entry_bytes(payload)
     }
 
     /// Returns true if the segment is more than half full, so that the next one should be prepared.
-    pub(super) fn half_full(&self) -> bool {
+    pub(super) fn is_half_full(&self) -> bool {
         self.end > self.writer.len() / 2
     }
 
@@ -298,8 +303,8 @@ impl ActiveSegment {
     }
 
     /// Rewrites the header of an empty segment with a new position in the chain.
-    pub(super) fn place_again(&mut self, before: ChainState, source: &str) {
-        self.writer.write(0, &header_bytes(before, source));
+    pub(super) fn rewrite_header(&mut self, before: ChainState, source: &str) {
+        self.writer.write(0, &encode_header(before, source));
     }
 }
 
@@ -325,14 +330,14 @@ pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(ChainedRecordRef<'_>,
     Some((record, next))
 }
 
-fn note(index: &mut Vec<usize>, before: ChainState, seq: u64, at: usize) {
+fn update_sparse_index(index: &mut Vec<usize>, before: ChainState, seq: u64, at: usize) {
     if seq.saturating_sub(before.seq).saturating_sub(1).is_multiple_of(INDEX_EVERY) {
         index.push(at);
     }
 }
 
 /// Returns the length of `bytes` without trailing zeros.
-fn extent(bytes: &[u8]) -> usize {
+fn used_len(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
@@ -341,7 +346,7 @@ pub(super) fn checksum(bytes: &[u8]) -> ChainHash {
     ChainHash::START.next(bytes)
 }
 
-fn header_bytes(before: ChainState, source: &str) -> Vec<u8> {
+fn encode_header(before: ChainState, source: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(SEGMENT_HEADER_BYTES);
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&before.seq.saturating_add(1).to_le_bytes());

@@ -20,7 +20,7 @@ pub(super) struct SegmentAllocator {
 }
 
 struct SpareSegment {
-    blank: Option<UnplacedSegment>,
+    segment: Option<UnplacedSegment>,
     next_index: u64,
 }
 
@@ -33,7 +33,7 @@ impl SegmentAllocator {
         used_bytes: u64,
         next_index: u64,
     ) -> Self {
-        let spare = Mutex::new(SpareSegment { blank: None, next_index });
+        let spare = Mutex::new(SpareSegment { segment: None, next_index });
         Self { dir, segment_bytes, bytes_max, used_bytes: AtomicU64::new(used_bytes), spare }
     }
 
@@ -43,39 +43,39 @@ impl SegmentAllocator {
     }
 
     /// Preallocates the next segment, if the size limit allows it.
-    pub(super) fn prepare(&self) -> Result<(), SpoolFull> {
+    pub(super) fn preallocate(&self) -> Result<(), SpoolFull> {
         let mut spare = self.spare.lock();
-        if spare.blank.is_none() {
-            spare.blank = Some(self.create(&mut spare)?);
+        if spare.segment.is_none() {
+            spare.segment = Some(self.create_segment(&mut spare)?);
         }
         Ok(())
     }
 
     /// Returns the next segment, in file name order.
-    pub(super) fn take(&self) -> Result<UnplacedSegment, SpoolFull> {
+    pub(super) fn take_segment(&self) -> Result<UnplacedSegment, SpoolFull> {
         let mut spare = self.spare.lock();
-        match spare.blank.take() {
+        match spare.segment.take() {
             Some(blank) => Ok(blank),
-            None => self.create(&mut spare),
+            None => self.create_segment(&mut spare),
         }
     }
 
     /// Releases the space of a segment whose file was removed.
-    pub(super) fn give_back(&self, bytes: u64) {
+    pub(super) fn release_space(&self, bytes: u64) {
         self.used_bytes.fetch_sub(bytes, Ordering::AcqRel);
     }
 
     /// Removes the preallocated segment, if it is unused.
     pub(super) fn discard_spare(&self) {
-        if let Some(blank) = self.spare.lock().blank.take() {
-            let bytes = blank.bytes();
+        if let Some(blank) = self.spare.lock().segment.take() {
+            let bytes = blank.size_bytes();
             if blank.discard().is_ok() {
-                self.give_back(bytes);
+                self.release_space(bytes);
             }
         }
     }
 
-    fn create(&self, spare: &mut SpareSegment) -> Result<UnplacedSegment, SpoolFull> {
+    fn create_segment(&self, spare: &mut SpareSegment) -> Result<UnplacedSegment, SpoolFull> {
         let more = |used: u64| {
             used.checked_add(self.segment_bytes).filter(|bytes| *bytes <= self.bytes_max)
         };
@@ -85,7 +85,7 @@ impl SegmentAllocator {
         let index = spare.next_index;
         spare.next_index = index.saturating_add(1);
         UnplacedSegment::create(&self.dir, index, self.segment_bytes).map_err(|error| {
-            self.give_back(self.segment_bytes);
+            self.release_space(self.segment_bytes);
             SpoolFull::Disk(error.to_string())
         })
     }

@@ -42,17 +42,17 @@ pub(super) struct SpoolCore {
     renamed: OnceLock<String>,
     dir: PathBuf,
     sync: Arc<dyn SyncPort>,
-    supply: SegmentAllocator,
+    allocator: SegmentAllocator,
     state_file: File,
     pub(super) inner: Mutex<SpoolState>,
     pub(super) appended: AppendNotifier,
-    pub(super) committer: WorkSignal,
-    pub(super) keeper: WorkSignal,
+    pub(super) commit_signal: WorkSignal,
+    pub(super) maintenance_signal: WorkSignal,
     durable: Mutex<Option<watch::Sender<u64>>>,
-    pub(super) durable_seen: watch::Receiver<u64>,
-    pub(super) awaited: DurabilityNotifier,
-    /// See [`super::Spool::lake_takes`].
-    pub(super) lake_takes: AtomicU8,
+    pub(super) durable_receiver: watch::Receiver<u64>,
+    pub(super) durability_waiters: DurabilityNotifier,
+    /// See [`super::Spool::lake_format_version`].
+    pub(super) lake_format_version: AtomicU8,
     /// Holds the exclusive lock on the directory.
     _lock: File,
 }
@@ -63,7 +63,7 @@ pub(super) struct SpoolState {
     pub(super) acked: ChainState,
     clean_at: Option<u64>,
     /// Never empty; records are appended to the last one.
-    held: VecDeque<IndexedSegment>,
+    segments: VecDeque<IndexedSegment>,
     active: ActiveSegment,
     state: StateFile,
     stopped: Option<SpoolFull>,
@@ -75,11 +75,11 @@ impl SpoolState {
         if seq == self.acked.seq {
             return Some(self.acked.chain);
         }
-        let held = self.held.iter().rev().find(|held| held.before.seq <= seq)?;
+        let held = self.segments.iter().rev().find(|held| held.chain_before.seq <= seq)?;
         held.chain_at(seq)
     }
 
-    fn remember(&mut self) {
+    fn persist(&mut self) {
         self.state.write(&PersistedSpoolState { acked: self.acked, clean_at: self.clean_at });
     }
 }
@@ -93,13 +93,13 @@ impl SpoolCore {
             lock,
             state,
             state_file,
-            mut held,
+            segments: mut held,
             active,
             last,
             acked,
             next_index,
-            recovered,
-        } = recover::open(&config)?;
+            report: recovered,
+        } = recover::lock_and_recover(&config)?;
         let SpoolConfig { dir, source, bytes_max, segment_bytes } = config;
         let used = held.iter().map(|held| held.segment.bytes).sum();
         let supply = SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
@@ -110,42 +110,50 @@ impl SpoolCore {
                     path: dir.clone(),
                     source: io::Error::other(full),
                 };
-                let (first, active) = supply.take().map_err(disk)?.place(last, &source);
+                let (first, active) = supply.take_segment().map_err(disk)?.activate(last, &source);
                 held.push_back(first);
                 active
             }
         };
         let (durable, durable_seen) = watch::channel(0);
-        let lake_takes = AtomicU8::new(state.lake_takes());
-        let inner = SpoolState { last, acked, clean_at: None, held, active, state, stopped: None };
+        let lake_takes = AtomicU8::new(state.lake_format_version());
+        let inner = SpoolState {
+            last,
+            acked,
+            clean_at: None,
+            segments: held,
+            active,
+            state,
+            stopped: None,
+        };
         let shared = Self {
             source,
             renamed: OnceLock::new(),
             dir,
             sync,
-            supply,
+            allocator: supply,
             state_file,
             inner: Mutex::new(inner),
             appended: AppendNotifier::default(),
-            committer: WorkSignal::default(),
-            keeper: WorkSignal::default(),
+            commit_signal: WorkSignal::default(),
+            maintenance_signal: WorkSignal::default(),
             durable: Mutex::new(Some(durable)),
-            durable_seen,
-            awaited: DurabilityNotifier::default(),
-            lake_takes,
+            durable_receiver: durable_seen,
+            durability_waiters: DurabilityNotifier::default(),
+            lake_format_version: lake_takes,
             _lock: lock,
         };
         shared.appended.set(last.seq);
-        shared.inner.lock().remember();
+        shared.inner.lock().persist();
         shared
-            .commit()
+            .sync_records()
             .and_then(|()| shared.sync.sync(&shared.state_file))
-            .map_err(shared.file())?;
-        shared.keeper.ring();
+            .map_err(shared.file_error())?;
+        shared.maintenance_signal.notify();
         Ok((shared, recovered))
     }
 
-    fn file(&self) -> impl FnOnce(io::Error) -> SpoolError {
+    fn file_error(&self) -> impl FnOnce(io::Error) -> SpoolError {
         let path = self.dir.clone();
         |source| SpoolError::File { path, source }
     }
@@ -158,7 +166,7 @@ impl SpoolCore {
         let mut inner = self.inner.lock();
         let is_renamed = inner.last.seq == 0 && self.renamed.set(source).is_ok();
         if is_renamed {
-            inner.active.place_again(ChainState::default(), self.source());
+            inner.active.rewrite_header(ChainState::default(), self.source());
         }
         is_renamed
     }
@@ -168,13 +176,13 @@ impl SpoolCore {
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
-        self.supply.bytes_max
+        self.allocator.bytes_max
     }
 
     /// Fails unless the segments leave at least `reserve_bytes` of the spool free.
-    pub(super) fn room_beside(&self, reserve_bytes: u64) -> Result<(), SpoolFull> {
-        let bytes_max = self.supply.bytes_max;
-        match self.supply.used_bytes().checked_add(reserve_bytes) {
+    pub(super) fn check_free_bytes(&self, reserve_bytes: u64) -> Result<(), SpoolFull> {
+        let bytes_max = self.allocator.bytes_max;
+        match self.allocator.used_bytes().checked_add(reserve_bytes) {
             Some(wanted) if wanted <= bytes_max => Ok(()),
             _ => Err(SpoolFull::Full { bytes_max }),
         }
@@ -204,38 +212,38 @@ impl SpoolCore {
         let seq = inner.last.seq.saturating_add(1);
         encode(RecordHeader { source: self.source(), seq, at }, buffer);
         let bytes = buffer.len();
-        if !inner.active.fits(bytes) {
-            self.roll(inner, bytes)?;
+        if !inner.active.has_room_for(bytes) {
+            self.roll_segment(inner, bytes)?;
         }
-        let was_half_full = inner.active.half_full();
+        let was_half_full = inner.active.is_half_full();
         let (seq, chain) = inner.last.append(buffer);
         let place = inner.active.push(seq, &chain, buffer);
-        if let Some(held) = inner.held.back_mut() {
-            held.appended(seq, place);
+        if let Some(held) = inner.segments.back_mut() {
+            held.record_append(seq, place);
         }
-        let now_half_full = !was_half_full && inner.active.half_full();
+        let now_half_full = !was_half_full && inner.active.is_half_full();
         // Set under the lock, so that the value only increases.
         self.appended.set(seq);
         drop(guard);
         if now_half_full {
-            self.keeper.ring();
+            self.maintenance_signal.notify();
         }
         Ok(seq)
     }
 
     /// Starts a new segment.
-    fn roll(&self, inner: &mut SpoolState, record_bytes: usize) -> Result<(), SpoolFull> {
+    fn roll_segment(&self, inner: &mut SpoolState, record_bytes: usize) -> Result<(), SpoolFull> {
         let needed = SEGMENT_HEADER_BYTES.saturating_add(entry_bytes(record_bytes)) as u64;
-        if record_bytes > RECORD_BYTES_MAX || needed > self.supply.segment_bytes {
+        if record_bytes > RECORD_BYTES_MAX || needed > self.allocator.segment_bytes {
             return Err(SpoolFull::TooLarge { bytes: record_bytes });
         }
-        let (held, active) = self.supply.take()?.place(inner.last, self.source());
-        inner.held.push_back(held);
+        let (held, active) = self.allocator.take_segment()?.activate(inner.last, self.source());
+        inner.segments.push_back(held);
         inner.active = active;
         Ok(())
     }
 
-    pub(super) fn read(
+    pub(super) fn read_records(
         &self,
         seq: u64,
         limits: ReadLimits,
@@ -244,7 +252,7 @@ impl SpoolCore {
         let mut records = Vec::new();
         let mut bytes = 0_usize;
         for segment in segments {
-            let published = segment.map.published();
+            let published = segment.map.published_bytes();
             while let Some((record, next)) = entry_at(published, at) {
                 bytes = bytes.saturating_add(record.bytes.len());
                 let enough = records.len() >= limits.records_max
@@ -274,14 +282,14 @@ impl SpoolCore {
         bytes_max: usize,
     ) -> Result<(Vec<Arc<Segment>>, usize), SpoolError> {
         let inner = self.inner.lock();
-        let freed = inner.held.front().map_or(inner.last.seq, |held| held.before.seq);
+        let freed = inner.segments.front().map_or(inner.last.seq, |held| held.chain_before.seq);
         if seq < freed {
             return Err(SpoolError::Freed { freed });
         }
-        let from = inner.held.partition_point(|held| held.last_seq <= seq);
+        let from = inner.segments.partition_point(|held| held.last_seq <= seq);
         let mut bytes = 0;
         let mut segments = Vec::new();
-        for held in inner.held.range(from..) {
+        for held in inner.segments.range(from..) {
             segments.push(Arc::clone(&held.segment));
             // The first segment does not count, because only its last record may be read.
             if bytes > bytes_max as u64 {
@@ -290,7 +298,8 @@ impl SpoolCore {
             bytes = if segments.len() == 1 { 0 } else { bytes + held.segment.bytes };
         }
         let next = seq.saturating_add(1);
-        let place = inner.held.get(from).map_or(SEGMENT_HEADER_BYTES, |held| held.place_of(next));
+        let place =
+            inner.segments.get(from).map_or(SEGMENT_HEADER_BYTES, |held| held.offset_of(next));
         Ok((segments, place))
     }
 
@@ -309,17 +318,18 @@ impl SpoolCore {
             return;
         };
         inner.acked = ChainState { seq, chain };
-        inner.remember();
-        let frees = inner.held.len() > 1 && inner.held.front().is_some_and(|h| h.last_seq <= seq);
+        inner.persist();
+        let frees =
+            inner.segments.len() > 1 && inner.segments.front().is_some_and(|h| h.last_seq <= seq);
         drop(inner);
         if frees {
-            self.keeper.ring();
+            self.maintenance_signal.notify();
         }
     }
 
-    pub(super) fn note_lake_takes(&self, version: u8) {
-        if self.lake_takes.swap(version, Ordering::Relaxed) != version {
-            self.inner.lock().state.write_lake_takes(version);
+    pub(super) fn set_lake_format_version(&self, version: u8) {
+        if self.lake_format_version.swap(version, Ordering::Relaxed) != version {
+            self.inner.lock().state.set_lake_format_version(version);
         }
     }
 
@@ -330,27 +340,27 @@ impl SpoolCore {
         }
         inner.last = at;
         inner.acked = at;
-        inner.active.place_again(at, self.source());
-        if let Some(held) = inner.held.back_mut() {
-            held.before = at;
+        inner.active.rewrite_header(at, self.source());
+        if let Some(held) = inner.segments.back_mut() {
+            held.chain_before = at;
             held.last_seq = at.seq;
         }
-        inner.remember();
+        inner.persist();
         self.appended.set(at.seq);
         drop(inner);
         // The next commit syncs the segment with its first record; the header goes with it.
-        self.sync.sync(&self.state_file).map_err(self.file())?;
-        self.commit().map_err(self.file())
+        self.sync.sync(&self.state_file).map_err(self.file_error())?;
+        self.sync_records().map_err(self.file_error())
     }
 
     pub(super) fn stats(&self) -> SpoolStats {
         let inner = self.inner.lock();
         SpoolStats {
-            bytes_used: self.supply.used_bytes(),
-            bytes_max: self.supply.bytes_max,
+            bytes_used: self.allocator.used_bytes(),
+            bytes_max: self.allocator.bytes_max,
             last_seq: inner.last.seq,
             acked_seq: inner.acked.seq,
-            durable_seq: *self.durable_seen.borrow(),
+            durable_seq: *self.durable_receiver.borrow(),
             records_unshipped: inner.last.seq.saturating_sub(inner.acked.seq),
             stopped: inner.stopped.clone(),
         }
@@ -363,26 +373,26 @@ impl SpoolCore {
         }
         inner.stopped = Some(SpoolFull::Closed);
         drop(inner);
-        self.commit().map_err(self.file())?;
-        self.end_durable();
-        self.supply.discard_spare();
+        self.sync_records().map_err(self.file_error())?;
+        self.end_durability_waits();
+        self.allocator.discard_spare();
         let mut inner = self.inner.lock();
         inner.clean_at = Some(inner.last.seq);
-        inner.remember();
+        inner.persist();
         drop(inner);
-        self.sync.sync(&self.state_file).map_err(self.file())
+        self.sync.sync(&self.state_file).map_err(self.file_error())
     }
 
     /// Makes all records appended before the call durable, then notifies waiters.
-    fn commit(&self) -> io::Result<()> {
+    fn sync_records(&self) -> io::Result<()> {
         let inner = self.inner.lock();
         let target = inner.last.seq;
         let dirty: Vec<_> = inner
-            .held
+            .segments
             .iter()
             .map(|held| &held.segment)
             .filter(|segment| segment.is_dirty())
-            .map(|segment| (Arc::clone(segment), segment.map.published().len()))
+            .map(|segment| (Arc::clone(segment), segment.map.published_bytes().len()))
             .collect();
         drop(inner);
         for (segment, end) in dirty {
@@ -396,18 +406,18 @@ impl SpoolCore {
                 *seq = target.max(*seq);
                 more
             });
-            self.awaited.reach(target);
+            self.durability_waiters.mark_durable(target);
         }
         Ok(())
     }
 
     /// Tells waiters that no more records will become durable.
-    fn end_durable(&self) {
+    fn end_durability_waits(&self) {
         self.durable.lock().take();
-        self.awaited.end();
+        self.durability_waiters.close();
     }
 
-    pub(super) fn spawn(
+    pub(super) fn spawn_thread(
         self: &Arc<Self>,
         name: &str,
         body: fn(&Self),
@@ -417,38 +427,38 @@ impl SpoolCore {
     }
 
     pub(super) fn commit_loop(&self) {
-        while self.committer.wait() {
-            if let Err(error) = self.commit() {
+        while self.commit_signal.wait() {
+            if let Err(error) = self.sync_records() {
                 // After a failed sync, the kernel may have dropped the dirty pages, so pending
                 // records can never be confirmed. Reject further appends, and notify waiters by
                 // dropping the sender.
                 tracing::error!(%error, "the audit spool could not be made durable; it accepts no more records");
                 self.inner.lock().stopped = Some(SpoolFull::Failed(error.to_string()));
-                self.end_durable();
+                self.end_durability_waits();
                 return;
             }
         }
     }
 
-    pub(super) fn keep_loop(&self) {
-        while self.keeper.wait() {
-            if let Err(error) = self.free() {
+    pub(super) fn maintenance_loop(&self) {
+        while self.maintenance_signal.wait() {
+            if let Err(error) = self.free_acked_segments() {
                 tracing::warn!(%error, "acknowledged records could not be freed; will try again");
             }
-            let wanted = self.inner.lock().active.half_full();
-            if wanted && let Err(full) = self.supply.prepare() {
+            let wanted = self.inner.lock().active.is_half_full();
+            if wanted && let Err(full) = self.allocator.preallocate() {
                 tracing::warn!(%full, "could not preallocate the next spool segment");
             }
         }
     }
 
     /// Removes fully acknowledged segments, except the active one.
-    fn free(&self) -> io::Result<()> {
+    fn free_acked_segments(&self) -> io::Result<()> {
         let inner = self.inner.lock();
         let acked = inner.acked.seq;
-        let behind = inner.held.len().saturating_sub(1);
+        let behind = inner.segments.len().saturating_sub(1);
         let freed: Vec<_> = inner
-            .held
+            .segments
             .iter()
             .take(behind)
             .take_while(|held| held.last_seq <= acked)
@@ -462,8 +472,8 @@ impl SpoolCore {
         self.sync.sync(&self.state_file)?;
         for segment in freed {
             fs::remove_file(&segment.path)?;
-            self.inner.lock().held.pop_front();
-            self.supply.give_back(segment.bytes);
+            self.inner.lock().segments.pop_front();
+            self.allocator.release_space(segment.bytes);
         }
         Ok(())
     }

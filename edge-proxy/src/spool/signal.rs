@@ -17,26 +17,26 @@ struct WorkSignalFlags {
 /// Wakes one thread. Signals that arrive before the thread checks are coalesced.
 #[derive(Default)]
 pub(super) struct WorkSignal {
-    rung: Mutex<WorkSignalFlags>,
+    flags: Mutex<WorkSignalFlags>,
     condvar: Condvar,
 }
 
 impl WorkSignal {
     /// Signals that there is work.
-    pub(super) fn ring(&self) {
-        self.rung.lock().work = true;
+    pub(super) fn notify(&self) {
+        self.flags.lock().work = true;
         self.condvar.notify_one();
     }
 
     /// Tells the thread to exit.
     pub(super) fn stop(&self) {
-        self.rung.lock().stop = true;
+        self.flags.lock().stop = true;
         self.condvar.notify_one();
     }
 
     /// Blocks until there is work. Returns false if the thread should exit.
     pub(super) fn wait(&self) -> bool {
-        let mut rung = self.rung.lock();
+        let mut rung = self.flags.lock();
         while !rung.work && !rung.stop {
             self.condvar.wait(&mut rung);
         }
@@ -50,7 +50,7 @@ impl WorkSignal {
 #[derive(Default)]
 pub(super) struct AppendNotifier {
     seq: AtomicU64,
-    awaited: AtomicBool,
+    has_waiter: AtomicBool,
     notify: Notify,
 }
 
@@ -59,7 +59,7 @@ impl AppendNotifier {
     pub(super) fn set(&self, seq: u64) {
         // Sequentially consistent on both sides: either the waiter sees the number, or this sees the waiter.
         self.seq.store(seq, Ordering::SeqCst);
-        if self.awaited.load(Ordering::SeqCst) && self.awaited.swap(false, Ordering::SeqCst) {
+        if self.has_waiter.load(Ordering::SeqCst) && self.has_waiter.swap(false, Ordering::SeqCst) {
             self.notify.notify_waiters();
         }
     }
@@ -70,11 +70,11 @@ impl AppendNotifier {
     }
 
     /// Waits until a record after `seq` has been appended, and returns the highest sequence number.
-    pub(super) async fn after(&self, seq: u64) -> u64 {
+    pub(super) async fn wait_past(&self, seq: u64) -> u64 {
         loop {
             let mut notified = std::pin::pin!(self.notify.notified());
             notified.as_mut().enable();
-            self.awaited.store(true, Ordering::SeqCst);
+            self.has_waiter.store(true, Ordering::SeqCst);
             let now = self.get();
             if now > seq {
                 return now;
@@ -87,7 +87,7 @@ impl AppendNotifier {
 #[derive(Default)]
 struct DurabilityWaiters {
     durable: u64,
-    over: bool,
+    closed: bool,
     wakers: BTreeMap<u64, Waker>,
 }
 
@@ -107,7 +107,7 @@ impl DurabilityNotifier {
         if waits.durable >= seq {
             return Poll::Ready(Some(waits.durable));
         }
-        if waits.over {
+        if waits.closed {
             return Poll::Ready(None);
         }
         let waker = waits.wakers.entry(seq).or_insert_with(|| cx.waker().clone());
@@ -116,7 +116,7 @@ impl DurabilityNotifier {
     }
 
     /// Marks all records up to `seq` as durable, and wakes their waiters.
-    pub(super) fn reach(&self, seq: u64) {
+    pub(super) fn mark_durable(&self, seq: u64) {
         let mut waits = self.0.lock();
         waits.durable = waits.durable.max(seq);
         let later = waits.wakers.split_off(&seq.saturating_add(1));
@@ -126,9 +126,9 @@ impl DurabilityNotifier {
     }
 
     /// Marks that no more records will become durable, and wakes all waiters.
-    pub(super) fn end(&self) {
+    pub(super) fn close(&self) {
         let mut waits = self.0.lock();
-        waits.over = true;
+        waits.closed = true;
         let wakers = std::mem::take(&mut waits.wakers);
         drop(waits);
         wakers.into_values().for_each(Waker::wake);

@@ -9,7 +9,7 @@ use std::path::Path;
 use writ_audit::{ChainHash, ChainState};
 
 use super::mapped_file::MappedFileWriter;
-use super::segment::{allocate, checksum};
+use super::segment::{allocate_file, checksum};
 
 /// The file's size: one page, so that allocating it once is enough.
 pub(super) const STATE_BYTES: u64 = 4096;
@@ -50,25 +50,27 @@ impl StateFile {
             // state.
             Ok(_) => {
                 std::fs::remove_file(&path)?;
-                allocate(&path, STATE_BYTES)?
+                allocate_file(&path, STATE_BYTES)?
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => allocate(&path, STATE_BYTES)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                allocate_file(&path, STATE_BYTES)?
+            }
             Err(error) => return Err(error),
         };
         let writer = MappedFileWriter::new(&file, SLOT_BYTES * 2)?;
-        let newest = newest(writer.all());
+        let newest = newest_slot(writer.all_bytes());
         let generation = newest.map_or(0, |(generation, _)| generation);
         Ok((Self { writer, generation }, file, newest.map(|(_, state)| state)))
     }
 
     /// Returns the newest record format version that the lake supports, or 0 if it has reported
     /// none.
-    pub(super) fn lake_takes(&self) -> u8 {
-        self.writer.all().get(LAKE_TAKES_AT).copied().unwrap_or_default()
+    pub(super) fn lake_format_version(&self) -> u8 {
+        self.writer.all_bytes().get(LAKE_TAKES_AT).copied().unwrap_or_default()
     }
 
     /// Stores the newest record format version that the lake supports.
-    pub(super) fn write_lake_takes(&mut self, version: u8) {
+    pub(super) fn set_lake_format_version(&mut self, version: u8) {
         self.writer.write(LAKE_TAKES_AT, &[version]);
     }
 
@@ -88,15 +90,15 @@ impl StateFile {
     }
 }
 
-fn newest(slots: &[u8]) -> Option<(u64, PersistedSpoolState)> {
+fn newest_slot(slots: &[u8]) -> Option<(u64, PersistedSpoolState)> {
     slots.chunks(SLOT_BYTES).filter_map(read_slot).max_by_key(|(generation, _)| *generation)
 }
 
 /// Returns true if the last process to use this directory shut down cleanly and the lake has all
 /// its records. Needs no lock, because it returns false while a process uses the directory.
 #[must_use]
-pub fn all_shipped(dir: &Path) -> bool {
-    let state = std::fs::read(dir.join(FILE)).ok().and_then(|bytes| newest(&bytes));
+pub fn is_fully_shipped(dir: &Path) -> bool {
+    let state = std::fs::read(dir.join(FILE)).ok().and_then(|bytes| newest_slot(&bytes));
     state.is_some_and(|(_, state)| state.clean_at == Some(state.acked.seq))
 }
 

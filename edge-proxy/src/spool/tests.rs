@@ -51,7 +51,7 @@ fn append_many(spool: &Spool, count: u64) {
 
 /// L1: checks that every record after `from` appears once, in order, and continues the chain.
 /// Returns the final chain state.
-fn walk(spool: &Spool, from: ChainState) -> ChainState {
+fn verify_chain(spool: &Spool, from: ChainState) -> ChainState {
     let mut state = from;
     loop {
         let records = spool.read_after(state.seq, 10_000).expect("read");
@@ -65,7 +65,7 @@ fn walk(spool: &Spool, from: ChainState) -> ChainState {
     }
 }
 
-fn until(what: &str, mut done: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let end = Instant::now() + DEADLINE;
     while !done() {
         assert!(Instant::now() < end, "{what} did not happen");
@@ -99,7 +99,7 @@ fn records_come_back_in_order_over_many_segments_and_runs() {
         SpoolRecoveryReport { last_seq: 0, clean: false, torn_bytes: 0, fresh: true }
     );
     append_many(&spool, 300);
-    let end = walk(&spool, ChainState::default());
+    let end = verify_chain(&spool, ChainState::default());
     assert_eq!(end.seq, 300);
     spool.close().expect("close");
     assert_eq!(append(&spool), Err(SpoolFull::Closed));
@@ -110,10 +110,10 @@ fn records_come_back_in_order_over_many_segments_and_runs() {
         recovered,
         SpoolRecoveryReport { last_seq: 300, clean: true, torn_bytes: 0, fresh: false }
     );
-    assert_eq!(*spool.durable().borrow(), 300);
+    assert_eq!(*spool.watch_durable().borrow(), 300);
     assert_eq!(append(&spool), Ok(301));
-    assert_eq!(walk(&spool, end).seq, 301);
-    assert_eq!(walk(&spool, ChainState::default()).seq, 301);
+    assert_eq!(verify_chain(&spool, end).seq, 301);
+    assert_eq!(verify_chain(&spool, ChainState::default()).seq, 301);
     drop(spool);
     assert!(!open(dir.path()).1.clean, "dropped, not closed");
 }
@@ -176,7 +176,7 @@ fn a_killed_process_loses_no_record() {
     let (spool, recovered) = open(dir.path());
     assert!(recovered.last_seq >= told, "E6: {} < {told}", recovered.last_seq);
     assert!(!recovered.clean);
-    assert_eq!(walk(&spool, ChainState::default()).seq, recovered.last_seq);
+    assert_eq!(verify_chain(&spool, ChainState::default()).seq, recovered.last_seq);
     assert_eq!(append(&spool), Ok(recovered.last_seq + 1));
 }
 
@@ -190,11 +190,11 @@ fn a_directory_copied_at_any_moment_recovers_to_a_prefix() {
         for _ in 0..10 {
             let before = spool.last_seq();
             go.send(()).expect("appends");
-            until("an append", || spool.last_seq() > before);
+            wait_until("an append", || spool.last_seq() > before);
             let copy = copy_dir(dir.path());
             let (copied, recovered) = open(copy.path());
             assert!(recovered.last_seq >= before);
-            assert_eq!(walk(&copied, ChainState::default()).seq, recovered.last_seq);
+            assert_eq!(verify_chain(&copied, ChainState::default()).seq, recovered.last_seq);
             assert_eq!(append(&copied), Ok(recovered.last_seq + 1));
         }
         drop(go);
@@ -202,7 +202,7 @@ fn a_directory_copied_at_any_moment_recovers_to_a_prefix() {
 }
 
 #[test]
-fn a_torn_end_is_cut_wherever_it_is_torn() {
+fn recovery_truncates_a_last_record_torn_at_any_offset() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());
     append_many(&spool, 10);
@@ -216,7 +216,7 @@ fn a_torn_end_is_cut_wherever_it_is_torn() {
         assert_eq!((recovered.last_seq, recovered.clean), (9, false), "cut at {cut}");
         assert_eq!(recovered.torn_bytes > 0, cut > 0, "cut at {cut}");
         assert_eq!(append(&spool), Ok(10));
-        assert_eq!(walk(&spool, ChainState::default()).seq, 10);
+        assert_eq!(verify_chain(&spool, ChainState::default()).seq, 10);
         drop(spool);
         let recovered = open(copy.path()).1;
         assert_eq!((recovered.last_seq, recovered.torn_bytes), (10, 0), "the cut left nothing");
@@ -243,7 +243,7 @@ fn an_altered_record_ends_the_chain_and_later_segments_are_set_aside() {
 }
 
 #[test]
-fn a_full_spool_refuses_and_takes_again_after_an_acknowledgement() {
+fn full_spool_rejects_appends_until_records_are_acknowledged() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) =
         Spool::open(SpoolConfig { bytes_max: 64 * 1024, ..config(dir.path()) }).expect("open");
@@ -267,27 +267,27 @@ fn a_full_spool_refuses_and_takes_again_after_an_acknowledgement() {
     assert_eq!(on_disk, stats.bytes_used);
 
     spool.acknowledge(last / 2);
-    until("space", || append(&spool) == Ok(last + 1));
+    wait_until("space", || append(&spool) == Ok(last + 1));
     assert!(matches!(spool.read_after(0, 1), Err(SpoolError::Freed { .. })));
     let acked = spool.acknowledged();
     assert_eq!(acked.seq, last / 2);
-    assert_eq!(walk(&spool, acked).seq, last + 1);
+    assert_eq!(verify_chain(&spool, acked).seq, last + 1);
     drop(spool);
     let (spool, recovered) = open(dir.path());
     assert_eq!((recovered.last_seq, recovered.torn_bytes), (last + 1, 0));
     assert_eq!(spool.acknowledged(), acked, "remembered");
-    assert_eq!(walk(&spool, acked).seq, last + 1);
+    assert_eq!(verify_chain(&spool, acked).seq, last + 1);
 }
 
 #[test]
-fn a_spool_goes_round_many_times_its_size() {
+fn spool_reuses_space_as_records_are_acknowledged() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) =
         Spool::open(SpoolConfig { bytes_max: 32 * 1024, ..config(dir.path()) }).expect("open");
     let mut shipped = ChainState::default();
     for _ in 0..1_000 {
-        until("space", || append(&spool).is_ok());
-        shipped = walk(&spool, shipped);
+        wait_until("space", || append(&spool).is_ok());
+        shipped = verify_chain(&spool, shipped);
         spool.acknowledge(shipped.seq);
     }
     assert_eq!(shipped.seq, 1_000);
@@ -295,7 +295,7 @@ fn a_spool_goes_round_many_times_its_size() {
 }
 
 #[test]
-fn a_record_that_can_never_fit_is_refused_and_takes_no_number() {
+fn oversized_record_is_refused_without_using_a_sequence_number() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());
     let large = spool.append(Timestamp(0), |_, out| out.resize(20_000, 1));
@@ -331,12 +331,12 @@ async fn durable_is_reported_only_after_the_sync_returned() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(Port::default());
     let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
-    let mut durable = spool.durable();
+    let mut durable = spool.watch_durable();
     append_many(&spool, 5);
     *port.closed.lock() = true;
     let entered = port.entered.load(Ordering::SeqCst);
     spool.request_sync();
-    until("a sync", || port.entered.load(Ordering::SeqCst) > entered);
+    wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered);
     // Appended while the sync runs: not covered by it.
     append_many(&spool, 2);
     assert_eq!(*durable.borrow_and_update(), 0, "the sync has not returned");
@@ -359,7 +359,7 @@ impl Wake for Woken {
 }
 
 /// Polls for record `seq` with a new waker. Returns the waker and the result of the poll.
-fn wait_for(spool: &Spool, seq: u64) -> (Arc<Woken>, Poll<Option<u64>>) {
+fn poll_once(spool: &Spool, seq: u64) -> (Arc<Woken>, Poll<Option<u64>>) {
     let task = Arc::new(Woken::default());
     let waker = Waker::from(Arc::clone(&task));
     let first = spool.poll_durable(seq, &Context::from_waker(&waker));
@@ -367,33 +367,33 @@ fn wait_for(spool: &Spool, seq: u64) -> (Arc<Woken>, Poll<Option<u64>>) {
 }
 
 #[test]
-fn a_sync_wakes_those_whose_records_it_reached_and_nobody_else() {
+fn sync_wakes_only_waiters_whose_records_became_durable() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(Port::default());
     let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
     let woken = |task: &Woken| task.0.load(Ordering::SeqCst);
     append_many(&spool, 3);
-    let waits: Vec<_> = [2, 3, 4].map(|seq| wait_for(&spool, seq)).into();
+    let waits: Vec<_> = [2, 3, 4].map(|seq| poll_once(&spool, seq)).into();
     assert!(waits.iter().all(|(task, first)| first.is_pending() && !woken(task)));
     spool.request_sync();
-    until("two are woken", || woken(&waits[0].0) && woken(&waits[1].0));
-    assert_eq!(wait_for(&spool, 3).1, Poll::Ready(Some(3)));
-    assert!(!woken(&waits[2].0) && wait_for(&spool, 4).1.is_pending(), "its record is not there");
+    wait_until("two are woken", || woken(&waits[0].0) && woken(&waits[1].0));
+    assert_eq!(poll_once(&spool, 3).1, Poll::Ready(Some(3)));
+    assert!(!woken(&waits[2].0) && poll_once(&spool, 4).1.is_pending(), "its record is not there");
     // Only the task that polled last for a record is woken.
-    let (task, _) = wait_for(&spool, 4);
+    let (task, _) = poll_once(&spool, 4);
     append_many(&spool, 1);
     spool.request_sync();
-    until("the third is woken", || woken(&task));
+    wait_until("the third is woken", || woken(&task));
     assert!(!woken(&waits[2].0));
     // After a failed sync, pending records never become durable, and their waiters are notified.
     port.fails.store(true, Ordering::SeqCst);
     append_many(&spool, 1);
-    let (task, first) = wait_for(&spool, 5);
+    let (task, first) = poll_once(&spool, 5);
     assert!(first.is_pending());
     spool.request_sync();
-    until("it is told", || woken(&task));
+    wait_until("it is told", || woken(&task));
     assert_eq!(
-        [4, 5].map(|seq| wait_for(&spool, seq).1),
+        [4, 5].map(|seq| poll_once(&spool, seq).1),
         [Poll::Ready(Some(4)), Poll::Ready(None)]
     );
 }
@@ -404,7 +404,7 @@ async fn a_sync_that_fails_never_reports_durable_and_stops_the_spool() {
     let port = Arc::new(Port::default());
     let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
     port.fails.store(true, Ordering::SeqCst);
-    let mut durable = spool.durable();
+    let mut durable = spool.watch_durable();
     append_many(&spool, 5);
     spool.request_sync();
     assert!(durable.changed().await.is_err(), "those who wait are told");
@@ -418,7 +418,7 @@ async fn a_sync_that_fails_never_reports_durable_and_stops_the_spool() {
 }
 
 #[test]
-fn many_threads_get_dense_numbers_and_one_chain() {
+fn concurrent_appends_get_gapless_sequence_numbers_in_one_chain() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());
     let seqs = Mutex::new(HashSet::new());
@@ -433,20 +433,20 @@ fn many_threads_get_dense_numbers_and_one_chain() {
             });
         }
     });
-    assert_eq!(walk(&spool, ChainState::default()).seq, 800);
-    until("durable", || *spool.durable().borrow() == 800);
+    assert_eq!(verify_chain(&spool, ChainState::default()).seq, 800);
+    wait_until("durable", || *spool.watch_durable().borrow() == 800);
 }
 
 #[test]
-fn an_empty_spool_goes_on_after_what_the_lake_has_and_only_an_empty_one() {
+fn only_an_empty_spool_can_resume_from_the_lakes_position() {
     let dir = TempDir::new().expect("dir");
     let (spool, recovered) = open(dir.path());
     assert!(recovered.fresh);
     let lake = ChainState { seq: 5_000, chain: ChainHash([7; 32]) };
     spool.resume_from(spool.source(), lake.seq, lake.chain).expect("empty");
-    assert_eq!((spool.acknowledged(), *spool.durable().borrow()), (lake, 5_000));
+    assert_eq!((spool.acknowledged(), *spool.watch_durable().borrow()), (lake, 5_000));
     assert_eq!(append(&spool), Ok(5_001));
-    assert_eq!(walk(&spool, lake).seq, 5_001);
+    assert_eq!(verify_chain(&spool, lake).seq, 5_001);
     assert!(matches!(
         spool.resume_from(spool.source(), 9_000, lake.chain),
         Err(SpoolError::NotEmpty { .. })
@@ -454,11 +454,11 @@ fn an_empty_spool_goes_on_after_what_the_lake_has_and_only_an_empty_one() {
     drop(spool);
     let (spool, recovered) = open(dir.path());
     assert_eq!((recovered.last_seq, recovered.fresh), (5_001, false));
-    assert_eq!(walk(&spool, lake).seq, 5_001);
+    assert_eq!(verify_chain(&spool, lake).seq, 5_001);
 }
 
 #[test]
-fn a_directory_is_not_shared_and_not_taken_over() {
+fn open_rejects_a_locked_directory_another_source_or_a_tiny_limit() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());
     append_many(&spool, 1);
@@ -471,7 +471,7 @@ fn a_directory_is_not_shared_and_not_taken_over() {
 }
 
 #[test]
-fn a_missing_segment_that_was_never_acknowledged_is_not_passed_over() {
+fn open_fails_if_an_unacknowledged_segment_is_missing() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());
     append_many(&spool, 100);
@@ -483,13 +483,13 @@ fn a_missing_segment_that_was_never_acknowledged_is_not_passed_over() {
 }
 
 #[tokio::test]
-async fn one_who_waits_for_a_record_is_woken_by_it() {
+async fn append_wakes_a_waiting_reader() {
     let dir = TempDir::new().expect("dir");
     let (spool, _) = open(dir.path());
     for expected in 1..=50 {
         let waiting = tokio::spawn({
             let spool = spool.clone();
-            async move { spool.appended_after(expected - 1).await }
+            async move { spool.wait_for_append(expected - 1).await }
         });
         tokio::task::yield_now().await;
         assert_eq!(append(&spool), Ok(expected));

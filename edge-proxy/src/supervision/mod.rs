@@ -57,7 +57,7 @@ pub(crate) const DRAINED: &str =
     "terminating connection because this edge is being drained or is shutting down";
 
 /// Returns the error for a session that the edge ends.
-pub(crate) fn shutdown(reason: String) -> DiagnosticMessage {
+pub(crate) fn shutdown_error(reason: String) -> DiagnosticMessage {
     DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
 }
 
@@ -66,7 +66,7 @@ pub(crate) type SessionEnd = (DiagnosticMessage, EndReason);
 
 /// The part of a session's task that is the same for every engine.
 pub(crate) struct SessionSupervisor {
-    pub(crate) shared: Arc<SessionServices>,
+    pub(crate) services: Arc<SessionServices>,
     pub(crate) events: EventSender,
     pub(crate) incoming: EventReceiver,
     /// The session's share of the edge's buffer budget.
@@ -75,8 +75,8 @@ pub(crate) struct SessionSupervisor {
     pub(crate) draining: bool,
     /// The end of a session that waits for the outcome of its last statement.
     pub(crate) closing: Option<Box<SessionEnd>>,
-    pub(crate) end: Option<EndReason>,
-    asking: Option<Box<ApprovalHandle>>,
+    pub(crate) end_reason: Option<EndReason>,
+    approval: Option<Box<ApprovalHandle>>,
     /// The time since which a statement is held.
     held: Option<Instant>,
     killed: Option<Arc<TerminationNotice>>,
@@ -90,14 +90,14 @@ impl SessionSupervisor {
         buffers: BufferShare,
     ) -> Self {
         Self {
-            shared,
+            services: shared,
             events,
             incoming,
             buffers,
             draining: false,
             closing: None,
-            end: None,
-            asking: None,
+            end_reason: None,
+            approval: None,
             held: None,
             killed: None,
             timer: None,
@@ -106,7 +106,7 @@ impl SessionSupervisor {
 
     #[inline]
     pub(crate) fn now(&self) -> Timestamp {
-        (self.shared.clock)()
+        (self.services.clock)()
     }
 
     /// Restarts the idle timeout.
@@ -122,11 +122,12 @@ impl SessionSupervisor {
         requester: ApprovalRequester,
         rows: impl Future<Output = Option<f64>> + Send + 'static,
     ) {
-        let notifier = self.news_of(request.number);
-        self.asking = Some(self.shared.approvals.ask(request, requester, rows, notifier));
+        let notifier = self.approval_notifier(request.number);
+        self.approval =
+            Some(self.services.approvals.request_approval(request, requester, rows, notifier));
     }
 
-    fn news_of(&self, number: u64) -> ApprovalNotifier {
+    fn approval_notifier(&self, number: u64) -> ApprovalNotifier {
         ApprovalNotifier { number, events: self.events.clone() }
     }
 
@@ -137,21 +138,21 @@ impl SessionSupervisor {
         digest: BindingDigest,
         epoch: Epoch,
     ) {
-        let key = self.asking.as_ref().map(|asking| asking.key.clone()).unwrap_or_default();
+        let key = self.approval.as_ref().map(|asking| asking.key.clone()).unwrap_or_default();
         let using = GrantToUse { id, key, digest, epoch };
-        self.shared.approvals.use_grant(using, self.news_of(number));
+        self.services.approvals.use_grant(using, self.approval_notifier(number));
     }
 
-    pub(crate) fn give_up_approval(&mut self, reason: &'static str) {
-        if let Some(asking) = self.asking.take() {
-            asking.give_up(reason);
+    pub(crate) fn withdraw_approval(&mut self, reason: &'static str) {
+        if let Some(asking) = self.approval.take() {
+            asking.abandon(reason);
         }
     }
 
     /// Updates the metrics for held statements, and stops watching the request of a statement that
     /// has finished.
-    pub(crate) fn note_held(&mut self, held: bool, runs_approved: impl Fn(u64) -> bool) {
-        let metrics = &self.shared.metrics;
+    pub(crate) fn update_hold_tracking(&mut self, held: bool, runs_approved: impl Fn(u64) -> bool) {
+        let metrics = &self.services.metrics;
         match (held, self.held) {
             (true, None) => {
                 self.held = Some(Instant::now());
@@ -165,16 +166,16 @@ impl SessionSupervisor {
             (true, Some(_)) | (false, None) => {}
         }
         let over = |number| !held && !runs_approved(number);
-        if self.asking.as_ref().is_some_and(|asking| over(asking.number))
-            && let Some(asking) = self.asking.take()
+        if self.approval.as_ref().is_some_and(|asking| over(asking.number))
+            && let Some(asking) = self.approval.take()
         {
-            asking.forget();
+            asking.stop_watching();
         }
     }
 
     pub(crate) fn send_after(&self, delay: Duration, event: SessionEvent) {
         let events = self.events.clone();
-        self.shared.background.spawn(async move {
+        self.services.background.spawn(async move {
             tokio::time::sleep(delay).await;
             // Sending fails only if the session has ended.
             let _ = events.send(event);
@@ -182,7 +183,7 @@ impl SessionSupervisor {
     }
 
     /// Replies with the session's current activity.
-    pub(crate) fn describe(
+    pub(crate) fn report_activity(
         &self,
         session: SessionId,
         activity: ActivitySnapshot,
@@ -190,7 +191,7 @@ impl SessionSupervisor {
     ) {
         let held_since = self.held.map(|since| {
             let micros = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
-            Timestamp((self.shared.clock)().0.saturating_sub(micros))
+            Timestamp((self.services.clock)().0.saturating_sub(micros))
         });
 
         // The requester may have timed out.
@@ -198,14 +199,14 @@ impl SessionSupervisor {
     }
 
     /// Schedules a wakeup at `at` for a session whose next statement is rate limited.
-    pub(crate) fn wake_at(&self, at: Timestamp, refused: bool) {
-        let metrics = &self.shared.metrics;
+    pub(crate) fn schedule_wakeup(&self, at: Timestamp, refused: bool) {
+        let metrics = &self.services.metrics;
         if refused {
-            metrics.limited(LimitKind::Statements);
+            metrics.count_limit_refusal(LimitKind::Statements);
         } else {
             metrics.statements_delayed.add(1);
         }
-        let wait = u64::try_from(at.0.saturating_sub((self.shared.clock)().0)).unwrap_or(0);
+        let wait = u64::try_from(at.0.saturating_sub((self.services.clock)().0)).unwrap_or(0);
         self.send_after(Duration::from_micros(wait), SessionEvent::Wake);
     }
 
@@ -223,9 +224,9 @@ impl SessionSupervisor {
     /// Returns the summary of a session that has ended after this many statements.
     pub(crate) fn finish(&mut self, statements: u64) -> SessionSummary {
         if self.held.take().is_some() {
-            self.shared.metrics.held.add(-1);
+            self.services.metrics.held.add(-1);
         }
-        let end = self.end.unwrap_or(EndReason::ClientGone);
+        let end = self.end_reason.unwrap_or(EndReason::ClientGone);
         let reason = match &self.killed {
             Some(killed) if end == EndReason::Killed => killed.to_string(),
             _ => end.as_str().to_owned(),

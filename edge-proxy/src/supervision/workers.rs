@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tasks_are_spread_and_places_are_given_back() {
+    async fn tasks_are_balanced_across_threads_and_release_their_load() {
         let workers = SessionWorkers::start(2).expect("threads");
         const TASKS: usize = 4 * SESSIONS_TOGETHER;
         for round in 0..3 {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_panics_leaves_its_place_and_its_thread() {
+    async fn panicking_task_releases_its_load_and_the_thread_survives() {
         let workers = SessionWorkers::start(1).expect("a thread");
         workers.spawn(async { panic!("as planned") });
         let (done, told) = oneshot::channel();

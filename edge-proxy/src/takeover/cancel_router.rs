@@ -41,14 +41,14 @@ pub struct CancelRouter {
     sessions: Arc<SessionRegistry>,
     clock: Clock,
     /// The channel to the previous process, while it is running.
-    before: OnceLock<mpsc::Sender<ForwardedCancel>>,
+    predecessor: OnceLock<mpsc::Sender<ForwardedCancel>>,
 }
 
 impl CancelRouter {
     /// Creates a router for these sessions.
     #[must_use]
     pub fn new(sessions: Arc<SessionRegistry>, clock: Clock) -> Self {
-        Self { sessions, clock, before: OnceLock::new() }
+        Self { sessions, clock, predecessor: OnceLock::new() }
     }
 
     /// Cancels the running statement of the session with this key, in this process or the previous
@@ -60,12 +60,12 @@ impl CancelRouter {
                 CancelRequestOutcome::Reached
             }
             CancelDelivery::TooMany => CancelRequestOutcome::TooMany,
-            CancelDelivery::InVain => self.elsewhere(request).await,
+            CancelDelivery::InVain => self.cancel_in_predecessor(request).await,
         }
     }
 
-    async fn elsewhere(&self, request: &CancelRequest) -> CancelRequestOutcome {
-        let Some(before) = self.before.get() else { return CancelRequestOutcome::InVain };
+    async fn cancel_in_predecessor(&self, request: &CancelRequest) -> CancelRequestOutcome {
+        let Some(before) = self.predecessor.get() else { return CancelRequestOutcome::InVain };
         let (answer, heard) = oneshot::channel();
         match before.try_send((request.clone(), answer)) {
             Ok(()) => {}
@@ -77,12 +77,12 @@ impl CancelRouter {
     }
 
     /// Forwards requests to the previous process until it exits.
-    pub async fn pass_on(&self, mut wire: TakeoverConnection) {
+    pub async fn forward_to_predecessor(&self, mut wire: TakeoverConnection) {
         let (asks, mut asked) = mpsc::channel(REQUESTS_MAX);
-        if self.before.set(asks).is_err() {
+        if self.predecessor.set(asks).is_err() {
             return;
         }
-        match ask_for(&mut wire, &mut asked).await {
+        match relay_cancels(&mut wire, &mut asked).await {
             Ok(()) => tracing::info!("the previous process has exited"),
             Err(error) => {
                 tracing::warn!(%error, "cancel requests can no longer be forwarded to the previous process");
@@ -91,7 +91,7 @@ impl CancelRouter {
     }
 
     /// Handles requests forwarded by the next process until it exits.
-    pub async fn serve(self: Arc<Self>, mut wire: TakeoverConnection) -> io::Result<()> {
+    pub async fn serve_successor(self: Arc<Self>, mut wire: TakeoverConnection) -> io::Result<()> {
         let mut running = JoinSet::new();
         loop {
             let (number, outcome) = tokio::select! {
@@ -119,7 +119,7 @@ impl CancelRouter {
     }
 }
 
-async fn ask_for(
+async fn relay_cancels(
     wire: &mut TakeoverConnection,
     asked: &mut mpsc::Receiver<ForwardedCancel>,
 ) -> io::Result<()> {

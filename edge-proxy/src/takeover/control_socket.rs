@@ -22,7 +22,7 @@ const SOCKET_MODE: u32 = 0o600;
 /// limit on socket paths.
 struct ControlSocketDir {
     path: PathBuf,
-    open: File,
+    handle: File,
 }
 
 impl ControlSocketDir {
@@ -30,17 +30,17 @@ impl ControlSocketDir {
         let path = data_dir.join(DIRECTORY);
         let flags = OFlags::DIRECTORY.bits().cast_signed();
         let open = OpenOptions::new().read(true).custom_flags(flags).open(&path)?;
-        Ok(Self { path, open })
+        Ok(Self { path, handle: open })
     }
 
-    fn reach(&self, name: &str) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}", self.open.as_raw_fd())).join(name)
+    fn proc_fd_path(&self, name: &str) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}", self.handle.as_raw_fd())).join(name)
     }
 }
 
 /// Returns the path of the control socket.
 #[must_use]
-pub fn path(data_dir: &Path) -> PathBuf {
+pub fn socket_path(data_dir: &Path) -> PathBuf {
     data_dir.join(DIRECTORY).join(SOCKET)
 }
 
@@ -70,14 +70,14 @@ impl PendingControlSocket {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let listener = UnixListener::bind(directory.reach(&name))?;
+        let listener = UnixListener::bind(directory.proc_fd_path(&name))?;
         fs::set_permissions(path.join(&name), Permissions::from_mode(SOCKET_MODE))?;
         Ok(Self { directory, name, listener: Some(listener) })
     }
 
     /// Renames the socket to the path that the next process connects to, replacing any socket
     /// there.
-    pub fn put_in_place(mut self) -> io::Result<UnixListener> {
+    pub fn publish(mut self) -> io::Result<UnixListener> {
         let path = &self.directory.path;
         fs::rename(path.join(&self.name), path.join(SOCKET))?;
         self.listener.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
@@ -87,7 +87,7 @@ impl PendingControlSocket {
 /// Connects to the serving process. Returns `None` if there is none.
 pub async fn connect(data_dir: &Path) -> io::Result<Option<UnixStream>> {
     let connected = match ControlSocketDir::open(data_dir) {
-        Ok(directory) => UnixStream::connect(directory.reach(SOCKET)).await,
+        Ok(directory) => UnixStream::connect(directory.proc_fd_path(SOCKET)).await,
         Err(error) => Err(error),
     };
     match connected {

@@ -28,18 +28,18 @@ const AFTER_ERROR: Duration = Duration::from_millis(50);
 /// handover.
 pub struct HandoverDescriptors {
     listeners: Vec<(ListenerDescription, OwnedFd)>,
-    serving: File,
+    serving_lock: File,
 }
 
 impl HandoverDescriptors {
     /// Creates the set with only the serving lock.
     #[must_use]
     pub fn new(serving: File) -> Self {
-        Self { listeners: Vec::new(), serving }
+        Self { listeners: Vec::new(), serving_lock: serving }
     }
 
     /// Adds a listening socket.
-    pub fn add(
+    pub fn add_listener(
         &mut self,
         role: ListenerRole,
         configured: SocketAddr,
@@ -54,12 +54,12 @@ impl HandoverDescriptors {
 /// Answers takeover requests from new processes.
 pub struct TakeoverServer {
     edge: String,
-    position: Arc<dyn Fn() -> EdgeReadiness + Send + Sync>,
-    holdings: Mutex<Option<Arc<HandoverDescriptors>>>,
+    readiness: Arc<dyn Fn() -> EdgeReadiness + Send + Sync>,
+    descriptors: Mutex<Option<Arc<HandoverDescriptors>>>,
     /// Allows one takeover at a time.
-    turn: Semaphore,
+    takeover_permit: Semaphore,
     /// The OS user that may take over.
-    user: u32,
+    allowed_uid: u32,
 }
 
 impl TakeoverServer {
@@ -70,13 +70,19 @@ impl TakeoverServer {
         position: Arc<dyn Fn() -> EdgeReadiness + Send + Sync>,
     ) -> Self {
         let holdings = Mutex::new(Some(Arc::new(holdings)));
-        Self { edge, position, holdings, turn: Semaphore::new(1), user: geteuid().as_raw() }
+        Self {
+            edge,
+            readiness: position,
+            descriptors: holdings,
+            takeover_permit: Semaphore::new(1),
+            allowed_uid: geteuid().as_raw(),
+        }
     }
 
     /// Accepts takeovers from a different OS user instead.
     #[cfg(test)]
-    pub(super) fn of_user(self, user: u32) -> Self {
-        Self { user, ..self }
+    pub(super) fn with_allowed_uid(self, user: u32) -> Self {
+        Self { allowed_uid: user, ..self }
     }
 
     /// Serves the control socket until a process has taken over, and returns the connection to it.
@@ -86,7 +92,7 @@ impl TakeoverServer {
             tokio::select! {
                 accepted = socket.accept() => match accepted {
                     Ok((stream, _)) if talks.len() < TALKS_MAX => {
-                        talks.spawn(Arc::clone(&self).talk(stream));
+                        talks.spawn(Arc::clone(&self).handle_connection(stream));
                     }
                     Ok(_) => tracing::warn!("too many connections to the edge's control socket"),
                     Err(error) => {
@@ -101,16 +107,16 @@ impl TakeoverServer {
         }
     }
 
-    async fn talk(self: Arc<Self>, stream: UnixStream) -> Option<TakeoverConnection> {
+    async fn handle_connection(self: Arc<Self>, stream: UnixStream) -> Option<TakeoverConnection> {
         let mut wire = TakeoverConnection::new(stream);
-        match wire.peer() {
-            Ok(theirs) if theirs == self.user => {}
+        match wire.peer_uid() {
+            Ok(theirs) if theirs == self.allowed_uid => {}
             other => {
                 tracing::warn!(user = ?other.ok(), "rejected a connection to the edge's control socket from another user");
                 return None;
             }
         }
-        match self.negotiate(&mut wire).await {
+        match self.negotiate_takeover(&mut wire).await {
             Ok(()) => Some(wire),
             Err(reason) => {
                 tracing::warn!(%reason, "takeover failed; this process keeps serving");
@@ -121,30 +127,30 @@ impl TakeoverServer {
         }
     }
 
-    async fn negotiate(&self, wire: &mut TakeoverConnection) -> Result<(), String> {
-        let version = self.check(heard(wire, ANSWER_WITHIN).await?)?;
+    async fn negotiate_takeover(&self, wire: &mut TakeoverConnection) -> Result<(), String> {
+        let version = self.validate_request(receive_with_timeout(wire, ANSWER_WITHIN).await?)?;
         let busy = "another process is taking over; wait for it to finish, or stop it";
-        let _turn = self.turn.try_acquire().map_err(|_| busy.to_owned())?;
-        let holdings = self.holdings.lock().clone().ok_or("another process has taken over")?;
+        let _turn = self.takeover_permit.try_acquire().map_err(|_| busy.to_owned())?;
+        let holdings = self.descriptors.lock().clone().ok_or("another process has taken over")?;
         let listeners = holdings.listeners.iter().map(|(listener, _)| *listener).collect();
         let mut descriptors: Vec<BorrowedFd<'_>> =
             holdings.listeners.iter().map(|(_, socket)| socket.as_fd()).collect();
-        descriptors.push(holdings.serving.as_fd());
-        let handing = PredecessorMessage::Handing { version, listeners, at: (self.position)() };
+        descriptors.push(holdings.serving_lock.as_fd());
+        let handing = PredecessorMessage::Handing { version, listeners, at: (self.readiness)() };
         wire.send(&handing, &descriptors).await.map_err(|error| error.to_string())?;
-        match heard(wire, READY_WITHIN + ANSWER_WITHIN).await? {
+        match receive_with_timeout(wire, READY_WITHIN + ANSWER_WITHIN).await? {
             SuccessorMessage::Ready => {}
             other => return Err(format!("the new process sent {other:?} before it was ready")),
         }
         // Both processes now accept connections briefly. This one serves those that it accepts to
         // completion.
         wire.send(&PredecessorMessage::Yours, &[]).await.map_err(|error| error.to_string())?;
-        self.holdings.lock().take();
+        self.descriptors.lock().take();
         Ok(())
     }
 
     /// Validates a takeover request, and returns the protocol version to use.
-    fn check(&self, said: SuccessorMessage) -> Result<u32, String> {
+    fn validate_request(&self, said: SuccessorMessage) -> Result<u32, String> {
         let SuccessorMessage::TakeOver { oldest, newest, edge, software } = said else {
             return Err(format!("the new process sent {said:?} before requesting a takeover"));
         };
@@ -164,7 +170,7 @@ impl TakeoverServer {
     }
 }
 
-async fn heard(
+async fn receive_with_timeout(
     wire: &mut TakeoverConnection,
     within: Duration,
 ) -> Result<SuccessorMessage, String> {

@@ -21,7 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The task that hands this process's work over to a successor and then drains it.
 pub struct RetirementTask {
     /// The server that answers takeover requests.
-    pub old: Arc<TakeoverServer>,
+    pub server: Arc<TakeoverServer>,
     /// The control socket. If `None`, no takeover is possible and this process runs until it is
     /// stopped.
     pub socket: Option<UnixListener>,
@@ -36,7 +36,7 @@ pub struct RetirementTask {
     /// The time for which sessions stay open after the takeover, before they are drained.
     pub keep_sessions: Duration,
     /// The time that sessions then get to finish their work.
-    pub patience: Duration,
+    pub drain_timeout: Duration,
     /// Set to true once another process has taken over and no sessions remain.
     pub retired: watch::Sender<bool>,
 }
@@ -48,16 +48,16 @@ impl RetirementTask {
             // Never return, so that the file descriptors and the serving lock stay open.
             return std::future::pending().await;
         };
-        let wire = self.old.serve(socket).await;
+        let wire = self.server.serve(socket).await;
         self.stop.send_replace(true);
         tracing::info!(
             "another process has taken over; this one exits when its sessions have ended"
         );
-        let passed_on = Arc::clone(&self.cancels).serve(wire);
+        let passed_on = Arc::clone(&self.cancels).serve_successor(wire);
         let drained = async {
-            settle(&self.login).await;
-            let _ = tokio::time::timeout(self.keep_sessions, self.drain.empty()).await;
-            self.drain.end(self.patience).await;
+            wait_for_logins(&self.login).await;
+            let _ = tokio::time::timeout(self.keep_sessions, self.drain.wait_until_empty()).await;
+            self.drain.drain_for_shutdown(self.drain_timeout).await;
         };
         let cancelled = async {
             if let Err(error) = passed_on.await {
@@ -75,13 +75,13 @@ impl RetirementTask {
 
 /// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
 /// starts within the login timeout.
-async fn settle(login: &LoginService) {
+async fn wait_for_logins(login: &LoginService) {
     let began = Instant::now();
     let mut quiet_since = began;
     while quiet_since.elapsed() < SETTLE && began.elapsed() < login.limits.login_timeout() + SETTLE
     {
         tokio::time::sleep(LOOK_EVERY).await;
-        if login.logging_in() > 0 {
+        if login.pending_logins() > 0 {
             quiet_since = Instant::now();
         }
     }

@@ -20,33 +20,37 @@ use super::{
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The sockets and lock that a running edge has offered. That edge keeps serving until
-/// [`TakeoverOffer::finish`].
+/// [`TakeoverOffer::complete_takeover`].
 #[derive(Debug)]
 pub struct TakeoverOffer {
     wire: TakeoverConnection,
     listeners: Vec<(ListenerDescription, TcpListener)>,
-    serving: Option<File>,
-    at: EdgeReadiness,
+    serving_lock: Option<File>,
+    predecessor_readiness: EdgeReadiness,
 }
 
 /// Requests a takeover from the edge that uses this data directory. Returns `None` if no edge is
 /// running.
-pub async fn begin(data_dir: &Path, edge: &str) -> Result<Option<TakeoverOffer>, TakeOverError> {
-    begin_as(geteuid().as_raw(), data_dir, edge).await
+pub async fn request_takeover(
+    data_dir: &Path,
+    edge: &str,
+) -> Result<Option<TakeoverOffer>, TakeOverError> {
+    request_takeover_as(geteuid().as_raw(), data_dir, edge).await
 }
 
-/// Like [`begin`], with an explicit user ID for this process.
-pub(super) async fn begin_as(
+/// Like [`request_takeover`], with an explicit user ID for this process.
+pub(super) async fn request_takeover_as(
     ours: u32,
     data_dir: &Path,
     edge: &str,
 ) -> Result<Option<TakeoverOffer>, TakeOverError> {
-    let failed = |source| TakeOverError::Socket { path: control_socket::path(data_dir), source };
+    let failed =
+        |source| TakeOverError::Socket { path: control_socket::socket_path(data_dir), source };
     let Some(stream) = control_socket::connect(data_dir).await.map_err(failed)? else {
         return Ok(None);
     };
     let mut wire = TakeoverConnection::new(stream);
-    let theirs = wire.peer().map_err(failed)?;
+    let theirs = wire.peer_uid().map_err(failed)?;
     if ours != theirs {
         return Err(TakeOverError::Stranger { theirs, ours });
     }
@@ -62,8 +66,13 @@ pub(super) async fn begin_as(
         Ok(Ok(Some((PredecessorMessage::Handing { version, listeners, at }, descriptors))))
             if VERSIONS.contains(&version) =>
         {
-            let (listeners, serving) = match_up(listeners, descriptors)?;
-            Ok(Some(TakeoverOffer { wire, listeners, serving: Some(serving), at }))
+            let (listeners, serving) = pair_descriptors(listeners, descriptors)?;
+            Ok(Some(TakeoverOffer {
+                wire,
+                listeners,
+                serving_lock: Some(serving),
+                predecessor_readiness: at,
+            }))
         }
         Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
             Err(TakeOverError::Refused(reason))
@@ -83,7 +92,7 @@ pub(super) async fn begin_as(
 type InheritedListeners = Vec<(ListenerDescription, TcpListener)>;
 
 /// Pairs each file descriptor with its listener, and splits off the serving lock.
-fn match_up(
+fn pair_descriptors(
     listeners: Vec<ListenerDescription>,
     mut descriptors: Vec<OwnedFd>,
 ) -> Result<(InheritedListeners, File), TakeOverError> {
@@ -103,12 +112,16 @@ fn match_up(
 
 impl TakeoverOffer {
     /// Takes the running edge's serving lock. Both processes hold it until the old one releases it.
-    pub fn serving(&mut self) -> Option<File> {
-        self.serving.take()
+    pub fn take_serving_lock(&mut self) -> Option<File> {
+        self.serving_lock.take()
     }
 
     /// Takes the running edge's socket for `role`, if it listens on `address`.
-    pub fn listener(&mut self, role: ListenerRole, address: SocketAddr) -> Option<TcpListener> {
+    pub fn take_listener(
+        &mut self,
+        role: ListenerRole,
+        address: SocketAddr,
+    ) -> Option<TcpListener> {
         let fits = |(listener, socket): &(ListenerDescription, TcpListener)| {
             let same =
                 listener.configured == address || socket.local_addr().is_ok_and(|a| a == address);
@@ -121,7 +134,7 @@ impl TakeoverOffer {
     /// Waits until this process has caught up with the running edge, then completes the handover.
     /// Returns the connection to the old process, which stays open while that process has sessions.
     /// Returns `None` if it has already exited.
-    pub async fn finish(
+    pub async fn complete_takeover(
         mut self,
         position: impl Fn() -> EdgeReadiness,
     ) -> Result<Option<TakeoverConnection>, TakeOverError> {
@@ -130,7 +143,7 @@ impl TakeoverOffer {
             tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
         }
         let deadline = Instant::now() + READY_WITHIN;
-        while let Some(lacking) = position().lacks(&self.at) {
+        while let Some(lacking) = position().unready_reason(&self.predecessor_readiness) {
             if Instant::now() >= deadline {
                 return Err(TakeOverError::NotReady(lacking));
             }

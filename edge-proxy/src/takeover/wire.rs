@@ -30,11 +30,11 @@ const READ_BYTES: usize = 4 * 1024;
 #[derive(Debug)]
 pub struct TakeoverConnection {
     stream: UnixStream,
-    read: Vec<u8>,
+    read_buffer: Vec<u8>,
     descriptors: Vec<OwnedFd>,
 }
 
-fn broken(what: &str) -> io::Error {
+fn invalid_data(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
@@ -42,11 +42,11 @@ impl TakeoverConnection {
     /// Wraps a connected socket.
     #[must_use]
     pub fn new(stream: UnixStream) -> Self {
-        Self { stream, read: Vec::new(), descriptors: Vec::new() }
+        Self { stream, read_buffer: Vec::new(), descriptors: Vec::new() }
     }
 
     /// Returns the user ID of the peer process.
-    pub fn peer(&self) -> io::Result<u32> {
+    pub fn peer_uid(&self) -> io::Result<u32> {
         Ok(self.stream.peer_cred()?.uid())
     }
 
@@ -59,13 +59,13 @@ impl TakeoverConnection {
         let body = serde_json::to_vec(message)?;
         let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MESSAGE_BYTES_MAX);
         let mut bytes =
-            length.ok_or_else(|| broken("a message is too long"))?.to_be_bytes().to_vec();
+            length.ok_or_else(|| invalid_data("a message is too long"))?.to_be_bytes().to_vec();
         bytes.extend_from_slice(&body);
         let mut sent = 0;
         while sent < bytes.len() {
             let rest = bytes.get(sent..).unwrap_or_default();
             let with = if sent == 0 { descriptors } else { &[] };
-            let write = || send_some(self.stream.as_fd(), rest, with);
+            let write = || send_with_fds(self.stream.as_fd(), rest, with);
             sent += self.stream.async_io(Interest::WRITABLE, write).await?;
         }
         Ok(())
@@ -75,47 +75,51 @@ impl TakeoverConnection {
     /// connection. This method is cancel-safe.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
         loop {
-            if let Some(message) = self.whole()? {
+            if let Some(message) = self.take_complete_message()? {
                 return Ok(Some((message, std::mem::take(&mut self.descriptors))));
             }
-            let (read, descriptors) = (&mut self.read, &mut self.descriptors);
+            let (read, descriptors) = (&mut self.read_buffer, &mut self.descriptors);
             let stream = &self.stream;
-            let more = || receive_some(stream.as_fd(), read, descriptors);
+            let more = || receive_with_fds(stream.as_fd(), read, descriptors);
             if stream.async_io(Interest::READABLE, more).await? == 0 {
-                return if self.read.is_empty() {
+                return if self.read_buffer.is_empty() {
                     Ok(None)
                 } else {
-                    Err(broken("the connection closed in the middle of a message"))
+                    Err(invalid_data("the connection closed in the middle of a message"))
                 };
             }
         }
     }
 
-    fn whole<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
-        let Some((length, rest)) = self.read.split_first_chunk::<LENGTH_BYTES>() else {
+    fn take_complete_message<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        let Some((length, rest)) = self.read_buffer.split_first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes(*length) as usize;
         if length > MESSAGE_BYTES_MAX {
-            return Err(broken("a message is too long"));
+            return Err(invalid_data("a message is too long"));
         }
         let Some(body) = rest.get(..length) else { return Ok(None) };
         let message = serde_json::from_slice(body)?;
-        self.read.drain(..LENGTH_BYTES + length);
+        self.read_buffer.drain(..LENGTH_BYTES + length);
         Ok(Some(message))
     }
 }
 
-fn send_some(socket: BorrowedFd<'_>, bytes: &[u8], with: &[BorrowedFd<'_>]) -> io::Result<usize> {
+fn send_with_fds(
+    socket: BorrowedFd<'_>,
+    bytes: &[u8],
+    with: &[BorrowedFd<'_>],
+) -> io::Result<usize> {
     let mut space = [0; rustix_net::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !with.is_empty() && !control.push(SendAncillaryMessage::ScmRights(with)) {
-        return Err(broken("too many descriptors"));
+        return Err(invalid_data("too many descriptors"));
     }
     Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
 }
 
-fn receive_some(
+fn receive_with_fds(
     socket: BorrowedFd<'_>,
     into: &mut Vec<u8>,
     descriptors: &mut Vec<OwnedFd>,
@@ -131,7 +135,7 @@ fn receive_some(
         }
     }
     if got.flags.bits() & CUT_OFF != 0 || descriptors.len() > DESCRIPTORS_MAX {
-        return Err(broken("too many descriptors"));
+        return Err(invalid_data("too many descriptors"));
     }
     into.extend_from_slice(bytes.get(..got.bytes).unwrap_or_default());
     Ok(got.bytes)

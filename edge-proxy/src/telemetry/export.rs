@@ -17,8 +17,8 @@ use writ_proto::otlp::{
 };
 
 use super::settings::TracingSettings;
-use super::spans::{FinishedOperation, text};
-use super::{TraceIdRandom, id};
+use super::spans::{FinishedOperation, text_attr};
+use super::{TraceIdRandom, random_id};
 use crate::telemetry::metrics::Counter;
 
 /// The maximum number of spans per export. The spans of the last statement in a batch may exceed
@@ -45,14 +45,14 @@ struct SpanExportTask {
     timeout: Duration,
     delay: Duration,
     resource: Resource,
-    people: bool,
+    include_identities: bool,
     random: TraceIdRandom,
     finished: mpsc::Receiver<FinishedOperation>,
     ending: CancellationToken,
     exported: Counter,
     dropped: Counter,
     /// The time at which a failure was last logged. `lost` counts the spans dropped since.
-    logged: Option<Instant>,
+    last_logged: Option<Instant>,
     lost: u64,
 }
 
@@ -65,27 +65,27 @@ impl SpanExporter {
         (exported, dropped): (Counter, Counter),
     ) -> Result<Self, String> {
         let ending = CancellationToken::new();
-        let attributes = resource.into_iter().map(|(key, value)| text(&key, value)).collect();
+        let attributes = resource.into_iter().map(|(key, value)| text_attr(&key, value)).collect();
         let sending = SpanExportTask {
-            client: TraceServiceClient::new(settings.connection()?.connect_lazy()),
-            headers: settings.metadata()?,
+            client: TraceServiceClient::new(settings.collector_endpoint()?.connect_lazy()),
+            headers: settings.grpc_metadata()?,
             timeout: settings.timeout,
             delay: settings.delay,
             resource: Resource { attributes },
-            people: settings.people,
+            include_identities: settings.include_identities,
             random,
             finished,
             ending: ending.clone(),
             exported,
             dropped,
-            logged: None,
+            last_logged: None,
             lost: 0,
         };
         Ok(Self { ending, task: tokio::spawn(sending.run()) })
     }
 
     /// Flushes the remaining spans and stops the task. Waits at most [`FLUSH_MAX`].
-    pub async fn end(self) {
+    pub async fn shut_down(self) {
         self.ending.cancel();
         let abort = self.task.abort_handle();
         if timeout(FLUSH_MAX, self.task).await.is_err() {
@@ -98,9 +98,9 @@ impl SpanExporter {
 impl SpanExportTask {
     async fn run(mut self) {
         loop {
-            let spans = self.batch().await;
+            let spans = self.next_batch().await;
             if !spans.is_empty() {
-                self.send(spans).await;
+                self.export_with_retries(spans).await;
             } else if self.finished.is_closed() || self.ending.is_cancelled() {
                 return;
             }
@@ -108,7 +108,7 @@ impl SpanExportTask {
     }
 
     /// Collects the next batch of spans. Returns an empty batch if no more will arrive.
-    async fn batch(&mut self) -> Vec<Span> {
+    async fn next_batch(&mut self) -> Vec<Span> {
         let mut spans = Vec::new();
         let ending = self.ending.clone();
         let first = tokio::select! {
@@ -116,7 +116,7 @@ impl SpanExportTask {
             () = ending.cancelled() => self.finished.try_recv().ok(),
         };
         let Some(first) = first else { return spans };
-        self.add(first, &mut spans);
+        self.append_spans(first, &mut spans);
         let due = Instant::now() + self.delay;
         while spans.len() < BATCH_SPANS_MAX {
             let next = tokio::select! {
@@ -124,16 +124,16 @@ impl SpanExportTask {
                 () = ending.cancelled() => self.finished.try_recv().ok(),
             };
             let Some(next) = next else { break };
-            self.add(next, &mut spans);
+            self.append_spans(next, &mut spans);
         }
         spans
     }
 
-    fn add(&self, finished: FinishedOperation, spans: &mut Vec<Span>) {
-        spans.extend(finished.spans(self.people, || id(&self.random)));
+    fn append_spans(&self, finished: FinishedOperation, spans: &mut Vec<Span>) {
+        spans.extend(finished.into_spans(self.include_identities, || random_id(&self.random)));
     }
 
-    async fn send(&mut self, spans: Vec<Span>) {
+    async fn export_with_retries(&mut self, spans: Vec<Span>) {
         let count = spans.len() as u64;
         let scope =
             Scope { name: "writ".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
@@ -143,17 +143,17 @@ impl SpanExportTask {
         let message = ExportTraceServiceRequest { resource_spans };
         let mut backoff = RETRY;
         for attempt in 1.. {
-            match self.attempt(message.clone()).await {
+            match self.export_once(message.clone()).await {
                 Ok(rejected) => {
                     let rejected = rejected.min(count);
                     self.exported.add(count - rejected);
                     if rejected > 0 {
-                        self.give_up(rejected, "the collector rejected some spans");
+                        self.record_dropped_spans(rejected, "the collector rejected some spans");
                     }
                     return;
                 }
-                Err(status) if attempt == ATTEMPTS_MAX || !may_pass(&status) => {
-                    return self.give_up(count, &why(&status));
+                Err(status) if attempt == ATTEMPTS_MAX || !is_retryable(&status) => {
+                    return self.record_dropped_spans(count, &describe_status(&status));
                 }
                 Err(_) => {
                     let ending = self.ending.clone();
@@ -167,7 +167,7 @@ impl SpanExportTask {
     }
 
     /// Sends one export request, and returns the number of spans that the collector rejected.
-    async fn attempt(&mut self, message: ExportTraceServiceRequest) -> Result<u64, Status> {
+    async fn export_once(&mut self, message: ExportTraceServiceRequest) -> Result<u64, Status> {
         let mut request = Request::new(message);
         for (key, value) in &self.headers {
             request.metadata_mut().insert(key.clone(), value.clone());
@@ -178,14 +178,14 @@ impl SpanExportTask {
         Ok(u64::try_from(rejected).unwrap_or(0))
     }
 
-    fn give_up(&mut self, count: u64, reason: &str) {
+    fn record_dropped_spans(&mut self, count: u64, reason: &str) {
         self.dropped.add(count);
         self.lost += count;
-        if self.logged.is_some_and(|at| at.elapsed() < LOG_AGAIN) {
+        if self.last_logged.is_some_and(|at| at.elapsed() < LOG_AGAIN) {
             return;
         }
         let spans = std::mem::take(&mut self.lost);
-        self.logged = Some(Instant::now());
+        self.last_logged = Some(Instant::now());
         tracing::warn!(
             spans,
             reason,
@@ -195,7 +195,7 @@ impl SpanExportTask {
 }
 
 /// Returns true if the error is retryable.
-fn may_pass(status: &Status) -> bool {
+fn is_retryable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled
@@ -204,7 +204,7 @@ fn may_pass(status: &Status) -> bool {
 
 /// Formats the status code and the local causes. The collector's message is omitted, because it may
 /// echo the request, including its headers.
-fn why(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     let mut text = format!("{:?}", status.code());
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {

@@ -30,11 +30,11 @@ pub struct LoginTrace {
 
 struct SampledLogin {
     telemetry: Telemetry,
-    place: SpanIds,
+    ids: SpanIds,
     client: IpAddr,
     began: Timestamp,
     last: Timestamp,
-    parts: Vec<TimedPhase>,
+    phases: Vec<TimedPhase>,
 }
 
 impl LoginTrace {
@@ -42,23 +42,30 @@ impl LoginTrace {
     #[must_use]
     pub fn begin(telemetry: Option<&Telemetry>, client: SocketAddr) -> Self {
         let trace = telemetry.and_then(|telemetry| {
-            let place = telemetry.place(None)?;
+            let place = telemetry.sample_span_ids(None)?;
             let now = telemetry.now();
             let (telemetry, client) = (telemetry.clone(), client.ip());
             let parts = Vec::new();
-            Some(Box::new(SampledLogin { telemetry, place, client, began: now, last: now, parts }))
+            Some(Box::new(SampledLogin {
+                telemetry,
+                ids: place,
+                client,
+                began: now,
+                last: now,
+                phases: parts,
+            }))
         });
         Self { began: Instant::now(), trace }
     }
 
     /// Returns the time at which the client connected.
     #[must_use]
-    pub fn began(&self) -> Instant {
+    pub fn started_at(&self) -> Instant {
         self.began
     }
 
     /// Ends `step` and starts the next one.
-    pub fn step(&mut self, step: LoginTraceStep) {
+    pub fn finish_step(&mut self, step: LoginTraceStep) {
         let Some(trace) = &mut self.trace else { return };
         let what = match step {
             LoginTraceStep::Tls => PhaseKind::Tls,
@@ -66,13 +73,15 @@ impl LoginTrace {
             LoginTraceStep::Connection => PhaseKind::Connection,
         };
         let now = trace.telemetry.now();
-        trace.parts.push(TimedPhase { what, when: TimeInterval { from: trace.last, to: now } });
+        trace
+            .phases
+            .push(TimedPhase { kind: what, interval: TimeInterval { from: trace.last, to: now } });
         trace.last = now;
     }
 
     /// Ends the trace of a successful login.
-    pub fn opened(&mut self, profile: &SessionProfile, method: &str, tls: bool) {
-        self.end(|facts| {
+    pub fn finish_opened(&mut self, profile: &SessionProfile, method: &str, tls: bool) {
+        self.finish_trace(|facts| {
             facts.session = Some(Arc::new(profile.into()));
             facts.method = Some(method.to_owned());
             facts.tls = tls;
@@ -80,28 +89,28 @@ impl LoginTrace {
     }
 
     /// Ends the trace of a login that was refused with `code`.
-    pub fn refused(&mut self, code: SqlState, tls: bool) {
-        self.end(|facts| {
+    pub fn finish_refused(&mut self, code: SqlState, tls: bool) {
+        self.finish_trace(|facts| {
             facts.sqlstate = Some(code.0);
             facts.tls = tls;
         });
     }
 
-    fn end(&mut self, how: impl FnOnce(&mut LoginSpanData)) {
+    fn finish_trace(&mut self, how: impl FnOnce(&mut LoginSpanData)) {
         let Some(trace) = self.trace.take() else { return };
-        let SampledLogin { telemetry, place, client, began, parts, .. } = *trace;
+        let SampledLogin { telemetry, ids: place, client, began, phases: parts, .. } = *trace;
         let when = TimeInterval { from: began, to: telemetry.now() };
         let mut facts = LoginSpanData {
-            place,
+            ids: place,
             client,
             session: None,
             method: None,
             tls: false,
             sqlstate: None,
-            when,
-            parts,
+            interval: when,
+            phases: parts,
         };
         how(&mut facts);
-        telemetry.finish(FinishedOperation::Login(Box::new(facts)));
+        telemetry.queue_for_export(FinishedOperation::Login(Box::new(facts)));
     }
 }

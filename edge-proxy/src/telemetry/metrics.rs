@@ -57,9 +57,9 @@ struct CacheAligned<T>(T);
 struct Striped<T>([CacheAligned<T>; STRIPES]);
 
 impl<T> Striped<T> {
-    fn mine(&self) -> &T {
+    fn thread_stripe(&self) -> &T {
         let [first, ..] = &self.0;
-        &self.0.get(thread_number::number() % STRIPES).unwrap_or(first).0
+        &self.0.get(thread_number::current() % STRIPES).unwrap_or(first).0
     }
 
     fn sum(&self, of: impl Fn(&T) -> u64) -> u64 {
@@ -74,7 +74,7 @@ pub struct Counter(Arc<Striped<AtomicU64>>);
 impl Counter {
     /// Adds `count`.
     pub fn add(&self, count: u64) {
-        self.0.mine().fetch_add(count, Ordering::Relaxed);
+        self.0.thread_stripe().fetch_add(count, Ordering::Relaxed);
     }
 
     /// Returns the total.
@@ -137,7 +137,7 @@ impl Histogram {
     /// Records a duration in microseconds.
     pub fn observe_us(&self, took: u64) {
         let bucket = BOUNDS_US.partition_point(|bound| *bound < took);
-        let mine = self.0.mine();
+        let mine = self.0.thread_stripe();
         if let Some(count) = mine.counts.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -274,7 +274,11 @@ impl EdgeMetrics {
     /// Returns the metrics for sessions of `principal` in `database`. Each session looks them up
     /// once.
     #[must_use]
-    pub fn class(&self, database: &DatabaseName, principal: &PrincipalId) -> StatementMetrics {
+    pub fn statement_metrics(
+        &self,
+        database: &DatabaseName,
+        principal: &PrincipalId,
+    ) -> StatementMetrics {
         let class: ClassLabels = [
             ("database", database.to_string()),
             ("principal_kind", principal.kind().as_str().to_owned()),
@@ -295,11 +299,11 @@ impl EdgeMetrics {
     }
 
     /// Counts a refusal that `limit` caused.
-    pub fn limited(&self, limit: LimitKind) {
+    pub fn count_limit_refusal(&self, limit: LimitKind) {
         self.limited.get_or_create(&[("limit", limit.as_str())]).add(1);
     }
 
-    fn registry(&self) -> Registry {
+    fn build_registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("writ_edge");
         let mut add = |name: &str, help: &str, metric: &dyn RegisterMetric| {
             metric.add(&mut registry, name, help)
@@ -377,7 +381,7 @@ pub trait HealthSource: Send + Sync + 'static {
     /// Returns additional gauges as (name without prefix, help, value).
     fn gauges(&self) -> Vec<(&'static str, &'static str, u64)>;
     /// Returns the reason that the edge is not ready, or `None` if it is ready.
-    fn not_ready(&self) -> Option<String>;
+    fn not_ready_reason(&self) -> Option<String>;
     /// Returns the name of a database whose catalog has not been read yet.
     fn unreached_database(&self) -> Option<String>;
 }
@@ -385,7 +389,7 @@ pub trait HealthSource: Send + Sync + 'static {
 /// Renders the metrics in the OpenMetrics text format.
 #[must_use]
 pub fn render(metrics: &EdgeMetrics, health: &dyn HealthSource) -> String {
-    let mut registry = metrics.registry();
+    let mut registry = metrics.build_registry();
     for (name, help, value) in health.gauges() {
         let gauge = Gauge::default();
         gauge.add(i64::try_from(value).unwrap_or(i64::MAX));
@@ -416,7 +420,7 @@ pub fn router(metrics: Arc<EdgeMetrics>, health: Arc<dyn HealthSource>) -> Route
                 let needs_databases = uri.query() != Some("exclude=databases");
                 let database = || ready.unreached_database().filter(|_| needs_databases);
                 let unread = |name| format!("the catalog of {name} has not been read yet");
-                let answer = match ready.not_ready().or_else(|| database().map(unread)) {
+                let answer = match ready.not_ready_reason().or_else(|| database().map(unread)) {
                     None => (StatusCode::OK, "ok\n".to_owned()),
                     Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
                 };
@@ -435,7 +439,7 @@ mod tests {
         fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
             vec![("epoch", "The configuration's epoch", 7)]
         }
-        fn not_ready(&self) -> Option<String> {
+        fn not_ready_reason(&self) -> Option<String> {
             None
         }
         fn unreached_database(&self) -> Option<String> {
@@ -444,14 +448,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_shown_by_database_kind_and_decision() {
+    fn metrics_are_labelled_by_database_principal_kind_and_decision() {
         let metrics = EdgeMetrics::default();
         let shop = "shop".parse().expect("a name");
-        let class = |who: &str| metrics.class(&shop, &who.parse().expect("an id"));
+        let class = |who: &str| metrics.statement_metrics(&shop, &who.parse().expect("an id"));
         class("user:dana").masked.add(2);
         class("user:ada").masked.add(1);
         class("agent:copilot").denied.add(1);
-        metrics.limited(LimitKind::Cancels);
+        metrics.count_limit_refusal(LimitKind::Cancels);
         class("user:dana").statement.observe_us(50);
         class("user:dana").statement.observe_us(51);
         class("user:dana").statement.observe_us(u64::MAX / 4);
@@ -477,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_threads_add_is_counted_once() {
+    fn striped_metrics_sum_the_updates_of_all_threads() {
         let (counter, histogram) = (Counter::default(), Histogram::default());
         std::thread::scope(|scope| {
             for _ in 0..2 * STRIPES {

@@ -66,7 +66,7 @@ impl Telemetry {
         metrics: &EdgeMetrics,
     ) -> Result<(Self, SpanExporter), String> {
         let (sender, finished) = mpsc::channel(FINISHED_MAX);
-        let resource = settings.resource(edge, environment);
+        let resource = settings.resource_attributes(edge, environment);
         let counters = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
         let exporter =
             SpanExporter::start(settings, resource, finished, Arc::clone(&random), counters)?;
@@ -80,32 +80,32 @@ impl Telemetry {
     }
 
     /// Counts spans that were dropped because a queue was full.
-    fn lost(&self, count: u64) {
+    fn count_dropped_spans(&self, count: u64) {
         self.0.dropped.add(count);
     }
 
     /// Allocates the IDs of a new span. Returns `None` if its trace is not sampled.
-    fn place(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
+    fn sample_span_ids(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
         let random = &self.0.random;
-        let trace = parent.map_or_else(|| id(random), |parent| parent.trace);
-        let kept = self.0.sampler.keeps(&trace, parent);
+        let trace = parent.map_or_else(|| random_id(random), |parent| parent.trace);
+        let kept = self.0.sampler.is_sampled(&trace, parent);
         let parent = parent.map(|parent| parent.span);
-        kept.then(|| SpanIds { trace, span: id(random), parent })
+        kept.then(|| SpanIds { trace, span: random_id(random), parent })
     }
 
     /// Queues a finished login or statement for export, or drops it if the queue is full.
-    fn finish(&self, finished: FinishedOperation) {
+    fn queue_for_export(&self, finished: FinishedOperation) {
         if let Err(
             mpsc::error::TrySendError::Full(lost) | mpsc::error::TrySendError::Closed(lost),
         ) = self.0.sender.try_send(finished)
         {
-            self.lost(lost.count());
+            self.count_dropped_spans(lost.span_count());
         }
     }
 }
 
 /// Returns a random ID that is not all zeros.
-fn id<const N: usize>(random: &TraceIdRandom) -> [u8; N] {
+fn random_id<const N: usize>(random: &TraceIdRandom) -> [u8; N] {
     let mut bytes = [0; N];
     random(&mut bytes);
     if bytes == [0; N]

@@ -42,7 +42,7 @@ pub struct TracingSettings {
     /// Resource attributes, which override the process's defaults.
     pub resource: Vec<(String, String)>,
     /// If true, spans include the principal and the client address.
-    pub people: bool,
+    pub include_identities: bool,
 }
 
 impl TracingSettings {
@@ -57,13 +57,13 @@ impl TracingSettings {
             delay: EXPORT_DELAY,
             sampler: TraceSampler { root: RootSampler::Always, parent_based: true },
             resource: Vec::new(),
-            people: true,
+            include_identities: true,
         }
     }
 
     /// Reads the settings from the edge's options and the environment. Returns `None` if tracing is
     /// disabled. The error names the invalid setting.
-    pub fn read(
+    pub fn from_env(
         endpoint: Option<String>,
         people: bool,
         variable: impl Fn(&str) -> Option<String>,
@@ -80,14 +80,16 @@ impl TracingSettings {
         match said("OTEL_TRACES_EXPORTER").as_deref() {
             Some("none") => return Ok(None),
             None | Some("otlp") => {}
-            Some(other) => return Err(wrong("OTEL_TRACES_EXPORTER", other, "otlp or none")),
+            Some(other) => {
+                return Err(invalid_value_message("OTEL_TRACES_EXPORTER", other, "otlp or none"));
+            }
         }
         if let Some(other) = of_traces("PROTOCOL").filter(|protocol| protocol != "grpc") {
             let next = "grpc, with the collector's gRPC port (usually 4317)";
-            return Err(wrong("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
+            return Err(invalid_value_message("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
         }
         let mut resource = match said("OTEL_RESOURCE_ATTRIBUTES") {
-            Some(list) => pairs("OTEL_RESOURCE_ATTRIBUTES", &list)?,
+            Some(list) => parse_key_values("OTEL_RESOURCE_ATTRIBUTES", &list)?,
             None => Vec::new(),
         };
         if let Some(name) = said("OTEL_SERVICE_NAME") {
@@ -95,53 +97,53 @@ impl TracingSettings {
             resource.push(("service.name".to_owned(), name));
         }
         let headers = match of_traces("HEADERS") {
-            Some(list) => pairs("OTEL_EXPORTER_OTLP_HEADERS", &list)?,
+            Some(list) => parse_key_values("OTEL_EXPORTER_OTLP_HEADERS", &list)?,
             None => Vec::new(),
         };
         let settings = Self {
             ca_file: of_traces("CERTIFICATE").map(PathBuf::from),
             headers: headers.into_iter().map(|(key, value)| (key, Secret::new(value))).collect(),
-            timeout: milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", of_traces("TIMEOUT"))?
+            timeout: parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", of_traces("TIMEOUT"))?
                 .map_or(EXPORT_TIMEOUT, |some| some.min(EXPORT_TIMEOUT_MAX)),
-            delay: milliseconds("OTEL_BSP_SCHEDULE_DELAY", said("OTEL_BSP_SCHEDULE_DELAY"))?
+            delay: parse_milliseconds("OTEL_BSP_SCHEDULE_DELAY", said("OTEL_BSP_SCHEDULE_DELAY"))?
                 .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
-            sampler: TraceSampler::read(
+            sampler: TraceSampler::parse(
                 said("OTEL_TRACES_SAMPLER"),
                 said("OTEL_TRACES_SAMPLER_ARG"),
             )?,
             resource,
-            people,
+            include_identities: people,
             ..Self::new(endpoint)
         };
-        settings.connection()?;
-        settings.metadata()?;
+        settings.collector_endpoint()?;
+        settings.grpc_metadata()?;
         Ok(Some(settings))
     }
 
     /// Builds the collector's endpoint without connecting to it.
-    pub(super) fn connection(&self) -> Result<Endpoint, String> {
+    pub(super) fn collector_endpoint(&self) -> Result<Endpoint, String> {
         let url = self.endpoint.as_str();
         let next = "http://host:port, or https://host:port";
         let encrypted = match url.split_once("://") {
             Some(("http", _)) => false,
             Some(("https", _)) => true,
-            _ => return Err(wrong("otlp_endpoint", url, next)),
+            _ => return Err(invalid_value_message("otlp_endpoint", url, next)),
         };
         let endpoint = Endpoint::from_shared(url.to_owned())
-            .map_err(|_| wrong("otlp_endpoint", url, next))?
+            .map_err(|_| invalid_value_message("otlp_endpoint", url, next))?
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(self.timeout);
         if !encrypted {
             return Ok(endpoint);
         }
-        let roots = Certificate::from_pem(self.roots()?);
+        let roots = Certificate::from_pem(self.read_ca_certificates()?);
         let tls = ClientTlsConfig::new().ca_certificate(roots);
         endpoint
             .tls_config(tls)
             .map_err(|error| format!("invalid CA certificates for {url}: {error}"))
     }
 
-    fn roots(&self) -> Result<Vec<u8>, String> {
+    fn read_ca_certificates(&self) -> Result<Vec<u8>, String> {
         let system = || SYSTEM_ROOTS.iter().map(Path::new).find(|path| path.exists());
         let Some(path) = self.ca_file.as_deref().or_else(system) else {
             return Err(format!(
@@ -153,7 +155,9 @@ impl TracingSettings {
     }
 
     /// Returns the headers as gRPC metadata.
-    pub(super) fn metadata(&self) -> Result<Vec<(AsciiMetadataKey, AsciiMetadataValue)>, String> {
+    pub(super) fn grpc_metadata(
+        &self,
+    ) -> Result<Vec<(AsciiMetadataKey, AsciiMetadataValue)>, String> {
         let header = |(key, value): &(String, Secret<String>)| {
             let bad =
                 || format!("OTEL_EXPORTER_OTLP_HEADERS: invalid header {key:?}; use name=value,…");
@@ -165,7 +169,11 @@ impl TracingSettings {
     }
 
     /// Returns the resource attributes that describe this process.
-    pub(super) fn resource(&self, edge: &str, environment: &str) -> Vec<(String, String)> {
+    pub(super) fn resource_attributes(
+        &self,
+        edge: &str,
+        environment: &str,
+    ) -> Vec<(String, String)> {
         let own = [
             ("service.name", SERVICE_NAME),
             ("service.version", env!("CARGO_PKG_VERSION")),
@@ -201,7 +209,7 @@ pub enum RootSampler {
 }
 
 impl TraceSampler {
-    fn read(name: Option<String>, argument: Option<String>) -> Result<Self, String> {
+    fn parse(name: Option<String>, argument: Option<String>) -> Result<Self, String> {
         let name = name.unwrap_or_else(|| "parentbased_always_on".to_owned());
         let (parent_based, root) = match name.strip_prefix("parentbased_") {
             Some(root) => (true, root),
@@ -215,20 +223,22 @@ impl TraceSampler {
                 let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
                 let next = "a number from 0 to 1";
                 RootSampler::Share(
-                    share.ok_or_else(|| wrong("OTEL_TRACES_SAMPLER_ARG", &text, next))?,
+                    share.ok_or_else(|| {
+                        invalid_value_message("OTEL_TRACES_SAMPLER_ARG", &text, next)
+                    })?,
                 )
             }
             _ => {
                 let next =
                     "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
-                return Err(wrong("OTEL_TRACES_SAMPLER", &name, next));
+                return Err(invalid_value_message("OTEL_TRACES_SAMPLER", &name, next));
             }
         };
         Ok(Self { root, parent_based })
     }
 
     /// Returns true if a trace is sampled. `parent` is the client's span.
-    pub(super) fn keeps(&self, trace: &[u8; 16], parent: Option<&TraceContext>) -> bool {
+    pub(super) fn is_sampled(&self, trace: &[u8; 16], parent: Option<&TraceContext>) -> bool {
         if let Some(parent) = parent.filter(|_| self.parent_based) {
             return parent.sampled;
         }
@@ -244,30 +254,31 @@ impl TraceSampler {
     }
 }
 
-fn wrong(name: &str, value: &str, next: &str) -> String {
+fn invalid_value_message(name: &str, value: &str, next: &str) -> String {
     format!("invalid value {value:?} for {name}; use {next}")
 }
 
-fn milliseconds(name: &str, text: Option<String>) -> Result<Option<Duration>, String> {
+fn parse_milliseconds(name: &str, text: Option<String>) -> Result<Option<Duration>, String> {
     let Some(text) = text else { return Ok(None) };
-    let number = text.parse().map_err(|_| wrong(name, &text, "a number of milliseconds"))?;
+    let number =
+        text.parse().map_err(|_| invalid_value_message(name, &text, "a number of milliseconds"))?;
     Ok(Some(Duration::from_millis(number)))
 }
 
 /// Parses a `name=value,…` list with percent-encoded values. Values may be secret, so errors never
 /// include them.
-fn pairs(variable: &str, list: &str) -> Result<Vec<(String, String)>, String> {
+fn parse_key_values(variable: &str, list: &str) -> Result<Vec<(String, String)>, String> {
     let pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
         let name = name.trim();
-        (!name.is_empty()).then_some((name.to_owned(), unescaped(value.trim())?))
+        (!name.is_empty()).then_some((name.to_owned(), percent_decode(value.trim())?))
     };
     let pairs = list.split(',').filter(|one| !one.trim().is_empty()).map(pair);
     let pairs: Option<Vec<_>> = pairs.collect();
     pairs.ok_or_else(|| format!("{variable} is not a valid list; use name=value,name=value"))
 }
 
-fn unescaped(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((plain, escaped)) = rest.split_once('%') {
@@ -292,7 +303,7 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        TracingSettings::read(option.map(str::to_owned), true, variable)
+        TracingSettings::from_env(option.map(str::to_owned), true, variable)
     }
 
     const AT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");
@@ -307,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_option_wins_over_the_variables_and_the_nearer_variable_over_the_other() {
+    fn endpoint_precedence_is_option_then_traces_variable_then_generic() {
         let endpoint = |found: Result<Option<TracingSettings>, String>| {
             found.expect("understood").expect("on").endpoint
         };
@@ -318,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_understood() {
+    fn otel_environment_variables_are_parsed() {
         let found = read(
             None,
             &[
@@ -333,7 +344,7 @@ mod tests {
             ],
         );
         let found = found.expect("understood").expect("on");
-        let resource = found.resource("edge-1", "prod");
+        let resource = found.resource_attributes("edge-1", "prod");
         for (key, value) in [
             ("service.name", "edge-7"),
             ("team", "data base"),
@@ -343,7 +354,7 @@ mod tests {
             let given: Vec<_> = resource.iter().filter(|(name, _)| name == key).collect();
             assert_eq!(given, [&(key.to_owned(), value.to_owned())]);
         }
-        let metadata = found.metadata().expect("headers");
+        let metadata = found.grpc_metadata().expect("headers");
         assert_eq!(metadata[0].0.as_str(), "api-key");
         assert_eq!(metadata[0].1.to_str().ok(), Some("s=cret"));
         assert_eq!(metadata[1].0.as_str(), "x-tenant");
@@ -356,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_an_error_that_says_what_to_write() {
+    fn invalid_otel_settings_fail_with_the_expected_format() {
         for (wrong, next) in [
             (("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"), "grpc"),
             (("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "collector:4317"), "http://host:port"),
@@ -379,20 +390,20 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_the_traces_is_kept_and_a_clients_own_as_it_says() {
+    fn sampler_applies_its_ratio_or_follows_the_parents_flag() {
         let half = TraceSampler { root: RootSampler::Share(0.5), parent_based: true };
         let trace = |last: u64| (0x1234_u128 << 64 | u128::from(last)).to_be_bytes();
-        assert!(half.keeps(&trace(0x7fff_ffff_ffff_0000), None));
-        assert!(!half.keeps(&trace(0x8000_0000_0000_0002), None));
+        assert!(half.is_sampled(&trace(0x7fff_ffff_ffff_0000), None));
+        assert!(!half.is_sampled(&trace(0x8000_0000_0000_0002), None));
         for sampled in [true, false] {
             let parent = TraceContext { trace: trace(1), span: [1; 8], sampled };
-            assert_eq!(half.keeps(&trace(u64::MAX), Some(&parent)), sampled);
+            assert_eq!(half.is_sampled(&trace(u64::MAX), Some(&parent)), sampled);
             let own = TraceSampler { parent_based: false, ..half };
-            assert!(own.keeps(&trace(1), Some(&parent)), "the client has no say");
+            assert!(own.is_sampled(&trace(1), Some(&parent)), "the client has no say");
         }
         let all = TraceSampler { root: RootSampler::Share(1.0), parent_based: true };
-        assert!(all.keeps(&trace(u64::MAX), None));
+        assert!(all.is_sampled(&trace(u64::MAX), None));
         let none = TraceSampler { root: RootSampler::Share(0.0), parent_based: true };
-        assert!(!none.keeps(&trace(0), None));
+        assert!(!none.is_sampled(&trace(0), None));
     }
 }

@@ -33,8 +33,8 @@ pub(super) struct TimeInterval {
 /// A timed phase of a login or statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TimedPhase {
-    pub(super) what: PhaseKind,
-    pub(super) when: TimeInterval,
+    pub(super) kind: PhaseKind,
+    pub(super) interval: TimeInterval,
 }
 
 /// The kind of a phase.
@@ -107,12 +107,12 @@ pub(super) struct ServerSpanData {
 /// A statement with its outcome.
 #[derive(Debug)]
 pub(super) struct StatementSpanData {
-    pub(super) place: SpanIds,
+    pub(super) ids: SpanIds,
     pub(super) session: Arc<SessionSpanData>,
     pub(super) server: Option<Arc<ServerSpanData>>,
     pub(super) id: String,
-    pub(super) when: TimeInterval,
-    pub(super) parts: Vec<TimedPhase>,
+    pub(super) interval: TimeInterval,
+    pub(super) phases: Vec<TimedPhase>,
     pub(super) decision: &'static str,
     pub(super) effect: StatementEffect,
     pub(super) protocol: ProtocolKind,
@@ -129,15 +129,15 @@ pub(super) struct StatementSpanData {
 /// A login with its outcome.
 #[derive(Debug)]
 pub(super) struct LoginSpanData {
-    pub(super) place: SpanIds,
+    pub(super) ids: SpanIds,
     pub(super) client: IpAddr,
     /// `None` if the login was refused.
     pub(super) session: Option<Arc<SessionSpanData>>,
     pub(super) method: Option<String>,
     pub(super) tls: bool,
     pub(super) sqlstate: Option<&'static str>,
-    pub(super) when: TimeInterval,
-    pub(super) parts: Vec<TimedPhase>,
+    pub(super) interval: TimeInterval,
+    pub(super) phases: Vec<TimedPhase>,
 }
 
 /// A finished login or statement, queued for export.
@@ -148,108 +148,113 @@ pub(super) enum FinishedOperation {
 }
 
 impl FinishedOperation {
-    fn parts(&self) -> &[TimedPhase] {
+    fn phases(&self) -> &[TimedPhase] {
         match self {
-            Self::Statement(facts) => &facts.parts,
-            Self::Login(facts) => &facts.parts,
+            Self::Statement(facts) => &facts.phases,
+            Self::Login(facts) => &facts.phases,
         }
     }
 
     /// Returns the number of spans that this produces.
-    pub(super) fn count(&self) -> u64 {
-        1 + self.parts().iter().filter(|part| shown(part)).count() as u64
+    pub(super) fn span_count(&self) -> u64 {
+        1 + self.phases().iter().filter(|part| has_own_span(part)).count() as u64
     }
 
     /// Builds the main span, followed by one span per phase. `id` generates span IDs. If `people`
     /// is false, principals and client addresses are omitted.
-    pub(super) fn spans(self, people: bool, id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
+    pub(super) fn into_spans(self, people: bool, id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
         match self {
-            Self::Statement(facts) => statement(*facts, people, id),
-            Self::Login(facts) => login(*facts, people, id),
+            Self::Statement(facts) => statement_spans(*facts, people, id),
+            Self::Login(facts) => login_spans(*facts, people, id),
         }
     }
 }
 
 /// Returns true if a phase gets its own span. Approval and database phases always do; others only
 /// if they took long enough.
-fn shown(part: &TimedPhase) -> bool {
-    let took = part.when.to.0.saturating_sub(part.when.from.0);
-    matches!(part.what, PhaseKind::Approval | PhaseKind::Database) || took >= PART_US_MIN
+fn has_own_span(part: &TimedPhase) -> bool {
+    let took = part.interval.to.0.saturating_sub(part.interval.from.0);
+    matches!(part.kind, PhaseKind::Approval | PhaseKind::Database) || took >= PART_US_MIN
 }
 
-fn statement(facts: StatementSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
-    let operation = operation(&facts.tag);
-    let mut attributes = about_database(&facts.session.database, operation);
-    attributes.extend(about_session(&facts.session, people));
+fn statement_spans(
+    facts: StatementSpanData,
+    people: bool,
+    mut id: impl FnMut() -> [u8; 8],
+) -> Vec<Span> {
+    let operation = operation_name(&facts.tag);
+    let mut attributes = database_attributes(&facts.session.database, operation);
+    attributes.extend(session_attributes(&facts.session, people));
     if let Some(server) = &facts.server {
-        attributes.extend(about_server(server));
+        attributes.extend(server_attributes(server));
     }
     attributes.extend([
-        text("writ.statement.id", facts.id),
-        text("writ.decision", facts.decision),
-        text("writ.effect", facts.effect.as_str()),
-        text("writ.protocol", facts.protocol.as_str()),
-        number("writ.epoch", facts.epoch),
-        number("writ.rows", facts.rows),
-        number("writ.bytes_out", facts.bytes_out),
+        text_attr("writ.statement.id", facts.id),
+        text_attr("writ.decision", facts.decision),
+        text_attr("writ.effect", facts.effect.as_str()),
+        text_attr("writ.protocol", facts.protocol.as_str()),
+        int_attr("writ.epoch", facts.epoch),
+        int_attr("writ.rows", facts.rows),
+        int_attr("writ.bytes_out", facts.bytes_out),
     ]);
-    attributes.extend(facts.approval.map(|approval| text("writ.approval.id", approval)));
-    attributes.extend(facts.cancelled.then(|| flag("writ.cancelled", true)));
+    attributes.extend(facts.approval.map(|approval| text_attr("writ.approval.id", approval)));
+    attributes.extend(facts.cancelled.then(|| bool_attr("writ.cancelled", true)));
     let sqlstate = facts.sqlstate.as_deref();
-    attributes.extend(about_error(sqlstate));
+    attributes.extend(error_attributes(sqlstate));
     let name = match operation {
         Some(operation) => format!("{operation} {}", facts.session.database),
         None => facts.session.database.clone(),
     };
     let whole = Span {
         attributes,
-        status: status(sqlstate),
-        ..span(facts.place, name, Kind::Server, facts.when)
+        status: error_status(sqlstate),
+        ..build_span(facts.ids, name, Kind::Server, facts.interval)
     };
     let mut spans = vec![whole];
-    for part in facts.parts.iter().filter(|part| shown(part)) {
-        let mut span = child(facts.place, *part, id());
-        if part.what == PhaseKind::Database {
+    for part in facts.phases.iter().filter(|part| has_own_span(part)) {
+        let mut span = phase_span(facts.ids, *part, id());
+        if part.kind == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
             span.kind = Kind::Client.into();
-            span.attributes = about_database(dbname, operation);
-            span.attributes.extend(facts.server.as_deref().into_iter().flat_map(about_server));
-            span.attributes.extend(about_error(sqlstate));
-            span.status = status(sqlstate);
+            span.attributes = database_attributes(dbname, operation);
+            span.attributes.extend(facts.server.as_deref().into_iter().flat_map(server_attributes));
+            span.attributes.extend(error_attributes(sqlstate));
+            span.status = error_status(sqlstate);
         }
         spans.push(span);
     }
     spans
 }
 
-fn login(facts: LoginSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
-    let mut attributes = vec![text("db.system.name", "postgresql"), flag("writ.tls", facts.tls)];
+fn login_spans(facts: LoginSpanData, people: bool, mut id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
+    let mut attributes =
+        vec![text_attr("db.system.name", "postgresql"), bool_attr("writ.tls", facts.tls)];
     match &facts.session {
         Some(session) => {
-            attributes.push(text("db.namespace", session.database.clone()));
-            attributes.extend(about_session(session, people));
+            attributes.push(text_attr("db.namespace", session.database.clone()));
+            attributes.extend(session_attributes(session, people));
         }
-        None if people => attributes.push(text("client.address", facts.client.to_string())),
+        None if people => attributes.push(text_attr("client.address", facts.client.to_string())),
         None => {}
     }
-    attributes.extend(facts.method.map(|method| text("writ.authentication", method)));
-    attributes.extend(about_error(facts.sqlstate));
+    attributes.extend(facts.method.map(|method| text_attr("writ.authentication", method)));
+    attributes.extend(error_attributes(facts.sqlstate));
     let whole = Span {
         attributes,
-        status: status(facts.sqlstate),
-        ..span(facts.place, "login".to_owned(), Kind::Server, facts.when)
+        status: error_status(facts.sqlstate),
+        ..build_span(facts.ids, "login".to_owned(), Kind::Server, facts.interval)
     };
-    let parts = facts.parts.iter().filter(|part| shown(part));
-    std::iter::once(whole).chain(parts.map(|part| child(facts.place, *part, id()))).collect()
+    let parts = facts.phases.iter().filter(|part| has_own_span(part));
+    std::iter::once(whole).chain(parts.map(|part| phase_span(facts.ids, *part, id()))).collect()
 }
 
-fn child(whole: SpanIds, part: TimedPhase, id: [u8; 8]) -> Span {
+fn phase_span(whole: SpanIds, part: TimedPhase, id: [u8; 8]) -> Span {
     let place = SpanIds { parent: Some(whole.span), span: id, ..whole };
-    let span = span(place, part.what.name().to_owned(), Kind::Internal, part.when);
+    let span = build_span(place, part.kind.name().to_owned(), Kind::Internal, part.interval);
     Span { flags: FLAG_SAMPLED | FLAG_REMOTE_KNOWN, ..span }
 }
 
-fn span(place: SpanIds, name: String, kind: Kind, when: TimeInterval) -> Span {
+fn build_span(place: SpanIds, name: String, kind: Kind, when: TimeInterval) -> Span {
     let remote = if place.parent.is_some() { FLAG_REMOTE } else { 0 };
     Span {
         trace_id: place.trace.to_vec(),
@@ -257,44 +262,46 @@ fn span(place: SpanIds, name: String, kind: Kind, when: TimeInterval) -> Span {
         parent_span_id: place.parent.map_or_else(Vec::new, |parent| parent.to_vec()),
         name,
         kind: kind.into(),
-        start_time_unix_nano: nanoseconds(when.from),
-        end_time_unix_nano: nanoseconds(when.to.max(when.from)),
+        start_time_unix_nano: unix_nanos(when.from),
+        end_time_unix_nano: unix_nanos(when.to.max(when.from)),
         attributes: Vec::new(),
         status: None,
         flags: FLAG_SAMPLED | FLAG_REMOTE_KNOWN | remote,
     }
 }
 
-fn nanoseconds(at: Timestamp) -> u64 {
+fn unix_nanos(at: Timestamp) -> u64 {
     u64::try_from(at.0).unwrap_or(0).saturating_mul(1_000)
 }
 
-fn about_database(namespace: &str, operation: Option<&str>) -> Vec<KeyValue> {
+fn database_attributes(namespace: &str, operation: Option<&str>) -> Vec<KeyValue> {
     let mut attributes =
-        vec![text("db.system.name", "postgresql"), text("db.namespace", namespace)];
-    attributes.extend(operation.map(|operation| text("db.operation.name", operation)));
+        vec![text_attr("db.system.name", "postgresql"), text_attr("db.namespace", namespace)];
+    attributes.extend(operation.map(|operation| text_attr("db.operation.name", operation)));
     attributes
 }
 
-fn about_server(server: &ServerSpanData) -> [KeyValue; 2] {
-    let port = number("server.port", u64::from(server.port));
-    [text("server.address", server.host.clone()), port]
+fn server_attributes(server: &ServerSpanData) -> [KeyValue; 2] {
+    let port = int_attr("server.port", u64::from(server.port));
+    [text_attr("server.address", server.host.clone()), port]
 }
 
-fn about_session(session: &SessionSpanData, people: bool) -> Vec<KeyValue> {
+fn session_attributes(session: &SessionSpanData, people: bool) -> Vec<KeyValue> {
     let mut attributes = vec![
-        text("writ.session.id", session.session.clone()),
-        text("writ.environment", session.environment.clone()),
-        text("writ.principal.kind", session.principal.kind().as_str()),
+        text_attr("writ.session.id", session.session.clone()),
+        text_attr("writ.environment", session.environment.clone()),
+        text_attr("writ.principal.kind", session.principal.kind().as_str()),
     ];
     if people {
-        attributes.push(text("writ.principal", session.principal.to_string()));
+        attributes.push(text_attr("writ.principal", session.principal.to_string()));
         if !session.on_behalf_of.is_empty() {
-            let values = session.on_behalf_of.iter().map(|id| string(id.to_string())).collect();
+            let values =
+                session.on_behalf_of.iter().map(|id| string_value(id.to_string())).collect();
             let list = Value::ArrayValue(ArrayValue { values });
             attributes.push(attribute("writ.on_behalf_of", list));
         }
-        let address = session.client.map(|address| text("client.address", address.to_string()));
+        let address =
+            session.client.map(|address| text_attr("client.address", address.to_string()));
         attributes.extend(address);
     }
     attributes
@@ -302,22 +309,22 @@ fn about_session(session: &SessionSpanData, people: bool) -> Vec<KeyValue> {
 
 /// Returns an error's attributes. Only the SQLSTATE is included, because the message may quote
 /// data.
-fn about_error(sqlstate: Option<&str>) -> Vec<KeyValue> {
+fn error_attributes(sqlstate: Option<&str>) -> Vec<KeyValue> {
     let Some(code) = sqlstate else { return Vec::new() };
     let well_formed = |b: u8| b.is_ascii_digit() || b.is_ascii_uppercase();
     if code.len() != 5 || !code.bytes().all(well_formed) {
-        return vec![text("error.type", "_OTHER")];
+        return vec![text_attr("error.type", "_OTHER")];
     }
-    vec![text("db.response.status_code", code), text("error.type", code)]
+    vec![text_attr("db.response.status_code", code), text_attr("error.type", code)]
 }
 
-fn status(sqlstate: Option<&str>) -> Option<Status> {
+fn error_status(sqlstate: Option<&str>) -> Option<Status> {
     sqlstate.map(|_| Status { code: Code::Error.into() })
 }
 
 /// Returns a command tag without its counts, such as `INSERT` for `INSERT 0 1`. Returns `None` if
 /// `tag` is not a well-formed command tag.
-fn operation(tag: &str) -> Option<&str> {
+fn operation_name(tag: &str) -> Option<&str> {
     let words = tag.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' ');
     let known = |b: u8| b.is_ascii_uppercase() || b == b' ';
     let is_name =
@@ -325,7 +332,7 @@ fn operation(tag: &str) -> Option<&str> {
     is_name.then_some(words)
 }
 
-fn string(value: impl Into<String>) -> AnyValue {
+fn string_value(value: impl Into<String>) -> AnyValue {
     AnyValue { value: Some(Value::StringValue(value.into())) }
 }
 
@@ -334,14 +341,14 @@ fn attribute(key: &str, value: Value) -> KeyValue {
 }
 
 /// Builds a string attribute.
-pub(super) fn text(key: &str, value: impl Into<String>) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(string(value)) }
+pub(super) fn text_attr(key: &str, value: impl Into<String>) -> KeyValue {
+    KeyValue { key: key.to_owned(), value: Some(string_value(value)) }
 }
 
-fn number(key: &str, value: u64) -> KeyValue {
+fn int_attr(key: &str, value: u64) -> KeyValue {
     attribute(key, Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)))
 }
 
-fn flag(key: &str, value: bool) -> KeyValue {
+fn bool_attr(key: &str, value: bool) -> KeyValue {
     attribute(key, Value::BoolValue(value))
 }

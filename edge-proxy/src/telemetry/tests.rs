@@ -60,7 +60,7 @@ impl TraceService for Collector {
     }
 }
 
-async fn collect(collected: Arc<Collected>) -> SocketAddr {
+async fn start_collector(collected: Arc<Collected>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let service = TraceServiceServer::new(Collector(collected));
@@ -101,8 +101,8 @@ impl World {
     }
 
     fn session(&self) -> SessionTrace {
-        let mut trace = self.telemetry.session(&profile());
-        trace.at_server("orders", &ServerAddress { host: "db1".to_owned(), port: 6543 });
+        let mut trace = self.telemetry.trace_session(&profile());
+        trace.set_server("orders", &ServerAddress { host: "db1".to_owned(), port: 6543 });
         trace
     }
 }
@@ -176,7 +176,7 @@ impl Statement<'_> {
             binds: BindValuesRef::Clear(1, SECRET.as_bytes()),
             inputs: None,
         };
-        trace.intent(at, &intent);
+        trace.record_intent(at, &intent);
     }
 
     fn end(&self, trace: &mut SessionTrace, at: Timestamp, how: (&str, Option<&str>, u64)) {
@@ -192,7 +192,7 @@ impl Statement<'_> {
             cancelled,
             command_tag,
         };
-        trace.outcome(at, &outcome);
+        trace.record_outcome(at, &outcome);
     }
 }
 
@@ -203,7 +203,7 @@ fn spans(collected: &Collected) -> Vec<Span> {
     scopes.flat_map(|scope| scope.spans.clone()).collect()
 }
 
-fn value(span: &Span, key: &str) -> Option<String> {
+fn attr_value(span: &Span, key: &str) -> Option<String> {
     let found = span.attributes.iter().find(|attribute| attribute.key == key)?;
     match found.value.as_ref()?.value.as_ref()? {
         Value::StringValue(text) => Some(text.clone()),
@@ -211,20 +211,20 @@ fn value(span: &Span, key: &str) -> Option<String> {
     }
 }
 
-fn microseconds(span: &Span) -> (u64, u64) {
+fn span_micros(span: &Span) -> (u64, u64) {
     (span.start_time_unix_nano / 1_000, span.end_time_unix_nano / 1_000)
 }
 
 /// Returns true if `text` appears anywhere in the requests.
-fn holds(requests: &[ExportTraceServiceRequest], text: &str) -> bool {
+fn contains_text(requests: &[ExportTraceServiceRequest], text: &str) -> bool {
     let bytes: Vec<u8> = requests.iter().flat_map(prost::Message::encode_to_vec).collect();
     bytes.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
 #[tokio::test]
-async fn a_held_statement_says_what_it_waited_for() {
+async fn held_statement_has_a_child_span_for_each_wait() {
     let collected = Arc::new(Collected::default());
-    let world = World::new(&settings(collect(Arc::clone(&collected)).await));
+    let world = World::new(&settings(start_collector(Arc::clone(&collected)).await));
     let mut trace = world.session();
     let text = format!("DELETE FROM t WHERE ssn = '{SECRET}' /*traceparent='{PARENT}'*/");
     let approval = Some("apr-9".parse().expect("id"));
@@ -232,19 +232,19 @@ async fn a_held_statement_says_what_it_waited_for() {
     // The statement is held, is approved, waits for a connection, is recorded, and runs.
     let began = world.at(2_000_000);
     world.at(2_005_000);
-    let held = |connection| SessionWaits { in_line: true, held: true, connection };
-    trace.turn_ended(began, held(false));
-    trace.turn_ended(world.at(3_000_000), held(false));
-    trace.turn_ended(world.at(4_000_000), held(true));
+    let held = |connection| SessionWaits { input_pending: true, held: true, connection };
+    trace.record_loop_iteration(began, held(false));
+    trace.record_loop_iteration(world.at(3_000_000), held(false));
+    trace.record_loop_iteration(world.at(4_000_000), held(true));
     let looked = world.at(4_500_000);
     world.at(4_500_050);
     delete.begin(&mut trace, looked);
-    trace.turn_ended(looked, SessionWaits::default());
+    trace.record_loop_iteration(looked, SessionWaits::default());
     delete.end(&mut trace, world.at(5_000_000), ("DELETE 3", None, 400_000));
-    world.exporter.end().await;
+    world.exporter.shut_down().await;
 
     let spans = spans(&collected);
-    let seen: Vec<_> = spans.iter().map(|s| (s.name.as_str(), microseconds(s))).collect();
+    let seen: Vec<_> = spans.iter().map(|s| (s.name.as_str(), span_micros(s))).collect();
     assert_eq!(
         seen,
         [
@@ -283,25 +283,25 @@ async fn a_held_statement_says_what_it_waited_for() {
         ("writ.rows", "IntValue(3)"),
         ("writ.bytes_out", "IntValue(300)"),
     ] {
-        assert_eq!(value(whole, key).as_deref(), Some(expected), "{key}");
+        assert_eq!(attr_value(whole, key).as_deref(), Some(expected), "{key}");
     }
-    assert!(value(whole, "writ.on_behalf_of").is_some_and(|list| list.contains("user:dana")));
-    assert_eq!((whole.status, value(whole, "error.type")), (None, None));
-    assert_eq!(value(&spans[5], "db.namespace").as_deref(), Some("orders"), "its name there");
+    assert!(attr_value(whole, "writ.on_behalf_of").is_some_and(|list| list.contains("user:dana")));
+    assert_eq!((whole.status, attr_value(whole, "error.type")), (None, None));
+    assert_eq!(attr_value(&spans[5], "db.namespace").as_deref(), Some("orders"), "its name there");
     assert_no_secret_was_exported(&collected);
 }
 
 fn assert_no_secret_was_exported(collected: &Collected) {
     let mut requests = collected.requests.lock().clone();
-    assert!(!holds(&requests, SECRET), "SQL, values and reasons are not exported");
+    assert!(!contains_text(&requests, SECRET), "SQL, values and reasons are not exported");
     requests[0].resource_spans[0].scope_spans[0].spans[0].name.push_str(SECRET);
-    assert!(holds(&requests, SECRET), "control: it would be seen");
+    assert!(contains_text(&requests, SECRET), "control: it would be seen");
 }
 
 #[tokio::test]
-async fn an_error_is_its_code_and_nothing_that_is_no_code() {
+async fn error_span_exports_only_a_well_formed_sqlstate() {
     let collected = Arc::new(Collected::default());
-    let world = World::new(&settings(collect(Arc::clone(&collected)).await));
+    let world = World::new(&settings(start_collector(Arc::clone(&collected)).await));
     let mut trace = world.session();
     let refused =
         Statement { decided: "deny", effect: StatementEffect::Withheld, ..Statement::default() };
@@ -312,23 +312,23 @@ async fn an_error_is_its_code_and_nothing_that_is_no_code() {
     strange.end(&mut trace, world.at(3_000_010), (SECRET, Some(SECRET), 10));
     // Neither has the first one's waits, nor is it found twice.
     strange.end(&mut trace, world.at(3_000_020), ("SELECT 1", None, 10));
-    world.exporter.end().await;
+    world.exporter.shut_down().await;
     let spans = spans(&collected);
     let names: Vec<_> = spans.iter().map(|span| span.name.as_str()).collect();
     assert_eq!(names, ["shop", "shop", "database"], "nothing ran of what was refused");
-    assert_eq!(value(&spans[0], "db.response.status_code").as_deref(), Some("42501"));
-    assert_eq!(value(&spans[0], "error.type").as_deref(), Some("42501"));
+    assert_eq!(attr_value(&spans[0], "db.response.status_code").as_deref(), Some("42501"));
+    assert_eq!(attr_value(&spans[0], "error.type").as_deref(), Some("42501"));
     assert_eq!(spans[0].status.as_ref().map(|status| status.code), Some(2));
-    assert_eq!(value(&spans[1], "error.type").as_deref(), Some("_OTHER"));
-    assert_eq!(value(&spans[1], "db.response.status_code"), None);
-    assert!(!holds(&collected.requests.lock(), SECRET));
+    assert_eq!(attr_value(&spans[1], "error.type").as_deref(), Some("_OTHER"));
+    assert_eq!(attr_value(&spans[1], "db.response.status_code"), None);
+    assert!(!contains_text(&collected.requests.lock(), SECRET));
     assert_ne!(spans[0].trace_id, spans[1].trace_id, "each has a trace of its own");
 }
 
 #[tokio::test]
-async fn a_login_is_told_by_its_steps() {
+async fn login_span_has_a_child_span_for_each_step() {
     let collected = Arc::new(Collected::default());
-    let world = World::new(&settings(collect(Arc::clone(&collected)).await));
+    let world = World::new(&settings(start_collector(Arc::clone(&collected)).await));
     let client = SocketAddr::from(([192, 0, 2, 7], 50_000));
     world.at(1_000_000);
     let mut login = LoginTrace::begin(Some(&world.telemetry), client);
@@ -338,19 +338,19 @@ async fn a_login_is_told_by_its_steps() {
         (1_030_000, LoginTraceStep::Connection),
     ] {
         world.at(at);
-        login.step(step);
+        login.finish_step(step);
     }
     world.at(1_031_000);
-    login.opened(&profile(), "token", true);
-    login.refused(SqlState("28000"), true);
+    login.finish_opened(&profile(), "token", true);
+    login.finish_refused(SqlState("28000"), true);
     let mut refused = LoginTrace::begin(Some(&world.telemetry), client);
-    refused.refused(SqlState("28P01"), false);
+    refused.finish_refused(SqlState("28P01"), false);
     let mut off = LoginTrace::begin(None, client);
-    off.step(LoginTraceStep::Tls);
-    off.opened(&profile(), "token", true);
-    world.exporter.end().await;
+    off.finish_step(LoginTraceStep::Tls);
+    off.finish_opened(&profile(), "token", true);
+    world.exporter.shut_down().await;
     let spans = spans(&collected);
-    let seen: Vec<_> = spans.iter().map(|s| (s.name.as_str(), microseconds(s))).collect();
+    let seen: Vec<_> = spans.iter().map(|s| (s.name.as_str(), span_micros(s))).collect();
     assert_eq!(
         seen,
         [
@@ -361,37 +361,37 @@ async fn a_login_is_told_by_its_steps() {
             ("login", (1_031_000, 1_031_000)),
         ]
     );
-    assert_eq!(value(&spans[0], "writ.authentication").as_deref(), Some("token"));
-    assert_eq!(value(&spans[0], "writ.principal").as_deref(), Some("agent:copilot"));
-    assert_eq!(value(&spans[4], "db.response.status_code").as_deref(), Some("28P01"));
-    assert_eq!(value(&spans[4], "client.address").as_deref(), Some("192.0.2.7"));
-    assert!(!holds(&collected.requests.lock(), SECRET));
+    assert_eq!(attr_value(&spans[0], "writ.authentication").as_deref(), Some("token"));
+    assert_eq!(attr_value(&spans[0], "writ.principal").as_deref(), Some("agent:copilot"));
+    assert_eq!(attr_value(&spans[4], "db.response.status_code").as_deref(), Some("28P01"));
+    assert_eq!(attr_value(&spans[4], "client.address").as_deref(), Some("192.0.2.7"));
+    assert!(!contains_text(&collected.requests.lock(), SECRET));
 }
 
 #[tokio::test]
-async fn nobody_is_named_where_nobody_is_to_be() {
+async fn spans_omit_principals_and_addresses_when_identities_are_disabled() {
     let collected = Arc::new(Collected::default());
-    let address = collect(Arc::clone(&collected)).await;
-    let world = World::new(&TracingSettings { people: false, ..settings(address) });
+    let address = start_collector(Arc::clone(&collected)).await;
+    let world = World::new(&TracingSettings { include_identities: false, ..settings(address) });
     let mut trace = world.session();
     let statement = Statement::default();
     statement.begin(&mut trace, world.at(2_000_000));
     statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
     let mut login = LoginTrace::begin(Some(&world.telemetry), ([192, 0, 2, 7], 1).into());
-    login.opened(&profile(), "token", true);
-    world.exporter.end().await;
+    login.finish_opened(&profile(), "token", true);
+    world.exporter.shut_down().await;
     assert_eq!(spans(&collected).len(), 3);
     let requests = collected.requests.lock();
     for who in ["copilot", "dana", "192.0.2.7"] {
-        assert!(!holds(&requests, who), "{who}");
+        assert!(!contains_text(&requests, who), "{who}");
     }
-    assert!(holds(&requests, "s-1-1") && holds(&requests, "edge-1"), "control");
+    assert!(contains_text(&requests, "s-1-1") && contains_text(&requests, "edge-1"), "control");
 }
 
 #[tokio::test]
-async fn what_the_sampler_drops_is_not_sent() {
+async fn unsampled_statements_are_not_exported() {
     let collected = Arc::new(Collected::default());
-    let address = collect(Arc::clone(&collected)).await;
+    let address = start_collector(Arc::clone(&collected)).await;
     let sampler = TraceSampler { root: RootSampler::Never, parent_based: true };
     let world = World::new(&TracingSettings { sampler, ..settings(address) });
     let mut trace = world.session();
@@ -402,25 +402,26 @@ async fn what_the_sampler_drops_is_not_sent() {
         statement.begin(&mut trace, world.at(2_000_000));
         statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
     }
-    world.exporter.end().await;
+    world.exporter.shut_down().await;
     let spans = spans(&collected);
-    let ids: Vec<_> = spans.iter().filter_map(|span| value(span, "writ.statement.id")).collect();
+    let ids: Vec<_> =
+        spans.iter().filter_map(|span| attr_value(span, "writ.statement.id")).collect();
     assert_eq!(ids, ["s-1-2"], "the client keeps its trace");
     assert_eq!(world.metrics.spans_dropped.get(), 0);
 }
 
 #[tokio::test]
-async fn a_collector_that_is_busy_gets_them_later_and_one_that_is_away_costs_spans_alone() {
+async fn export_retries_a_busy_collector_and_drops_spans_if_it_is_down() {
     let collected = Arc::new(Collected { rejected: 1, ..Collected::default() });
     collected.refusals.store(2, Ordering::Relaxed);
-    let address = collect(Arc::clone(&collected)).await;
+    let address = start_collector(Arc::clone(&collected)).await;
     let headers = vec![("api-key".to_owned(), writ_model::Secret::new("k-1".to_owned()))];
     let world = World::new(&TracingSettings { headers, ..settings(address) });
     let mut trace = world.session();
     let statement = Statement::default();
     statement.begin(&mut trace, world.at(2_000_000));
     statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
-    world.exporter.end().await;
+    world.exporter.shut_down().await;
     assert_eq!(spans(&collected).len(), 2);
     assert_eq!(*collected.keys.lock(), ["k-1"]);
     let counted = (world.metrics.spans_exported.get(), world.metrics.spans_dropped.get());
@@ -433,13 +434,13 @@ async fn a_collector_that_is_busy_gets_them_later_and_one_that_is_away_costs_spa
     let mut trace = world.session();
     statement.begin(&mut trace, world.at(2_000_000));
     statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
-    tokio::time::timeout(PATIENCE, world.exporter.end()).await.expect("it ends");
+    tokio::time::timeout(PATIENCE, world.exporter.shut_down()).await.expect("it ends");
     let counted = (world.metrics.spans_exported.get(), world.metrics.spans_dropped.get());
     assert_eq!(counted, (0, 2));
 }
 
 #[tokio::test]
-async fn a_queue_that_is_full_drops_and_counts_and_waits_for_nobody() {
+async fn full_span_queue_drops_and_counts_spans_without_blocking() {
     // Accepts, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = silent.local_addr().expect("an address");
@@ -455,6 +456,6 @@ async fn a_queue_that_is_full_drops_and_counts_and_waits_for_nobody() {
     }
     assert_eq!(world.metrics.spans_dropped.get(), 20, "ten statements of two spans each");
     let began = std::time::Instant::now();
-    tokio::time::timeout(PATIENCE, world.exporter.end()).await.expect("it ends");
+    tokio::time::timeout(PATIENCE, world.exporter.shut_down()).await.expect("it ends");
     assert!(began.elapsed() < FLUSH_MAX + Duration::from_secs(2));
 }

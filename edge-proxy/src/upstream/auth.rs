@@ -6,9 +6,9 @@ use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use writ_model::config::{Database, UpstreamTls};
 
 use super::credential::{ConnectTarget, UsedCredentials};
-use super::error::{ConnectError, ServerError, server_error};
+use super::error::{ConnectError, ServerError, parse_server_error};
 use super::frames::{self, BackendFrame};
-use super::{UpstreamConnection, UpstreamStream, address, tls, unexpected};
+use super::{UpstreamConnection, UpstreamStream, address, tls, unexpected_message};
 
 const SCRAM: &str = "SCRAM-SHA-256";
 const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
@@ -30,8 +30,8 @@ pub(super) async fn authenticate(
     used: &mut UsedCredentials,
 ) -> Result<(), ConnectError> {
     let database = target.database;
-    let refused = |reason: &str| refused(database, reason.to_owned());
-    match ask(upstream, database).await? {
+    let refused = |reason: &str| auth_refused_error(database, reason.to_owned());
+    match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => return Ok(()),
         ServerAuthRequest::ClearText => {
             // Without a verified certificate, an impostor could receive the password.
@@ -42,27 +42,27 @@ pub(super) async fn authenticate(
                 ));
             }
             let password = used.password(target).await?;
-            answer(upstream, &[password.expose().as_bytes(), b"\0"]).await?;
+            send_auth_response(upstream, &[password.expose().as_bytes(), b"\0"]).await?;
         }
         ServerAuthRequest::Md5(salt) => {
             let password = used.password(target).await?;
             let hash = md5_hash(database.username.as_bytes(), password.expose().as_bytes(), salt);
-            answer(upstream, &[hash.as_bytes(), b"\0"]).await?;
+            send_auth_response(upstream, &[hash.as_bytes(), b"\0"]).await?;
         }
         ServerAuthRequest::Sasl(mechanisms) => {
-            return scram(upstream, target, &mechanisms, used).await;
+            return authenticate_scram(upstream, target, &mechanisms, used).await;
         }
         ServerAuthRequest::SaslContinue(_) | ServerAuthRequest::SaslFinal(_) => {
-            return Err(unexpected(b'R'));
+            return Err(unexpected_message(b'R'));
         }
     }
-    match ask(upstream, database).await? {
+    match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
-        _ => Err(unexpected(b'R')),
+        _ => Err(unexpected_message(b'R')),
     }
 }
 
-async fn scram(
+async fn authenticate_scram(
     upstream: &mut UpstreamConnection,
     target: ConnectTarget<'_>,
     mechanisms: &[String],
@@ -70,11 +70,11 @@ async fn scram(
 ) -> Result<(), ConnectError> {
     let database = target.database;
     let bad = |_| {
-        refused(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
+        auth_refused_error(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
     };
     let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
     let end_point = match &upstream.stream {
-        UpstreamStream::Tls(stream) => tls::server_end_point(stream),
+        UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
         UpstreamStream::Plain(_) | UpstreamStream::Local(_) => None,
     };
     let (mechanism, binding) = match end_point {
@@ -85,7 +85,7 @@ async fn scram(
         None => (SCRAM, ChannelBinding::unsupported()),
     };
     if !offers(mechanism) {
-        return Err(refused(
+        return Err(auth_refused_error(
             database,
             format!(
                 "the server offers {mechanisms:?} but not {SCRAM}; set password_encryption to scram-sha-256 on the server and reset the role's password"
@@ -96,72 +96,78 @@ async fn scram(
     let mut scram = ScramSha256::new(password.expose().as_bytes(), binding);
     let first = scram.message().to_vec();
     let length = u32::try_from(first.len()).unwrap_or(u32::MAX).to_be_bytes();
-    answer(upstream, &[mechanism.as_bytes(), b"\0", &length, &first]).await?;
-    let ServerAuthRequest::SaslContinue(data) = ask(upstream, database).await? else {
-        return Err(unexpected(b'R'));
+    send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &first]).await?;
+    let ServerAuthRequest::SaslContinue(data) = read_auth_request(upstream, database).await? else {
+        return Err(unexpected_message(b'R'));
     };
     scram.update(&data).map_err(bad)?;
     let proof = scram.message().to_vec();
-    answer(upstream, &[&proof]).await?;
+    send_auth_response(upstream, &[&proof]).await?;
     // Only a server that knows the password can sign: AuthenticationOk without that is not accepted.
-    let ServerAuthRequest::SaslFinal(data) = ask(upstream, database).await? else {
-        return Err(unexpected(b'R'));
+    let ServerAuthRequest::SaslFinal(data) = read_auth_request(upstream, database).await? else {
+        return Err(unexpected_message(b'R'));
     };
     scram.finish(&data).map_err(bad)?;
-    match ask(upstream, database).await? {
+    match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
-        _ => Err(unexpected(b'R')),
+        _ => Err(unexpected_message(b'R')),
     }
 }
 
 /// Sends a PasswordMessage, SASLInitialResponse or SASLResponse: all have the tag `p`.
-async fn answer(upstream: &mut UpstreamConnection, parts: &[&[u8]]) -> Result<(), ConnectError> {
+async fn send_auth_response(
+    upstream: &mut UpstreamConnection,
+    parts: &[&[u8]],
+) -> Result<(), ConnectError> {
     let mut out = BytesMut::new();
-    frames::put(&mut out, b'p', parts)
+    frames::put_frame(&mut out, b'p', parts)
         .ok_or_else(|| ConnectError::Protocol("the password is too long".to_owned()))?;
     Ok(upstream.send(&out).await?)
 }
 
-async fn ask(
+async fn read_auth_request(
     upstream: &mut UpstreamConnection,
     database: &Database,
 ) -> Result<ServerAuthRequest, ConnectError> {
     loop {
-        let BackendFrame { tag, body } = upstream.login_message().await?;
+        let BackendFrame { tag, body } = upstream.read_login_message().await?;
         match tag {
-            b'R' => return asked(database, body),
-            b'E' => return Err(refusal(database, server_error(&body))),
+            b'R' => return parse_auth_request(database, body),
+            b'E' => return Err(classify_login_error(database, parse_server_error(&body))),
             b'N' | b'v' => {}
-            _ => return Err(unexpected(tag)),
+            _ => return Err(unexpected_message(tag)),
         }
     }
 }
 
-fn asked(database: &Database, mut body: Bytes) -> Result<ServerAuthRequest, ConnectError> {
+fn parse_auth_request(
+    database: &Database,
+    mut body: Bytes,
+) -> Result<ServerAuthRequest, ConnectError> {
     let short = || ConnectError::Protocol("truncated authentication request".to_owned());
     let kind = body.try_get_i32().map_err(|_| short())?;
     match kind {
         0 => Ok(ServerAuthRequest::Nothing),
         3 => Ok(ServerAuthRequest::ClearText),
         5 => Ok(ServerAuthRequest::Md5(body.first_chunk::<4>().copied().ok_or_else(short)?)),
-        10 => Ok(ServerAuthRequest::Sasl(mechanisms(&body))),
+        10 => Ok(ServerAuthRequest::Sasl(parse_mechanisms(&body))),
         11 => Ok(ServerAuthRequest::SaslContinue(body)),
         12 => Ok(ServerAuthRequest::SaslFinal(body)),
         _ => {
             let reason = format!(
                 "the server requests authentication method {kind}, which the edge does not support; use scram-sha-256 in its pg_hba.conf"
             );
-            Err(refused(database, reason))
+            Err(auth_refused_error(database, reason))
         }
     }
 }
 
-fn mechanisms(body: &[u8]) -> Vec<String> {
+fn parse_mechanisms(body: &[u8]) -> Vec<String> {
     let names = body.split(|byte| *byte == 0).take_while(|name| !name.is_empty());
     names.map(|name| String::from_utf8_lossy(name).into_owned()).collect()
 }
 
-fn refused(database: &Database, reason: String) -> ConnectError {
+fn auth_refused_error(database: &Database, reason: String) -> ConnectError {
     ConnectError::AuthenticationRefused {
         address: address(database),
         role: database.username.clone(),
@@ -171,7 +177,7 @@ fn refused(database: &Database, reason: String) -> ConnectError {
 }
 
 /// Classifies a server error during login. SQLSTATE class 28 is an authentication failure.
-pub(super) fn refusal(database: &Database, error: ServerError) -> ConnectError {
+pub(super) fn classify_login_error(database: &Database, error: ServerError) -> ConnectError {
     if !error.sqlstate.starts_with("28") {
         return ConnectError::Server(error);
     }
@@ -189,19 +195,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_methods_are_refused_with_the_next_step() {
+    fn unsupported_auth_methods_are_refused_with_a_hint() {
         let database = crate::upstream::error::tests::database();
-        let Err(error) = asked(&database, Bytes::from_static(b"\0\0\0\x07")) else {
+        let Err(error) = parse_auth_request(&database, Bytes::from_static(b"\0\0\0\x07")) else {
             panic!("GSSAPI was taken");
         };
         assert!(error.to_string().contains("use scram-sha-256"), "{error}");
-        assert!(asked(&database, Bytes::from_static(b"\0\0")).is_err());
-        assert!(asked(&database, Bytes::from_static(b"\0\0\0\x05abc")).is_err());
+        assert!(parse_auth_request(&database, Bytes::from_static(b"\0\0")).is_err());
+        assert!(parse_auth_request(&database, Bytes::from_static(b"\0\0\0\x05abc")).is_err());
     }
 
     #[test]
-    fn mechanisms_end_at_the_empty_name() {
-        assert_eq!(mechanisms(b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0"), [SCRAM_PLUS, SCRAM]);
-        assert!(mechanisms(b"\0").is_empty());
+    fn sasl_mechanism_list_ends_at_the_empty_name() {
+        assert_eq!(parse_mechanisms(b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0"), [SCRAM_PLUS, SCRAM]);
+        assert!(parse_mechanisms(b"\0").is_empty());
     }
 }

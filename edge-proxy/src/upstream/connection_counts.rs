@@ -23,13 +23,13 @@ pub(crate) struct ConnectionCounter {
 }
 
 /// Returns the key of a database on a server: `host:port/name`.
-pub(crate) fn name(server: &ServerAddress, dbname: &str) -> String {
+pub(crate) fn counter_key(server: &ServerAddress, dbname: &str) -> String {
     format!("{server}/{dbname}")
 }
 
 impl ConnectionCounters {
     /// Returns the counter for this key, creating it if needed.
-    pub(crate) fn at(&self, name: &str) -> Arc<ConnectionCounter> {
+    pub(crate) fn counter_for(&self, name: &str) -> Arc<ConnectionCounter> {
         let mut counts = self.0.lock();
         if let Some(count) = counts.get(name) {
             return Arc::clone(count);
@@ -40,12 +40,12 @@ impl ConnectionCounters {
 
 impl ConnectionCounter {
     /// Records the start of a login. If its end is never recorded, the server may have counted it.
-    pub(super) fn begin(&self) {
+    pub(super) fn begin_login(&self) {
         self.opened_max.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Records the result of a login.
-    pub(super) fn end<T>(&self, login: &Result<T, ConnectError>) {
+    pub(super) fn end_login<T>(&self, login: &Result<T, ConnectError>) {
         match login {
             Ok(_) => drop(self.opened.fetch_add(1, Ordering::SeqCst)),
             // The login was refused, so the server counted no session.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use writ_model::server::SessionAttrs;
 
-use super::frames::{FrameIoError, cstr};
+use super::frames::{FrameIoError, split_cstr};
 
 /// The contents of an ErrorResponse from the server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -99,7 +99,7 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Returns true if the database's other servers would fail in the same way.
-    pub(crate) fn is_everywhere(&self) -> bool {
+    pub(crate) fn affects_all_servers(&self) -> bool {
         match self {
             Self::CredentialMissing { .. }
             | Self::NotAllowed(_)
@@ -185,11 +185,11 @@ impl From<FrameIoError> for QueryError {
 }
 
 /// Parses an ErrorResponse. Missing fields get default values, so this never fails.
-pub(super) fn server_error(body: &[u8]) -> ServerError {
+pub(super) fn parse_server_error(body: &[u8]) -> ServerError {
     let mut error = ServerError { sqlstate: "XX000".to_owned(), message: "no message".to_owned() };
     let mut rest = body;
     while let Some((field, after)) = rest.split_first() {
-        let Some((value, after)) = cstr(after) else { break };
+        let Some((value, after)) = split_cstr(after) else { break };
         match field {
             b'C' => error.sqlstate = value,
             b'M' => error.message = value,
@@ -230,13 +230,13 @@ pub(super) mod tests {
 
     #[test]
     fn server_errors_are_read_by_field() {
-        let error = server_error(b"SFATAL\0VFATAL\0C3D000\0Mno such database\0\0");
+        let error = parse_server_error(b"SFATAL\0VFATAL\0C3D000\0Mno such database\0\0");
         assert_eq!(error.to_string(), "no such database (SQLSTATE 3D000)");
-        assert_eq!(server_error(b"Mcut").sqlstate, "XX000");
+        assert_eq!(parse_server_error(b"Mcut").sqlstate, "XX000");
     }
 
     #[test]
-    fn a_server_that_goes_away_ends_the_connection() {
+    fn admin_shutdown_error_makes_the_connection_unusable() {
         let error = |sqlstate: &str| {
             let message = String::new();
             QueryError::Server(ServerError { sqlstate: sqlstate.to_owned(), message })

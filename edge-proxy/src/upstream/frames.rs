@@ -34,13 +34,13 @@ pub(super) enum FrameIoError {
 }
 
 /// Reads one message. Any bytes after it stay in `buffer`.
-pub(super) async fn read(
+pub(super) async fn read_frame(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
     body_bytes_max: usize,
 ) -> Result<BackendFrame, FrameIoError> {
     loop {
-        if let Some(message) = take(buffer, body_bytes_max)? {
+        if let Some(message) = take_frame(buffer, body_bytes_max)? {
             return Ok(message);
         }
         buffer.reserve(READ_BYTES);
@@ -50,7 +50,7 @@ pub(super) async fn read(
     }
 }
 
-fn take(
+fn take_frame(
     buffer: &mut BytesMut,
     body_bytes_max: usize,
 ) -> Result<Option<BackendFrame>, FrameIoError> {
@@ -67,7 +67,7 @@ fn take(
 }
 
 /// Appends a message to `out`. Returns `None` if the body is too long for the protocol.
-pub(super) fn put(out: &mut BytesMut, tag: u8, body: &[&[u8]]) -> Option<()> {
+pub(super) fn put_frame(out: &mut BytesMut, tag: u8, body: &[&[u8]]) -> Option<()> {
     out.put_u8(tag);
     let start = out.len();
     out.put_i32(0);
@@ -83,7 +83,7 @@ pub(super) fn set_length(out: &mut BytesMut, start: usize) -> Option<()> {
 }
 
 /// Returns the NUL-terminated string at the start of `bytes`, and the remaining bytes.
-pub(super) fn cstr(bytes: &[u8]) -> Option<(String, &[u8])> {
+pub(super) fn split_cstr(bytes: &[u8]) -> Option<(String, &[u8])> {
     let end = bytes.iter().position(|byte| *byte == 0)?;
     let text = String::from_utf8_lossy(bytes.get(..end)?).into_owned();
     Some((text, bytes.get(end + 1..)?))
@@ -94,20 +94,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_cut_at_their_length() {
+    fn frames_are_split_by_their_length_field() {
         let mut buffer = BytesMut::from(&b"Z\0\0\0\x05IN\0\0"[..]);
-        let message = take(&mut buffer, 10).expect("valid").expect("whole");
+        let message = take_frame(&mut buffer, 10).expect("valid").expect("whole");
         assert_eq!((message.tag, message.body.as_ref()), (b'Z', &b"I"[..]));
-        assert!(take(&mut buffer, 10).expect("valid").is_none());
+        assert!(take_frame(&mut buffer, 10).expect("valid").is_none());
         assert_eq!(buffer.as_ref(), b"N\0\0");
     }
 
     #[test]
-    fn lengths_that_cannot_be_are_refused_before_the_body_comes() {
+    fn invalid_frame_lengths_are_rejected_at_the_header() {
         for header in [&b"Z\0\0\0\x03"[..], b"Z\xff\xff\xff\xff", b"Z\0\0\0\x0f"] {
             let mut buffer = BytesMut::from(header);
-            assert!(matches!(take(&mut buffer, 10), Err(FrameIoError::Length(_))));
+            assert!(matches!(take_frame(&mut buffer, 10), Err(FrameIoError::Length(_))));
         }
-        assert!(take(&mut BytesMut::from(&b"Z\0\0\0\x0e"[..]), 10).expect("valid").is_none());
+        assert!(take_frame(&mut BytesMut::from(&b"Z\0\0\0\x0e"[..]), 10).expect("valid").is_none());
     }
 }

@@ -27,17 +27,17 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 pub use connection_counts::ConnectionCounters;
-pub(crate) use connection_counts::name as opened_name;
+pub(crate) use connection_counts::counter_key as opened_name;
 #[cfg(test)]
 pub(crate) use credential::ANYWHERE;
 use credential::UsedCredentials;
 pub(crate) use credential::read_password;
 pub use credential::{ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig};
 pub use error::{ConnectError, QueryError, ServerError};
-use frames::{BackendFrame, FrameIoError, cstr};
+use frames::{BackendFrame, FrameIoError, split_cstr};
 pub use query::{QueryParameters, ResultRow};
 pub use stream::UpstreamStream;
-pub(crate) use tls::end_point;
+pub(crate) use tls::channel_binding_hash;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub use vault::{VaultClient, VaultConfig};
 use writ_edge_postgres::wire::startup::CANCEL_KEY_BYTES;
@@ -124,7 +124,7 @@ pub async fn connect(
             Err(error)
                 if error.is_credential_wrong()
                     && retries.next().is_some()
-                    && used.renew(target).await =>
+                    && used.reload_after_rejection(target).await =>
             {
                 tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
             }
@@ -156,7 +156,7 @@ async fn connect_to_any(
             match connect_to(target, server, startup, attrs, wait, used).await {
                 Ok(upstream) => return Ok(upstream),
                 // A bad role, password or database name would fail on the other servers too.
-                Err(error) if error.is_everywhere() => return Err(error),
+                Err(error) if error.affects_all_servers() => return Err(error),
                 Err(error) => reasons.push(error.to_string()),
             }
         }
@@ -194,18 +194,18 @@ async fn open_if_suitable(
 ) -> Result<UpstreamConnection, ConnectError> {
     let database = &target.database.with_server(server);
     let target = ConnectTarget { database, ..target };
-    let upstream = match used.prepare(target).await? {
-        None => open(target, server, startup, wait, used).await?,
+    let upstream = match used.prepare_attempt(target).await? {
+        None => open_and_log_in(target, server, startup, wait, used).await?,
         // With alternating users, the second is a member of the first. Acting as the first gives all new objects one owner.
         Some(username) => {
             let as_first = [&[("role".to_owned(), database.username.clone())], startup].concat();
             let target =
                 ConnectTarget { database: &Database { username, ..database.clone() }, ..target };
-            match open(target, server, &as_first, wait, used).await {
+            match open_and_log_in(target, server, &as_first, wait, used).await {
                 Err(ConnectError::Server(it))
                     if ["42501", "22023"].contains(&it.sqlstate.as_str()) =>
                 {
-                    open(target, server, startup, wait, used).await?
+                    open_and_log_in(target, server, startup, wait, used).await?
                 }
                 opened => opened?,
             }
@@ -220,7 +220,7 @@ async fn open_if_suitable(
     Ok(upstream)
 }
 
-async fn open(
+async fn open_and_log_in(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
     startup: &[(String, String)],
@@ -229,13 +229,16 @@ async fn open(
 ) -> Result<UpstreamConnection, ConnectError> {
     let work = async {
         let stream = stream::open(target, Some(&mut *used)).await?;
-        let count = target.credentials.opened.at(&opened_name(server, &target.database.dbname));
-        count.begin();
+        let count = target
+            .credentials
+            .connection_counts
+            .counter_for(&opened_name(server, &target.database.dbname));
+        count.begin_login();
         let login = log_in(target, server, startup, stream, used).await;
-        count.end(&login);
+        count.end_login(&login);
         login
     };
-    within(target.database, wait, work).await
+    with_connect_timeout(target.database, wait, work).await
 }
 
 /// Sends a CancelRequest for the backend with this key.
@@ -265,7 +268,7 @@ pub async fn cancel(
         let _ = stream.read(&mut nothing).await;
         Ok(())
     };
-    within(database, ConnectLimits::default().connect, work).await
+    with_connect_timeout(database, ConnectLimits::default().connect, work).await
 }
 
 /// Terminates the backend with this key. `target` must have that backend's login.
@@ -284,10 +287,10 @@ pub async fn terminate(target: ConnectTarget<'_>, key: &CancelKey) -> Result<(),
         connection.close().await;
         answer.map(drop).map_err(|error| ConnectError::Protocol(error.to_string()))
     };
-    within(database, limits.connect, work).await
+    with_connect_timeout(database, limits.connect, work).await
 }
 
-async fn within<T>(
+async fn with_connect_timeout<T>(
     database: &Database,
     wait: Duration,
     work: impl Future<Output = Result<T, ConnectError>>,
@@ -321,7 +324,7 @@ async fn log_in(
     };
     auth::authenticate(&mut upstream, target, used).await?;
     for _ in 0..LOGIN_MESSAGES_MAX {
-        let BackendFrame { tag, body } = upstream.login_message().await?;
+        let BackendFrame { tag, body } = upstream.read_login_message().await?;
         match tag {
             b'Z' => return Ok(upstream),
             b'K' => {
@@ -333,16 +336,18 @@ async fn log_in(
                 upstream.cancel_key.process_id = i32::from_be_bytes(*id);
                 upstream.cancel_key.secret = key.to_vec();
             }
-            b'S' => upstream.note_parameter(&body),
-            b'E' => return Err(auth::refusal(database, error::server_error(&body))),
+            b'S' => upstream.update_parameter(&body),
+            b'E' => {
+                return Err(auth::classify_login_error(database, error::parse_server_error(&body)));
+            }
             b'N' | b'v' => {}
-            _ => return Err(unexpected(tag)),
+            _ => return Err(unexpected_message(tag)),
         }
     }
     Err(ConnectError::Protocol("the server sent too many messages during login".to_owned()))
 }
 
-fn unexpected(tag: u8) -> ConnectError {
+fn unexpected_message(tag: u8) -> ConnectError {
     ConnectError::Protocol(format!("unexpected message type `{}`", char::from(tag)))
 }
 
@@ -351,7 +356,7 @@ fn startup_message(
     startup: &[(String, String)],
 ) -> Result<BytesMut, ConnectError> {
     let own = [("user", &database.username), ("database", &database.dbname)];
-    let more = startup_options::parameters(startup);
+    let more = startup_options::to_startup_parameters(startup);
     let more = more.iter().map(|(name, value)| (*name, value));
     let mut message = BytesMut::new();
     message.put_i32(0);
@@ -373,8 +378,9 @@ fn startup_message(
 }
 
 impl UpstreamConnection {
-    async fn login_message(&mut self) -> Result<BackendFrame, ConnectError> {
-        let read = frames::read(&mut self.stream, &mut self.leftover, LOGIN_MESSAGE_BYTES_MAX);
+    async fn read_login_message(&mut self) -> Result<BackendFrame, ConnectError> {
+        let read =
+            frames::read_frame(&mut self.stream, &mut self.leftover, LOGIN_MESSAGE_BYTES_MAX);
         Ok(read.await?)
     }
 
@@ -382,7 +388,8 @@ impl UpstreamConnection {
     /// without it. Any open transaction is rolled back.
     pub async fn close(mut self) {
         let mut goodbye = BytesMut::new();
-        if frames::put(&mut goodbye, b'X', &[]).is_some() && self.send(&goodbye).await.is_ok() {
+        if frames::put_frame(&mut goodbye, b'X', &[]).is_some() && self.send(&goodbye).await.is_ok()
+        {
             // Whether the server is still there to hear it does not matter any more.
             let _ = self.stream.shutdown().await;
         }
@@ -394,9 +401,9 @@ impl UpstreamConnection {
     }
 
     /// Keeps the latest value of each ParameterStatus name.
-    fn note_parameter(&mut self, body: &[u8]) {
-        let Some((name, rest)) = cstr(body) else { return };
-        let Some((value, _)) = cstr(rest) else { return };
+    fn update_parameter(&mut self, body: &[u8]) {
+        let Some((name, rest)) = split_cstr(body) else { return };
+        let Some((value, _)) = split_cstr(rest) else { return };
         match self.parameters.iter_mut().find(|(known, _)| *known == name) {
             Some((_, known)) => *known = value,
             None => self.parameters.push((name, value)),

@@ -4,7 +4,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::UpstreamConnection;
-use super::error::{QueryError, server_error};
+use super::error::{QueryError, parse_server_error};
 use super::frames::{self, BackendFrame};
 
 /// The maximum size of one message in a result, in bytes.
@@ -33,9 +33,9 @@ impl UpstreamConnection {
     /// Not cancel-safe: if the future is dropped, drop the connection too.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<ResultRow>, QueryError> {
         let mut out = BytesMut::new();
-        let sql = c_bytes(sql)?;
-        frames::put(&mut out, b'Q', &[sql, b"\0"]).ok_or(TOO_LONG)?;
-        self.ask(&out).await
+        let sql = nul_free_bytes(sql)?;
+        frames::put_frame(&mut out, b'Q', &[sql, b"\0"]).ok_or(TOO_LONG)?;
+        self.send_and_read_rows(&out).await
     }
 
     /// Runs the single statement `sql` with a client's parameters, and returns its rows in text
@@ -49,29 +49,30 @@ impl UpstreamConnection {
     ) -> Result<Vec<ResultRow>, QueryError> {
         let values = match parameters.bind_tail {
             [] => &[0, 0, 0, 0],
-            tail => formats_and_values(tail)?,
+            tail => strip_result_formats(tail)?,
         };
-        let sql = c_bytes(sql)?;
+        let sql = nul_free_bytes(sql)?;
         let types: Vec<u8> = parameters.types.iter().flat_map(|oid| oid.to_be_bytes()).collect();
         let count = u16::try_from(parameters.types.len())
             .map_err(|_| QueryError::Unsendable("it has too many parameter types"))?;
         let mut out = BytesMut::new();
-        let put = |out: &mut BytesMut, tag, parts: &[&[u8]]| frames::put(out, tag, parts);
+        let put = |out: &mut BytesMut, tag, parts: &[&[u8]]| frames::put_frame(out, tag, parts);
         put(&mut out, b'P', &[b"\0", sql, b"\0", &count.to_be_bytes(), &types]).ok_or(TOO_LONG)?;
         put(&mut out, b'B', &[b"\0\0", values, b"\0\0"]).ok_or(TOO_LONG)?;
         put(&mut out, b'E', &[b"\0", b"\0\0\0\0"]).ok_or(TOO_LONG)?;
         put(&mut out, b'S', &[]).ok_or(TOO_LONG)?;
-        self.ask(&out).await
+        self.send_and_read_rows(&out).await
     }
 
     /// Sends `out` and reads until the server is ready again.
-    async fn ask(&mut self, out: &[u8]) -> Result<Vec<ResultRow>, QueryError> {
+    async fn send_and_read_rows(&mut self, out: &[u8]) -> Result<Vec<ResultRow>, QueryError> {
         self.send(out).await?;
         let mut rows = Vec::new();
         let mut bytes = 0_usize;
         let mut failure = None;
         loop {
-            let read = frames::read(&mut self.stream, &mut self.leftover, MESSAGE_BYTES_MAX).await;
+            let read =
+                frames::read_frame(&mut self.stream, &mut self.leftover, MESSAGE_BYTES_MAX).await;
             let BackendFrame { tag, body } = match (read, failure.take()) {
                 (Ok(message), earlier) => {
                     failure = earlier;
@@ -89,11 +90,11 @@ impl UpstreamConnection {
                         rows.clear();
                         failure.get_or_insert(QueryError::TooLarge(RESULT_BYTES_MAX));
                     } else {
-                        rows.push(row(body)?);
+                        rows.push(parse_data_row(body)?);
                     }
                 }
-                b'E' => failure = Some(QueryError::Server(server_error(&body))),
-                b'S' => self.note_parameter(&body),
+                b'E' => failure = Some(QueryError::Server(parse_server_error(&body))),
+                b'S' => self.update_parameter(&body),
                 b'G' | b'W' => {
                     return Err(QueryError::Protocol("the query began a COPY".to_owned()));
                 }
@@ -103,14 +104,14 @@ impl UpstreamConnection {
     }
 }
 
-fn c_bytes(sql: &str) -> Result<&[u8], QueryError> {
+fn nul_free_bytes(sql: &str) -> Result<&[u8], QueryError> {
     if sql.contains('\0') {
         return Err(QueryError::Unsendable("it contains a NUL byte"));
     }
     Ok(sql.as_bytes())
 }
 
-fn row(mut body: Bytes) -> Result<ResultRow, QueryError> {
+fn parse_data_row(mut body: Bytes) -> Result<ResultRow, QueryError> {
     let short = |_| QueryError::Protocol("truncated DataRow message".to_owned());
     let count = body.try_get_u16().map_err(short)?;
     let mut row = Vec::with_capacity(usize::from(count));
@@ -130,7 +131,7 @@ fn row(mut body: Bytes) -> Result<ResultRow, QueryError> {
 
 /// Returns the part of a Bind tail before the result formats, which apply to the client's statement
 /// and not to the edge's.
-fn formats_and_values(tail: &[u8]) -> Result<&[u8], QueryError> {
+fn strip_result_formats(tail: &[u8]) -> Result<&[u8], QueryError> {
     let short = |_| QueryError::Unsendable("its parameters are truncated");
     let cut = QueryError::Unsendable("its parameters are truncated");
     let mut rest = tail;
@@ -151,21 +152,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn result_formats_are_cut_off() {
+    fn result_formats_are_stripped_from_bind_parameters() {
         let tail = b"\0\x01\0\x01\0\x02\0\0\0\x02ab\xff\xff\xff\xff";
         let with_results = [tail.as_slice(), b"\0\x01\0\x01"].concat();
-        assert_eq!(formats_and_values(tail).expect("whole"), tail);
-        assert_eq!(formats_and_values(&with_results).expect("whole"), tail);
+        assert_eq!(strip_result_formats(tail).expect("whole"), tail);
+        assert_eq!(strip_result_formats(&with_results).expect("whole"), tail);
         for end in 0..tail.len() {
             let cut = tail.get(..end).expect("a part");
-            assert!(formats_and_values(cut).is_err(), "{end} bytes were taken");
+            assert!(strip_result_formats(cut).is_err(), "{end} bytes were taken");
         }
     }
 
     #[test]
-    fn rows_keep_null_and_empty_apart() {
-        let read = row(Bytes::from_static(b"\0\x02\xff\xff\xff\xff\0\0\0\0")).expect("whole");
+    fn data_row_parsing_distinguishes_null_from_empty() {
+        let read =
+            parse_data_row(Bytes::from_static(b"\0\x02\xff\xff\xff\xff\0\0\0\0")).expect("whole");
         assert_eq!(read, [None, Some(Vec::new())]);
-        assert!(row(Bytes::from_static(b"\0\x01\0\0\0\x05ab")).is_err());
+        assert!(parse_data_row(Bytes::from_static(b"\0\x01\0\0\0\x05ab")).is_err());
     }
 }

@@ -42,7 +42,10 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Certifi
     X509Certificate::from_der(der).map(|it| it.1).map_err(|_| CertificateError::BadEncoding)
 }
 
-fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+fn check_validity_period(
+    certificate: &X509Certificate<'_>,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
     let (now, period) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity());
     if now < period.not_before.timestamp() {
         return Err(CertificateError::NotValidYet);
@@ -55,7 +58,7 @@ fn check_period(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), 
 
 /// Checks the period and the extensions. A restriction that is not enforced here refuses the certificate.
 fn check_usable(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
-    check_period(certificate, now)?;
+    check_validity_period(certificate, now)?;
     certificate.extensions().iter().try_for_each(check_extension)
 }
 
@@ -98,7 +101,7 @@ fn may_issue(issuer: &X509Certificate<'_>, below: u32) -> bool {
 }
 
 /// Returns those of `roots` that may be above the certificates in `sent`. rustls checks only a trust anchor's name constraints.
-fn anchors(
+fn eligible_trust_anchors(
     roots: &[CertificateDer<'static>],
     sent: &[CertificateDer<'_>],
     now: UnixTime,
@@ -112,7 +115,7 @@ fn anchors(
             .unwrap_or(u32::MAX);
         parse(root).is_ok_and(|it| {
             may_issue(&it, below)
-                && check_period(&it, now).is_ok()
+                && check_validity_period(&it, now).is_ok()
                 && it.extensions().iter().all(is_enforced)
         })
     };
@@ -167,7 +170,7 @@ fn check_chain(
 }
 
 /// Checks the names that are text. The common name counts only if no alternative name is of the host's kind.
-fn check_name(
+fn check_host_name(
     own: &X509Certificate<'_>,
     expected: &ServerName<'_>,
 ) -> Result<(), CertificateError> {
@@ -236,8 +239,8 @@ impl ServerCertVerifier for ServerVerifier {
         match &self.issuers {
             TrustedIssuers::Any => {}
             TrustedIssuers::System(roots) => as_on_the_web(roots)?,
-            TrustedIssuers::Private(roots) if as_on_the_web(&anchors(roots, sent, now)).is_ok() => {
-            }
+            TrustedIssuers::Private(roots)
+                if as_on_the_web(&eligible_trust_anchors(roots, sent, now)).is_ok() => {}
             TrustedIssuers::Private(roots) => {
                 let own = parse(own)?;
                 check_chain(&own, sent, roots, now).map_err(|error| match error {
@@ -246,7 +249,7 @@ impl ServerCertVerifier for ServerVerifier {
                     ),
                     error => error.into(),
                 })?;
-                has_name().or_else(|_| check_name(&own, host))?;
+                has_name().or_else(|_| check_host_name(&own, host))?;
             }
         }
         if !matches!(self.issuers, TrustedIssuers::Any) {

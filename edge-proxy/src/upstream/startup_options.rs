@@ -8,7 +8,7 @@ const OWN_PARAMETERS: [&str; 4] = ["user", "database", "replication", "options"]
 const LIBPQ_PARAMETERS: [&str; 2] = ["application_name", "client_encoding"];
 
 /// Returns a setting as an argument, or `None` if the server might split it differently.
-fn argument(name: &str, value: &str) -> Option<String> {
+fn to_option_argument(name: &str, value: &str) -> Option<String> {
     let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.".contains(&it));
     // Some locales take these bytes of a UTF-8 character for spaces.
     if !is_plain || value.bytes().any(|it| matches!(it, 0x85 | 0xa0)) {
@@ -21,14 +21,14 @@ fn argument(name: &str, value: &str) -> Option<String> {
 }
 
 /// Returns the startup parameters for `settings`. The last value of a name wins.
-pub(super) fn parameters(settings: &[(String, String)]) -> Vec<(&str, String)> {
+pub(super) fn to_startup_parameters(settings: &[(String, String)]) -> Vec<(&str, String)> {
     let (mut parameters, mut arguments) = (Vec::new(), Vec::new());
     for (index, (name, value)) in settings.iter().enumerate() {
         let is_replaced = settings.iter().skip(index + 1).any(|it| it.0.eq_ignore_ascii_case(name));
         if is_replaced || OWN_PARAMETERS.contains(&name.as_str()) {
             continue;
         }
-        let argument = argument(name, value);
+        let argument = to_option_argument(name, value);
         if argument.is_none() || LIBPQ_PARAMETERS.contains(&name.as_str()) {
             parameters.push((name.as_str(), value.clone()));
         }
@@ -40,11 +40,11 @@ pub(super) fn parameters(settings: &[(String, String)]) -> Vec<(&str, String)> {
 
 #[cfg(test)]
 mod tests {
-    use crate::upstream::testing::{Postgres, one};
+    use crate::upstream::testing::{Postgres, query_one};
     use crate::upstream::{ConnectLimits, connect};
 
     #[tokio::test]
-    async fn no_value_can_add_or_replace_a_setting() {
+    async fn setting_values_cannot_inject_other_startup_options() {
         let server = Postgres::start();
         for value in
             ["", "a -c own.b=x", "a\\ -c own.b=x\\", "a\x0b-cown.b=x\n", "à-cown.b=x", "é=\"'"]
@@ -56,8 +56,11 @@ mod tests {
                 .await
                 .expect("connected");
             assert_eq!(
-                one(&mut session, "SELECT current_setting('own.a') || current_setting('own.b')")
-                    .await,
+                query_one(
+                    &mut session,
+                    "SELECT current_setting('own.a') || current_setting('own.b')"
+                )
+                .await,
                 format!("{value}kept")
             );
         }

@@ -38,7 +38,7 @@ pub(super) async fn open(
     match database.tls {
         UpstreamTls::Disable => Ok(UpstreamStream::Plain(tcp)),
         UpstreamTls::Require | UpstreamTls::VerifyCa | UpstreamTls::VerifyFull => {
-            Ok(UpstreamStream::Tls(Box::new(tls::start(target, tcp, used).await?)))
+            Ok(UpstreamStream::Tls(Box::new(tls::negotiate(target, tcp, used).await?)))
         }
     }
 }

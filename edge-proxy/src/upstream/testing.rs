@@ -43,16 +43,16 @@ impl Postgres {
         std::fs::write(server.password_file(), format!("{PASSWORD}\n")).expect("written");
         server.write_certificates();
         for name in ["", "password", "server.crt", "server.key", "ca.crt"] {
-            hand_over(&server.dir.path().join(name));
+            chown_to_postgres(&server.dir.path().join(name));
         }
-        let data = server.data();
+        let data = server.data_dir();
         let data = data.to_str().expect("UTF-8");
         let pwfile = server.password_file();
         let pwfile = format!("--pwfile={}", pwfile.display());
         let auth = "--auth=scram-sha-256";
         let more = ["--no-sync", "--encoding=UTF8", "--locale=C.UTF-8"];
         run("initdb", &[&["-D", data, "-U", "postgres", auth, &pwfile], &more[..]].concat());
-        std::fs::write(server.data().join("pg_hba.conf"), HBA).expect("written");
+        std::fs::write(server.data_dir().join("pg_hba.conf"), HBA).expect("written");
         server.boot();
         server
     }
@@ -63,11 +63,11 @@ impl Postgres {
         for name in ["password", "server.crt", "server.key", "ca.crt"] {
             let copy = standby.dir.path().join(name);
             std::fs::copy(self.dir.path().join(name), &copy).expect("copied");
-            hand_over(&copy);
+            chown_to_postgres(&copy);
         }
-        hand_over(standby.dir.path());
+        chown_to_postgres(standby.dir.path());
         let (home, port) = (self.dir.path().display().to_string(), self.port.to_string());
-        let data = standby.data().display().to_string();
+        let data = standby.data_dir().display().to_string();
         let from = ["-h", &home, "-p", &port, "-U", "postgres", "-D", &data];
         let how = ["-R", "-X", "stream", "--checkpoint=fast", "--no-sync"];
         run("pg_basebackup", &[&from[..], &how].concat());
@@ -81,17 +81,17 @@ impl Postgres {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
             self.port = listener.local_addr().expect("an address").port();
             drop(listener);
-            if self.control("start") {
+            if self.pg_ctl("start") {
                 return;
             }
         }
-        let log = std::fs::read_to_string(self.data().join("log")).unwrap_or_default();
+        let log = std::fs::read_to_string(self.data_dir().join("log")).unwrap_or_default();
         panic!("PostgreSQL does not start: {log}");
     }
 
     /// Runs `pg_ctl start` or `stop` and waits for it. Returns true on success.
-    pub(crate) fn control(&self, action: &str) -> bool {
-        let (data, home) = (self.data(), self.dir.path().display().to_string());
+    pub(crate) fn pg_ctl(&self, action: &str) -> bool {
+        let (data, home) = (self.data_dir(), self.dir.path().display().to_string());
         let options = format!(
             "-p {} -k {home} -c listen_addresses=127.0.0.1 -c fsync=off -c ssl=on -c shared_buffers=16MB \
              -c ssl_ca_file={home}/ca.crt -c ssl_cert_file={home}/server.crt -c ssl_key_file={home}/server.key -c autovacuum=off",
@@ -108,10 +108,10 @@ impl Postgres {
 
     /// Returns the server's log so far.
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.data().join("log")).expect("a log")
+        std::fs::read_to_string(self.data_dir().join("log")).expect("a log")
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
@@ -178,19 +178,19 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        self.control("stop");
+        self.pg_ctl("stop");
     }
 }
 
 /// Runs `sql` and returns its single value.
-pub(crate) async fn one(upstream: &mut UpstreamConnection, sql: &str) -> String {
+pub(crate) async fn query_one(upstream: &mut UpstreamConnection, sql: &str) -> String {
     let rows = upstream.query(sql).await.expect("an answer");
     let value = rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten();
     String::from_utf8(value.expect("a value")).expect("UTF-8")
 }
 
 /// PostgreSQL refuses to run as root: then it runs as the user postgres.
-fn account() -> Option<(u32, u32)> {
+fn postgres_uid_gid() -> Option<(u32, u32)> {
     if !rustix::process::geteuid().is_root() {
         return None;
     }
@@ -200,8 +200,8 @@ fn account() -> Option<(u32, u32)> {
     Some((numbers.next().expect("uid"), numbers.next().expect("gid")))
 }
 
-fn hand_over(path: &Path) {
-    if let Some((uid, gid)) = account() {
+fn chown_to_postgres(path: &Path) {
+    if let Some((uid, gid)) = postgres_uid_gid() {
         chown(path, Some(uid), Some(gid)).expect("ownership");
     }
 }
@@ -210,7 +210,7 @@ fn program(name: &str) -> Command {
     let mut command = Command::new(Path::new(PROGRAMS).join(name));
     command.current_dir("/").env("LC_ALL", "C.UTF-8");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    if let Some((uid, gid)) = account() {
+    if let Some((uid, gid)) = postgres_uid_gid() {
         command.uid(uid).gid(gid);
     }
     command

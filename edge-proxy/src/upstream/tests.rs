@@ -4,14 +4,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
-use super::testing::{PASSWORD, Postgres, one};
+use super::testing::{PASSWORD, Postgres, query_one};
 use super::*;
 
 async fn try_connect(database: &Database) -> Result<UpstreamConnection, ConnectError> {
     connect(database, &[], &ConnectLimits::default()).await
 }
 
-async fn fails(database: &Database) -> ConnectError {
+async fn connect_error(database: &Database) -> ConnectError {
     let error = try_connect(database).await.expect_err("a refusal");
     let said = format!("{error} {error:?}");
     assert!(!said.contains(PASSWORD) && !said.contains("wrong-secret"), "{said}");
@@ -27,16 +27,16 @@ fn with_tls(server: &Postgres, tls: UpstreamTls) -> Database {
 }
 
 #[tokio::test]
-async fn scram_lets_in_with_the_right_password_only() {
+async fn scram_login_requires_the_correct_password() {
     let server = Postgres::start();
     let startup = [("application_name".to_owned(), "writ \"x\"".to_owned())];
     let mut upstream =
         connect(&server.database(), &startup, &ConnectLimits::default()).await.expect("connected");
     assert_eq!(
-        one(&mut upstream, "SELECT current_setting('application_name')").await,
+        query_one(&mut upstream, "SELECT current_setting('application_name')").await,
         "writ \"x\""
     );
-    let process_id = one(&mut upstream, "SELECT pg_backend_pid()").await;
+    let process_id = query_one(&mut upstream, "SELECT pg_backend_pid()").await;
     assert_eq!(process_id, upstream.cancel_key.process_id.to_string());
     assert_eq!(upstream.cancel_key.secret.len(), 4);
     let known = |name: &str| upstream.parameters.iter().find(|(n, _)| n == name).map(|(_, v)| v);
@@ -47,32 +47,32 @@ async fn scram_lets_in_with_the_right_password_only() {
     let wrong = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(wrong.path(), "wrong-secret").expect("written");
     database.credential = CredentialRef::File(wrong.path().display().to_string());
-    let error = fails(&database).await;
+    let error = connect_error(&database).await;
     assert!(
         matches!(&error, ConnectError::AuthenticationRefused { reason, .. } if reason.contains("28P01")),
         "{error}"
     );
 
     database.credential = CredentialRef::File("/nonexistent/password".to_owned());
-    let error = fails(&database).await;
+    let error = connect_error(&database).await;
     assert!(
         matches!(&error, ConnectError::CredentialMissing { place, .. } if place == "file /nonexistent/password"),
         "{error}"
     );
     database.credential = CredentialRef::Variable("WRIT_CREDENTIAL_NO_SUCH".to_owned());
-    let error = fails(&database).await;
+    let error = connect_error(&database).await;
     assert!(error.to_string().contains("variable WRIT_CREDENTIAL_NO_SUCH is not set"), "{error}");
     database.credential = CredentialRef::None;
-    assert!(matches!(fails(&database).await, ConnectError::CredentialMissing { .. }));
+    assert!(matches!(connect_error(&database).await, ConnectError::CredentialMissing { .. }));
 
     database = server.database();
     database.dbname = "nowhere".to_owned();
-    let error = fails(&database).await;
+    let error = connect_error(&database).await;
     assert!(matches!(&error, ConnectError::Server(said) if said.sqlstate == "3D000"), "{error}");
 }
 
 #[tokio::test]
-async fn other_ways_in_are_as_the_server_asks() {
+async fn trust_and_md5_logins_work_and_cleartext_requires_verified_tls() {
     let server = Postgres::start();
     let mut admin = server.connect().await;
     let roles = format!(
@@ -90,7 +90,7 @@ async fn other_ways_in_are_as_the_server_asks() {
     let known = login("cleartext", UpstreamTls::VerifyFull);
     try_connect(&known).await.expect("clear text to a server that is known");
     for tls in [UpstreamTls::Disable, UpstreamTls::Require] {
-        let error = fails(&login("cleartext", tls)).await;
+        let error = connect_error(&login("cleartext", tls)).await;
         assert!(
             matches!(&error, ConnectError::AuthenticationRefused { reason, .. } if reason.contains("--tls verify-full")),
             "{tls:?}: {error}"
@@ -99,27 +99,27 @@ async fn other_ways_in_are_as_the_server_asks() {
 }
 
 #[tokio::test]
-async fn tls_is_checked_as_far_as_the_database_says() {
+async fn server_certificate_is_verified_according_to_the_tls_mode() {
     let server = Postgres::start();
     let in_tls = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     let database = with_tls(&server, UpstreamTls::VerifyFull);
     let mut upstream = try_connect(&database).await.expect("verified");
-    assert_eq!(one(&mut upstream, in_tls).await, "t");
+    assert_eq!(query_one(&mut upstream, in_tls).await, "t");
 
     let mut by_address = database.clone();
     by_address.host = "127.0.0.1".to_owned();
-    let error = fails(&by_address).await;
+    let error = connect_error(&by_address).await;
     assert!(matches!(error, ConnectError::Tls { .. }), "another name: {error}");
     by_address.tls = UpstreamTls::Require;
     let mut upstream = try_connect(&by_address).await.expect("not verified");
-    assert_eq!(one(&mut upstream, in_tls).await, "t");
+    assert_eq!(query_one(&mut upstream, in_tls).await, "t");
 
     let other = Postgres::start();
     let mut stranger = database.clone();
     stranger.tags.insert("tls_ca_file".to_owned(), other.ca_file());
-    assert!(matches!(fails(&stranger).await, ConnectError::Tls { .. }), "another issuer");
+    assert!(matches!(connect_error(&stranger).await, ConnectError::Tls { .. }), "another issuer");
     stranger.tags.insert("tls_ca_file".to_owned(), "/nonexistent/ca".to_owned());
-    let error = fails(&stranger).await;
+    let error = connect_error(&stranger).await;
     assert!(error.to_string().contains("/nonexistent/ca"), "{error}");
 }
 
@@ -136,17 +136,17 @@ async fn a_cancel_reaches_the_backend() {
             let active = format!(
                 "SELECT count(*) FROM pg_stat_activity WHERE pid = {id} AND query LIKE '%sleep%' AND state = 'active'"
             );
-            while one(&mut admin, &active).await != "1" {}
+            while query_one(&mut admin, &active).await != "1" {}
             cancel(&database, &key).await.expect("asked");
         };
         let (slept, ()) = tokio::join!(upstream.query("SELECT pg_sleep(60)"), canceller);
         assert!(matches!(slept, Err(QueryError::Server(e)) if e.sqlstate == "57014"));
-        assert_eq!(one(&mut upstream, "SELECT 1").await, "1");
+        assert_eq!(query_one(&mut upstream, "SELECT 1").await, "1");
     }
 }
 
 #[tokio::test]
-async fn queries_keep_rows_errors_and_parameters_apart() {
+async fn queries_return_rows_report_errors_and_track_parameter_status() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     let rows = upstream.query("SELECT 1, NULL; SELECT ''").await.expect("rows");
@@ -172,12 +172,14 @@ async fn queries_keep_rows_errors_and_parameters_apart() {
     assert!(!error.connection_is_usable(), "{error}");
 }
 
-/// The size of a [`liar`]'s read buffer, in bytes.
+/// The size of a [`scripted_server`]'s read buffer, in bytes.
 const LIAR_HEARS_BYTES: usize = 1_024;
 
 /// Starts a fake server that sends one piece of `script` after each read. Its task returns the
 /// bytes that it received.
-async fn liar(script: &'static [&'static [u8]]) -> (Database, tokio::task::JoinHandle<Vec<u8>>) {
+async fn scripted_server(
+    script: &'static [&'static [u8]],
+) -> (Database, tokio::task::JoinHandle<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let heard = tokio::spawn(async move {
@@ -200,23 +202,23 @@ async fn liar(script: &'static [&'static [u8]]) -> (Database, tokio::task::JoinH
 }
 
 #[tokio::test]
-async fn servers_that_lie_get_no_login() {
+async fn login_fails_if_the_server_skips_scram_refuses_tls_or_breaks_framing() {
     // SCRAM asked for, then "you are in" without the proof that the server knows the password.
     const SASL: &[u8] = b"R\0\0\0\x17\0\0\0\x0aSCRAM-SHA-256\0\0";
-    let (database, _) = liar(&[SASL, b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I"]).await;
-    assert!(matches!(fails(&database).await, ConnectError::Protocol(_)));
+    let (database, _) = scripted_server(&[SASL, b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I"]).await;
+    assert!(matches!(connect_error(&database).await, ConnectError::Protocol(_)));
     // A length of 2 GiB.
-    let (database, _) = liar(&[b"R\x7f\xff\xff\xff"]).await;
-    assert!(matches!(fails(&database).await, ConnectError::Protocol(_)));
+    let (database, _) = scripted_server(&[b"R\x7f\xff\xff\xff"]).await;
+    assert!(matches!(connect_error(&database).await, ConnectError::Protocol(_)));
     // TLS asked for, and none there: nothing but the request for it may leave the edge.
-    let (mut database, heard) = liar(&[b"N", b""]).await;
+    let (mut database, heard) = scripted_server(&[b"N", b""]).await;
     database.tls = UpstreamTls::Require;
-    assert!(matches!(fails(&database).await, ConnectError::Tls { .. }));
+    assert!(matches!(connect_error(&database).await, ConnectError::Tls { .. }));
     assert_eq!(heard.await.expect("heard").len(), 8);
 }
 
 /// Returns the script of a passwordless login whose BackendKeyData has a key of `length` bytes.
-fn greets_with_key(length: usize) -> &'static [&'static [u8]] {
+fn login_script_with_key(length: usize) -> &'static [&'static [u8]] {
     let size = u32::try_from(8 + length).expect("a length").to_be_bytes();
     let key = [b"R\0\0\0\x08\0\0\0\0K", &size[..], b"\0\0\0\x2a", &vec![7; length]].concat();
     let greeting = [&key[..], b"Z\0\0\0\x05I"].concat();
@@ -224,14 +226,14 @@ fn greets_with_key(length: usize) -> &'static [&'static [u8]] {
 }
 
 #[tokio::test]
-async fn startup_takes_cancel_keys_of_any_length_that_the_protocol_has() {
+async fn backend_cancel_keys_of_4_to_256_bytes_are_accepted() {
     for length in [4, 32, 255, 256] {
-        let (database, _) = liar(greets_with_key(length)).await;
+        let (database, _) = scripted_server(login_script_with_key(length)).await;
         let upstream = try_connect(&database).await.expect("connected");
         let key = &upstream.cancel_key;
         assert_eq!((key.process_id, key.secret.len()), (42, length));
         // It goes back as it came.
-        let (database, heard) = liar(&[b""]).await;
+        let (database, heard) = scripted_server(&[b""]).await;
         let server = database.servers().expect("one").remove(0);
         let key = CancelKey { server, ..upstream.cancel_key.clone() };
         cancel(&database, &key).await.expect("asked");
@@ -241,14 +243,14 @@ async fn startup_takes_cancel_keys_of_any_length_that_the_protocol_has() {
         assert_eq!(heard, expected);
     }
     for length in [0, 3, 257, 1_000] {
-        let (database, _) = liar(greets_with_key(length)).await;
-        let error = fails(&database).await;
+        let (database, _) = scripted_server(login_script_with_key(length)).await;
+        let error = connect_error(&database).await;
         assert!(matches!(&error, ConnectError::Protocol(_)), "{length}: {error}");
     }
 }
 
 #[tokio::test]
-async fn absent_and_silent_servers_are_told_apart() {
+async fn connect_distinguishes_unreachable_from_timed_out_servers() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let mut database = super::error::tests::database();
@@ -258,7 +260,7 @@ async fn absent_and_silent_servers_are_told_apart() {
     let error = connect(&database, &[], &limits).await.expect_err("silence");
     assert!(matches!(error, ConnectError::Timeout { .. }), "{error}");
     drop(listener);
-    let error = fails(&database).await;
+    let error = connect_error(&database).await;
     assert!(
         matches!(&error, ConnectError::Unreachable { address, .. } if *address == format!("127.0.0.1:{port}")),
         "{error}"
@@ -266,7 +268,7 @@ async fn absent_and_silent_servers_are_told_apart() {
 }
 
 #[test]
-fn startup_parameters_cannot_change_who_we_are() {
+fn startup_parameters_cannot_override_the_user_or_enable_replication() {
     let database = crate::upstream::error::tests::database();
     let extra = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let given = [extra("user", "root"), extra("replication", "true"), extra("TimeZone", "UTC")];
@@ -277,7 +279,7 @@ fn startup_parameters_cannot_change_who_we_are() {
 }
 
 /// Returns the port of the server that is chosen for these session attributes.
-async fn reached(database: &Database, attrs: SessionAttrs) -> Result<u16, ConnectError> {
+async fn chosen_port(database: &Database, attrs: SessionAttrs) -> Result<u16, ConnectError> {
     let database = Database { session_attrs: attrs, ..database.clone() };
     let upstream = try_connect(&database).await?;
     // The cancel request goes where the session is.
@@ -286,7 +288,7 @@ async fn reached(database: &Database, attrs: SessionAttrs) -> Result<u16, Connec
 }
 
 #[tokio::test]
-async fn of_several_servers_the_one_that_is_asked_for_is_taken() {
+async fn multi_host_connect_picks_the_server_matching_session_attrs() {
     let primary = Postgres::start();
     let standby = primary.standby();
     let nobody = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -303,22 +305,26 @@ async fn of_several_servers_the_one_that_is_asked_for_is_taken() {
         (SessionAttrs::Standby, standby.port),
         (SessionAttrs::PreferStandby, standby.port),
     ] {
-        assert_eq!(reached(&database, attrs).await.expect("a server"), expected, "{attrs}");
+        assert_eq!(chosen_port(&database, attrs).await.expect("a server"), expected, "{attrs}");
     }
     // A wrong password is wrong everywhere: the others are not bothered with it.
     let wrong =
         Database { credential: CredentialRef::File("/nonexistent".into()), ..database.clone() };
-    assert!(matches!(fails(&wrong).await, ConnectError::CredentialMissing { .. }));
+    assert!(matches!(connect_error(&wrong).await, ConnectError::CredentialMissing { .. }));
 
     // The primary goes: whom is there to write to?
-    assert!(primary.control("stop"));
-    let error = reached(&database, SessionAttrs::ReadWrite).await.expect_err("only the standby");
+    assert!(primary.pg_ctl("stop"));
+    let error =
+        chosen_port(&database, SessionAttrs::ReadWrite).await.expect_err("only the standby");
     let said = error.to_string();
     assert!(said.contains("is not read-write") && said.contains("cannot be reached"), "{said}");
     let mut admin = standby.connect().await;
-    assert_eq!(one(&mut admin, "SELECT pg_promote()").await, "t");
-    assert_eq!(reached(&database, SessionAttrs::ReadWrite).await.expect("promoted"), standby.port);
-    let none_left = reached(&database, SessionAttrs::PreferStandby).await;
+    assert_eq!(query_one(&mut admin, "SELECT pg_promote()").await, "t");
+    assert_eq!(
+        chosen_port(&database, SessionAttrs::ReadWrite).await.expect("promoted"),
+        standby.port
+    );
+    let none_left = chosen_port(&database, SessionAttrs::PreferStandby).await;
     assert_eq!(none_left.expect("any will do"), standby.port);
 }
 
@@ -331,7 +337,7 @@ async fn a_read_only_session_does_not_make_its_server_count_as_read_only() {
         connect(&database, &startup, &ConnectLimits::default()).await
     };
     let mut reader = session(SessionAttrs::ReadWrite, "on").await.expect("a writable server");
-    assert_eq!(one(&mut reader, "SHOW transaction_read_only").await, "on");
+    assert_eq!(query_one(&mut reader, "SHOW transaction_read_only").await, "on");
     let unsuitable = |result| matches!(result, Err(ConnectError::Unsuitable { .. }));
     assert!(unsuitable(session(SessionAttrs::ReadOnly, "on").await));
 

@@ -30,14 +30,14 @@ const CA_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Sends an SSLRequest on a new connection and performs the TLS handshake.
-pub(super) async fn start(
+pub(super) async fn negotiate(
     target: ConnectTarget<'_>,
     mut tcp: TcpStream,
     used: Option<&mut UsedCredentials>,
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
     let database = target.database;
     let failed = |reason: String| ConnectError::Tls { address: address(database), reason };
-    let config = config(target, used).await.map_err(failed)?;
+    let config = build_client_config(target, used).await.map_err(failed)?;
     let name = ServerName::try_from(database.host.clone())
         .map_err(|_| failed("the host is neither a DNS name nor an address".to_owned()))?;
     tcp.write_all(&SSL_REQUEST).await.map_err(|e| failed(e.to_string()))?;
@@ -59,7 +59,7 @@ pub(super) async fn start(
     })
 }
 
-async fn config(
+async fn build_client_config(
     target: ConnectTarget<'_>,
     used: Option<&mut UsedCredentials>,
 ) -> Result<ClientConfig, String> {
@@ -72,9 +72,12 @@ async fn config(
         .map_err(|error| error.to_string())?;
     let checks_name = database.tls == UpstreamTls::VerifyFull;
     let issuers = match database.tags.get(CA_FILE_TAG) {
-        Some(file) => TrustedIssuers::Private(roots(file).await?),
+        Some(file) => TrustedIssuers::Private(load_root_certificates(file).await?),
         None if checks_name => TrustedIssuers::System(
-            roots(std::env::var("SSL_CERT_FILE").as_deref().unwrap_or(SYSTEM_CA_FILE)).await?,
+            load_root_certificates(
+                std::env::var("SSL_CERT_FILE").as_deref().unwrap_or(SYSTEM_CA_FILE),
+            )
+            .await?,
         ),
         None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
         None => return Err(CA_FILE_NEXT.to_owned()),
@@ -88,7 +91,7 @@ async fn config(
     let Some(shown) = &database.client_certificate else {
         return Ok(builder.with_no_client_auth());
     };
-    let (chain, key) = client_certificate(credentials, shown, used).await?;
+    let (chain, key) = load_client_certificate(credentials, shown, used).await?;
     builder.with_client_auth_cert(chain, key).map_err(|error| {
         format!(
             "{} and {} are not a matching certificate and key ({error}); replace both files",
@@ -99,7 +102,7 @@ async fn config(
 
 /// Reads the client certificate and key. They are read for each connection, so renewing them only
 /// requires replacing the files.
-async fn client_certificate(
+async fn load_client_certificate(
     credentials: &CredentialSources,
     shown: &ClientCertificate,
     used: Option<&mut UsedCredentials>,
@@ -107,7 +110,10 @@ async fn client_certificate(
     let ClientCertificate { certificate_file, key_file } = shown;
     let next = "set the database's client certificate to PEM files on the edge's machine";
     let read = async |file: &String| {
-        credentials.read(file).await.map_err(|reason| format!("{file} {reason}; {next}"))
+        credentials
+            .read_credential_file(file)
+            .await
+            .map_err(|reason| format!("{file} {reason}; {next}"))
     };
     let pem = read(certificate_file).await?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
@@ -121,7 +127,7 @@ async fn client_certificate(
     Ok((chain, key))
 }
 
-async fn roots(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+async fn load_root_certificates(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let mut pem = Vec::new();
     let read = async {
         tokio::fs::File::open(file).await?.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem).await
@@ -135,15 +141,15 @@ async fn roots(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
 }
 
 /// Returns the channel binding data of the server's certificate.
-pub(super) fn server_end_point(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
+pub(super) fn server_channel_binding(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
     let (_, session) = stream.get_ref();
-    end_point(session.peer_certificates()?.first()?)
+    channel_binding_hash(session.peer_certificates()?.first()?)
 }
 
 /// Returns the `tls-server-end-point` channel binding (RFC 5929): the certificate's hash under its
 /// signature's hash algorithm, with SHA-256 replacing MD5 and SHA-1. Returns `None` if the
 /// signature algorithm has no single hash.
-pub(crate) fn end_point(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+pub(crate) fn channel_binding_hash(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     // md5, sha1 and sha256 with RSA or ECDSA; then sha384; then sha512.
     match parsed.signature_algorithm.algorithm.to_id_string().as_str() {

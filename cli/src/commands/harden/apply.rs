@@ -153,7 +153,7 @@ async fn create_roles(
     let credentials =
         CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
             .map_err(Failure::usage)?;
-    role_setup::apply(&connecting, &credentials, script, &logins).await.map_err(|error| match error {
+    role_setup::set_up_roles(&connecting, &credentials, script, &logins).await.map_err(|error| match error {
         RoleSetupError::NotPermitted(said) => Failure::other(format!(
             "{} may not set up the roles: {said}. Name a role that may create roles and owns the tables: \
              WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",

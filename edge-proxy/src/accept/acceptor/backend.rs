@@ -10,7 +10,7 @@ use writ_model::config::LoginKind;
 
 use crate::database::registry::DatabaseHandle;
 use crate::database::session_connection::{
-    LOGIN, ROLE, cannot_log_in, connect, no_connection, not_acting,
+    LOGIN, ROLE, assume_role_refusal, connect, login_failed_refusal, pool_acquire_refusal,
 };
 use crate::mask_key::MaskKey;
 use crate::refusal::ClientRefusal;
@@ -21,7 +21,7 @@ use crate::upstream::pool::ServerGreeting;
 
 /// Returns the startup parameters that depend on the session's principal: its role and the masking
 /// settings.
-pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
+pub(super) fn principal_parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
     if gate.deployment().is_some() {
         // It could read the key, which also masks other databases.
         return Vec::new();
@@ -34,12 +34,12 @@ pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, 
         return without_key.chain([(LOGIN.to_owned(), login)]).collect();
     }
     let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
-    mask_key.parameters(gate.hides_values()).chain(role).collect()
+    mask_key.startup_parameters(gate.hides_values()).chain(role).collect()
 }
 
 /// Checks that the server reports the expected role, in case an intermediary dropped or changed the
 /// parameter.
-pub(super) fn acts_as(
+pub(super) fn verify_role(
     gate: &PolicyGate,
     database_role: &str,
     served: &DatabaseHandle,
@@ -47,11 +47,15 @@ pub(super) fn acts_as(
     let database = served.database();
     match (gate.role(), database.limited_login(gate.login())) {
         (Some(role), _) if role != database_role => {
-            Err(not_acting(database.name.as_str(), "the server reports a different role"))
+            Err(assume_role_refusal(database.name.as_str(), "the server reports a different role"))
         }
-        (_, Some(login)) if !database.with_login(login).logs_in_as(database_role) => Err(
-            cannot_log_in(served, gate.login(), &format!("the session has role {database_role}")),
-        ),
+        (_, Some(login)) if !database.with_login(login).logs_in_as(database_role) => {
+            Err(login_failed_refusal(
+                served,
+                gate.login(),
+                &format!("the session has role {database_role}"),
+            ))
+        }
         _ => Ok(()),
     }
 }
@@ -63,7 +67,7 @@ pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(Str
 
 /// Opens the session's own database connection or, with transaction pooling, gets its pool key and
 /// greeting.
-pub(super) async fn link(
+pub(super) async fn open_upstream_link(
     served: &Arc<DatabaseHandle>,
     (principal, is_pooled): (&PrincipalId, bool),
     parameters: Vec<(String, String)>,
@@ -75,14 +79,14 @@ pub(super) async fn link(
         let side = BufferedPeer::new(stream, leftover);
         return Ok((UpstreamLink::Own { side, cancel_key }, greeting));
     };
-    let key = pool.key(principal, parameters);
-    let greeting = match pool.greeting(&key) {
+    let key = pool.intern_key(principal, parameters);
+    let greeting = match pool.cached_greeting(&key) {
         Some(greeting) => greeting,
         None => {
             let leased = pool.acquire(&key, || connect(served, key.parameters())).await;
-            let leased = leased.map_err(|error| no_connection(served, error))?;
+            let leased = leased.map_err(|error| pool_acquire_refusal(served, error))?;
             let greeting = leased.pooled.greeting.clone();
-            pool.put(&key, leased);
+            pool.release(&key, leased);
             greeting
         }
     };

@@ -19,8 +19,10 @@ use writ_model::SessionChannel;
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self};
 
-use crate::accept::authentication::{Authenticator, asks_for_certificates};
-use crate::accept::handshake::{HandshakeOutcome, open, part, turn_away};
+use crate::accept::authentication::{Authenticator, accepts_certificates};
+use crate::accept::handshake::{
+    HandshakeOutcome, close_gracefully, close_with_error, run_handshake,
+};
 use crate::accept::startup_parameters::ClientParameters;
 use crate::accept::tls;
 use crate::limits::LimitKind;
@@ -74,75 +76,84 @@ struct AdmittedClient {
 
 impl ClientAcceptor {
     /// Serves one connection until it closes.
-    pub async fn receive(self: Arc<Self>, mut tcp: TcpStream, address: SocketAddr) {
-        let mut login = LoginTrace::begin(self.login.shared.journal.telemetry(), address);
+    pub async fn serve_connection(self: Arc<Self>, mut tcp: TcpStream, address: SocketAddr) {
+        let mut login = LoginTrace::begin(self.login.services.journal.telemetry(), address);
         let _ = tcp.set_nodelay(true);
         // Use keepalive as PostgreSQL does. It stops the network from dropping idle connections,
         // and releases the locks of dead clients.
         let keepalive =
             TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
         let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
-        let Ok(opens) = Arc::clone(&self.login.openings).try_acquire_owned() else {
-            return self
-                .not_a_client(address, "too many connections have not sent a startup message");
+        let Ok(opens) = Arc::clone(&self.login.handshake_permits).try_acquire_owned() else {
+            return self.log_invalid_client(
+                address,
+                "too many connections have not sent a startup message",
+            );
         };
-        let ((acceptor, bound_to), proxies) = (self.handshake(), &self.transport.proxies);
+        let ((acceptor, bound_to), proxies) = (self.tls_acceptor(), &self.transport.proxies);
         let opening = Box::pin(async move {
-            let client =
-                super::proxy_protocol::client(proxies, &mut tcp, address).await?.map_err(Box::new);
-            open(tcp, &acceptor).await.map(|outcome| (outcome, client))
+            let client = super::proxy_protocol::read_client_address(proxies, &mut tcp, address)
+                .await?
+                .map_err(Box::new);
+            run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client))
         });
         let opening = tokio::time::timeout(self.login.limits.login_timeout(), opening).await;
         drop(opens);
         match opening {
             Ok(Ok((HandshakeOutcome::Session(mut stream, startup), Err(refusal)))) => {
-                Box::pin(self.turn_away(&mut stream, &startup, address, *refusal)).await;
+                Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal)).await;
             }
             Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
-                login.step(LoginTraceStep::Tls);
-                let (channel, session) = (SessionChannel::Postgres, (self.login.session_id)());
+                login.finish_step(LoginTraceStep::Tls);
+                let (channel, session) = (SessionChannel::Postgres, (self.login.new_session_id)());
                 let origin = ClientOrigin { address, is_tls: stream.is_tls(), channel, session };
-                self.session(stream, startup, Box::new((origin, bound_to)), login).await;
+                self.run_session(stream, startup, Box::new((origin, bound_to)), login).await;
             }
             Ok(Ok((HandshakeOutcome::Cancel(stream, request), client))) => {
-                self.cancel(&request, client.unwrap_or(address)).await;
-                part(stream).await;
+                self.handle_cancel(&request, client.unwrap_or(address)).await;
+                close_gracefully(stream).await;
             }
-            Ok(Ok((HandshakeOutcome::Nothing(reason), _))) => self.not_a_client(address, &reason),
-            Ok(Err(error)) => self.not_a_client(address, &error.to_string()),
-            Err(_) => self.not_a_client(address, "timed out waiting for the startup message"),
+            Ok(Ok((HandshakeOutcome::Nothing(reason), _))) => {
+                self.log_invalid_client(address, &reason)
+            }
+            Ok(Err(error)) => self.log_invalid_client(address, &error.to_string()),
+            Err(_) => self.log_invalid_client(address, "timed out waiting for the startup message"),
         }
     }
 
     /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
-    fn handshake(&self) -> (TlsAcceptor, scram::ChannelBindingData) {
+    fn tls_acceptor(&self) -> (TlsAcceptor, scram::ChannelBindingData) {
         let tls = self.tls.current();
-        let asks = asks_for_certificates(self.login.databases.config().as_deref());
-        (tls.acceptor(asks).clone(), tls.link.clone())
+        let asks = accepts_certificates(self.login.databases.config().as_deref());
+        (tls.acceptor(asks).clone(), tls.channel_binding.clone())
     }
 
     /// Handles a cancel request. As in PostgreSQL, the connection stays open until the request has
     /// been delivered. A client that waits for the close knows that its next statement will not be
     /// cancelled.
-    async fn cancel(&self, request: &CancelRequest, address: SocketAddr) {
-        let now = (self.login.shared.clock)();
-        let heard = self.login.limits.hears_cancel(address.ip(), now);
+    async fn handle_cancel(&self, request: &CancelRequest, address: SocketAddr) {
+        let now = (self.login.services.clock)();
+        let heard = self.login.limits.accepts_cancel(address.ip(), now);
         let outcome =
             if heard { self.cancels.cancel(request).await } else { CancelRequestOutcome::TooMany };
         match outcome {
             CancelRequestOutcome::Reached => {}
-            CancelRequestOutcome::InVain => self.login.limits.note_vain_cancel(address.ip(), now),
-            CancelRequestOutcome::TooMany => self.login.shared.metrics.limited(LimitKind::Cancels),
+            CancelRequestOutcome::InVain => {
+                self.login.limits.record_invalid_cancel(address.ip(), now)
+            }
+            CancelRequestOutcome::TooMany => {
+                self.login.services.metrics.count_limit_refusal(LimitKind::Cancels)
+            }
         }
     }
 
-    fn not_a_client(&self, address: SocketAddr, reason: &str) {
-        self.login.shared.metrics.connections_refused.add(1);
+    fn log_invalid_client(&self, address: SocketAddr, reason: &str) {
+        self.login.services.metrics.connections_refused.add(1);
         tracing::debug!(%address, reason, "not a PostgreSQL client");
     }
 
     /// Logs a client in, and runs its session.
-    pub(crate) async fn session(
+    pub(crate) async fn run_session(
         self: Arc<Self>,
         stream: ClientStream,
         startup: StartupMessage,
@@ -171,16 +182,16 @@ impl ClientAcceptor {
         let AdmittedClient { gate, login: admitted, link, main_login, greeting: greeted, profile } =
             admitted;
         let terms = gate.session_terms();
-        let greeting = greeting::greeting(
+        let greeting = greeting::encode_greeting(
             &greeted.parameters,
-            entered.place.process_id,
-            &entered.key,
+            entered.registration.process_id,
+            &entered.cancel_key,
             &terms.notices,
         );
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
         }
-        let (served, rate) = (Arc::clone(&admitted.served), admitted.slot.rate());
+        let (served, rate) = (Arc::clone(&admitted.database), admitted.slot.rate_limiter());
         let terms = (&terms, gate.state().config.epoch);
         let (recorded, supervisor) =
             self.login.open((admitted, entered), &profile, terms, origin.0.is_tls, &mut login);
@@ -193,9 +204,12 @@ impl ClientAcceptor {
         writ_edge_postgres::login_change::begin(&mut core, login_kind);
         core.set_rate(rate);
         if let Ok(asked) = ClientParameters::read(&startup) {
-            asked.meaningful().for_each(|(name, value)| core.note_begun_otherwise(name, value));
+            asked
+                .semantic_settings()
+                .for_each(|(name, value)| core.note_begun_otherwise(name, value));
         }
-        let parts = SessionTaskParts { session: core, client: stream, link, main_login, served };
+        let parts =
+            SessionTaskParts { session: core, client: stream, link, main_login, database: served };
         Some((SessionTask::new(parts, supervisor), recorded))
     }
 
@@ -207,20 +221,20 @@ impl ClientAcceptor {
         origin: &BoundOrigin,
         login: &mut LoginTrace,
     ) -> Option<(AdmittedClient, RegisteredSession)> {
-        let admitted = self.admit(stream, startup, origin, login).await;
+        let admitted = self.admit_client(stream, startup, origin, login).await;
         match admitted.and_then(|it| {
             Ok((self.login.register(&it.login, &it.profile, startup.cancel_key_bytes())?, it))
         }) {
             Ok((entered, admitted)) => Some((admitted, entered)),
             Err(refused) => {
-                login.refused(refused.code, origin.0.is_tls);
-                self.turn_away(stream, startup, origin.0.address, refused).await;
+                login.finish_refused(refused.code, origin.0.is_tls);
+                self.refuse_client(stream, startup, origin.0.address, refused).await;
                 None
             }
         }
     }
 
-    async fn turn_away(
+    async fn refuse_client(
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
@@ -228,14 +242,16 @@ impl ClientAcceptor {
         refused: ClientRefusal,
     ) {
         let message = DiagnosticMessage::fatal(refused.code, &refused.reason, &refused.hint);
-        let _ =
-            tokio::time::timeout(self.login.limits.login_timeout(), turn_away(stream, &message))
-                .await;
+        let _ = tokio::time::timeout(
+            self.login.limits.login_timeout(),
+            close_with_error(stream, &message),
+        )
+        .await;
         let names = ["user", "database"].map(|it| startup.get(it).unwrap_or_default().to_owned());
         self.login.record_refusal(address, names, refused);
     }
 
-    async fn admit(
+    async fn admit_client(
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
@@ -243,22 +259,22 @@ impl ClientAcceptor {
         login: &mut LoginTrace,
     ) -> Result<AdmittedClient, ClientRefusal> {
         if matches!(stream, ClientStream::Plain(_)) && !self.transport.plaintext {
-            return Err(tls_only());
+            return Err(tls_required_refusal());
         }
         let reserved = self.login.reserve()?;
         let newest = || self.login.databases.config();
         let from = (origin.address.ip(), bound_to);
         let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
-        login.step(LoginTraceStep::Authentication);
+        login.finish_step(LoginTraceStep::Authentication);
         let principal = proven.principal().clone();
         let database = startup.get("database").or(startup.get("user")).unwrap_or_default();
         let admitted = self.login.admit(reserved, proven, database, origin.channel).await?;
         let (proven, served, asked) =
-            (&admitted.proven, &admitted.served, ClientParameters::read(startup)?);
+            (&admitted.identity, &admitted.database, ClientParameters::read(startup)?);
         let application = asked.application_name();
         let facts = (&principal, proven.authentication(), proven.delegation());
         let client = connecting_client(facts, (origin.address, origin.channel), &application);
-        let now = (self.login.shared.clock)();
+        let now = (self.login.services.clock)();
         let current: Arc<dyn DatabaseStateSource> =
             Arc::clone(served) as Arc<dyn DatabaseStateSource>;
         let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now).map_err(
@@ -270,32 +286,33 @@ impl ClientAcceptor {
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = (!is_pooled).then_some(&session);
         let label = served.database().label.label_for(&principal, own);
-        let own_path = asked.names_path();
-        let mut parameters = asked.upstream(&principal, own, label.as_ref(), gate.is_read_only());
-        parameters.extend(backend::parameters(&gate, &self.mask_key));
+        let own_path = asked.sets_search_path();
+        let mut parameters =
+            asked.into_upstream(&principal, own, label.as_ref(), gate.is_read_only());
+        parameters.extend(backend::principal_parameters(&gate, &self.mask_key));
         let main_login = (gate.login() == LoginKind::Writer)
             .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
-        gate.set_own_sessions(self.login.sessions.of(principal.clone()));
+        gate.set_own_sessions(self.login.sessions.ownership_predicate(principal.clone()));
         gate.set_label(label);
         let (link, greeting) = tokio::select! {
             biased;
-            linked = backend::link(served, (&principal, is_pooled), parameters) => linked?,
-            () = stream.closed() => return Err(went_away()),
+            linked = backend::open_upstream_link(served, (&principal, is_pooled), parameters) => linked?,
+            () = stream.wait_closed() => return Err(client_gone_refusal()),
         };
         if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
             deployment.add_backend(cancel_key.process_id);
-            gate.collect_columns(Arc::clone(&deployment.used));
+            gate.collect_columns(Arc::clone(&deployment.used_columns));
         }
-        login.step(LoginTraceStep::Connection);
+        login.finish_step(LoginTraceStep::Connection);
         let database_role = greeting.names.role.clone();
-        backend::acts_as(&gate, &database_role, served)?;
+        backend::verify_role(&gate, &database_role, served)?;
         gate.begin(&greeting.names, own_path);
         let profile = admitted.profile(origin, gate.actor(), application, database_role);
         Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile })
     }
 }
 
-fn tls_only() -> ClientRefusal {
+fn tls_required_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::AUTHENTICATION,
         "this edge requires TLS",
@@ -303,7 +320,7 @@ fn tls_only() -> ClientRefusal {
     )
 }
 
-fn went_away() -> ClientRefusal {
+fn client_gone_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::CONNECTION_FAILURE,
         "the client disconnected while waiting for a database connection",

@@ -25,8 +25,8 @@ use writ_node::Clock;
 use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
 
 use crate::identity::verified::{PresentedCredential, VerifiedIdentity};
-use crate::identity::{CurrentConfigFn, client_certificates, logins};
-use crate::refusal::{ClientRefusal, no_configuration};
+use crate::identity::{CurrentConfigFn, client_certificates, login_options};
+use crate::refusal::{ClientRefusal, no_config_refusal};
 use crate::stream::ClientStream;
 use crate::telemetry::metrics::EdgeMetrics;
 
@@ -51,10 +51,10 @@ pub struct Authenticator {
     clock: Clock,
     random: RandomFill,
     metrics: Arc<EdgeMetrics>,
-    attempts: Mutex<LoginThrottle>,
+    throttle: Mutex<LoginThrottle>,
     /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
     /// has a password, when comparing edges reveals nothing.
-    mock_salts: Secret<[u8; KEY_BYTES]>,
+    mock_salt_key: Secret<[u8; KEY_BYTES]>,
     /// An MCP client presents its token with every request.
     signatures: SignatureCache,
     /// The time that a client has to authenticate.
@@ -66,20 +66,20 @@ type RandomFill = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// The authentication exchange with one client.
 struct AuthExchange<'a> {
-    by: &'a Authenticator,
+    authenticator: &'a Authenticator,
     stream: &'a mut ClientStream,
     /// The `user` startup parameter.
     user: &'a str,
-    newest: CurrentConfigFn<'a>,
+    current_config: CurrentConfigFn<'a>,
     /// The connection's channel binding data.
-    link: &'a ChannelBindingData,
+    channel_binding: &'a ChannelBindingData,
     /// The client's IP address.
     address: IpAddr,
 }
 
 /// Returns true if the environment accepts client certificates.
-pub(crate) fn asks_for_certificates(config: Option<&EdgeConfig>) -> bool {
-    config.and_then(logins).is_some_and(|logins| logins.certificates.is_some())
+pub(crate) fn accepts_certificates(config: Option<&EdgeConfig>) -> bool {
+    config.and_then(login_options).is_some_and(|logins| logins.certificates.is_some())
 }
 
 impl Authenticator {
@@ -104,8 +104,8 @@ impl Authenticator {
             clock,
             random,
             metrics,
-            attempts,
-            mock_salts,
+            throttle: attempts,
+            mock_salt_key: mock_salts,
             signatures: SignatureCache::default(),
             timeout,
         }
@@ -134,7 +134,14 @@ impl Authenticator {
     ) -> Result<VerifiedIdentity, ClientRefusal> {
         let user = startup.get("user").unwrap_or_default();
         let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
-        let mut login = AuthExchange { by: self, stream, user, newest, link, address };
+        let mut login = AuthExchange {
+            authenticator: self,
+            stream,
+            user,
+            current_config: newest,
+            channel_binding: link,
+            address,
+        };
         tokio::time::timeout(self.timeout, login.run()).await.unwrap_or_else(|_| {
             Err(ClientRefusal::new(
                 sqlstate::AUTHENTICATION,
@@ -147,58 +154,64 @@ impl Authenticator {
 
 impl AuthExchange<'_> {
     async fn run(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {
-        if let Some(shown) = self.certificate()? {
+        if let Some(shown) = self.try_certificate_login()? {
             return Ok(VerifiedIdentity::new(shown, LoginMethod::Certificate));
         }
-        let ask = AuthenticationRequest::of(self.user, self.link, self.issuer()?.is_some());
+        let ask = AuthenticationRequest::of(
+            self.user,
+            self.channel_binding,
+            self.oauth_issuer()?.is_some(),
+        );
         self.send(&ask.message()).await?;
         let proven = match &ask {
-            AuthenticationRequest::Token => self.token().await?,
-            AuthenticationRequest::Sasl(offered) => self.sasl(offered).await?,
+            AuthenticationRequest::Token => self.authenticate_token().await?,
+            AuthenticationRequest::Sasl(offered) => self.authenticate_sasl(offered).await?,
         };
         // Reset the failure count only here. Another principal's valid token must not reset it for
         // this user name.
-        let now = (self.by.clock)();
-        self.by.attempts.lock().succeeded(self.user, self.address, now);
+        let now = (self.authenticator.clock)();
+        self.authenticator.throttle.lock().succeeded(self.user, self.address, now);
         Ok(proven)
     }
 
     fn config(&self) -> Result<Arc<EdgeConfig>, ClientRefusal> {
-        (self.newest)().ok_or_else(no_configuration)
+        (self.current_config)().ok_or_else(no_config_refusal)
     }
 
     /// Authenticates by client certificate. Returns `None` if the client sent none or the
     /// environment accepts none. An invalid certificate is an error: there is no fallback to
     /// another method.
-    fn certificate(&self) -> Result<Option<PresentedCredential>, ClientRefusal> {
+    fn try_certificate_login(&self) -> Result<Option<PresentedCredential>, ClientRefusal> {
         let config = self.config()?;
-        let rule = logins(&config).and_then(|logins| logins.certificates.as_ref());
-        let (Some(rule), Some(shown)) = (rule, client_certificates::presented(self.stream)) else {
+        let rule = login_options(&config).and_then(|logins| logins.certificates.as_ref());
+        let (Some(rule), Some(shown)) = (rule, client_certificates::presented_chain(self.stream))
+        else {
             return Ok(None);
         };
-        let now = (self.by.clock)();
-        let principal = client_certificates::proven(shown, rule, &config, self.user, now)?;
-        let actor = config.actor(&principal).map_err(may_not_act)?;
+        let now = (self.authenticator.clock)();
+        let principal =
+            client_certificates::verify_principal(shown, rule, &config, self.user, now)?;
+        let actor = config.actor(&principal).map_err(inactive_actor_refusal)?;
         Ok(Some(PresentedCredential::Certificate(actor, shown.to_vec(), now)))
     }
 
     /// Returns the OAuth issuer, if one is configured and the connection uses TLS.
-    fn issuer(&self) -> Result<Option<OauthIssuer>, ClientRefusal> {
+    fn oauth_issuer(&self) -> Result<Option<OauthIssuer>, ClientRefusal> {
         let config = self.config()?;
-        let issuer = logins(&config).and_then(|logins| logins.oauth.clone());
+        let issuer = login_options(&config).and_then(|logins| logins.oauth.clone());
         Ok(issuer.filter(|_| self.stream.is_tls()))
     }
 
     /// Verifies a token. Every login with a token goes through this function.
-    async fn verified(
+    async fn verify_token(
         &self,
         token: &Secret<String>,
     ) -> Result<Result<VerifiedToken, TokenError>, ClientRefusal> {
-        let verified = self.by.verify_token(&*self.config()?, token.expose());
+        let verified = self.authenticator.verify_token(&*self.config()?, token.expose());
         // A correctly signed token is not a guess, so its other errors do not count as failures.
         if let Err(TokenError::Malformed | TokenError::Signature) = verified {
-            self.heard(LoginFailureKind::Token).await?;
-            self.failed(LoginFailureKind::Token);
+            self.throttle_login(LoginFailureKind::Token).await?;
+            self.record_failure(LoginFailureKind::Token);
         }
         Ok(verified)
     }
@@ -207,9 +220,14 @@ impl AuthExchange<'_> {
     ///
     /// Call it right before verifying a password, so that few concurrent attempts are verified before the first failures are
     /// counted. A token cannot be guessed, so call it only for an invalid one.
-    async fn heard(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
-        let verdict =
-            || self.by.attempts.lock().verdict(self.user, self.address, (self.by.clock)());
+    async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
+        let verdict = || {
+            self.authenticator.throttle.lock().verdict(
+                self.user,
+                self.address,
+                (self.authenticator.clock)(),
+            )
+        };
         let is_token = kind == LoginFailureKind::Token;
         if !is_token && matches!(verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_))
         {
@@ -223,7 +241,7 @@ impl AuthExchange<'_> {
                 return Ok(());
             }
         };
-        self.by.metrics.logins_limited.add(1);
+        self.authenticator.metrics.logins_limited.add(1);
         Err(ClientRefusal::new(
             sqlstate::AUTHENTICATION,
             "too many logins failed from this address",
@@ -231,34 +249,34 @@ impl AuthExchange<'_> {
         ))
     }
 
-    fn failed(&self, what: LoginFailureKind) {
-        let now = (self.by.clock)();
-        self.by.metrics.logins_failed.add(1);
-        self.by.attempts.lock().failed(what, self.user, self.address, now);
+    fn record_failure(&self, what: LoginFailureKind) {
+        let now = (self.authenticator.clock)();
+        self.authenticator.metrics.logins_failed.add(1);
+        self.authenticator.throttle.lock().failed(what, self.user, self.address, now);
     }
 
-    fn is_called(&self, principal: &PrincipalId) -> bool {
+    fn user_matches(&self, principal: &PrincipalId) -> bool {
         self.user == principal.name() || self.user == principal.to_string()
     }
 
-    async fn token(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {
-        let Some(token) = self.password().await? else {
+    async fn authenticate_token(&mut self) -> Result<VerifiedIdentity, ClientRefusal> {
+        let Some(token) = self.read_password().await? else {
             return Err(ClientRefusal::new(
                 sqlstate::BAD_PASSWORD,
                 "no token was supplied as the password",
                 "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into PGPASSWORD",
             ));
         };
-        let token = self.verified(&token).await?.map_err(|e| {
+        let token = self.verify_token(&token).await?.map_err(|e| {
             if let TokenError::Actor(error) = e {
-                return may_not_act(error);
+                return inactive_actor_refusal(error);
             }
             let hint =
                 "then connect again; with a service's password, connect with user=service:NAME";
             ClientRefusal::new(sqlstate::BAD_PASSWORD, e.to_string(), hint)
         })?;
         let principal = token.principal();
-        if !self.is_called(principal) {
+        if !self.user_matches(principal) {
             return Err(ClientRefusal::new(
                 sqlstate::AUTHENTICATION,
                 format!("the token belongs to {principal}, not to {:?}", self.user),
@@ -268,8 +286,11 @@ impl AuthExchange<'_> {
         Ok(VerifiedIdentity::new(PresentedCredential::Token(token.into()), LoginMethod::Token))
     }
 
-    async fn sasl(&mut self, offered: &[&'static str]) -> Result<VerifiedIdentity, ClientRefusal> {
-        let body = self.response().await?;
+    async fn authenticate_sasl(
+        &mut self,
+        offered: &[&'static str],
+    ) -> Result<VerifiedIdentity, ClientRefusal> {
+        let body = self.read_sasl_response().await?;
         let SaslInitial { mechanism, response: first } = SaslInitial::read(body.expose())?;
         let method = login::chosen(offered, mechanism).ok_or_else(|| {
             ClientRefusal::new(
@@ -280,76 +301,84 @@ impl AuthExchange<'_> {
         })?;
         let shown = match method {
             LoginMethod::OauthBearer => {
-                PresentedCredential::Token(self.bearer(first).await?.into())
+                PresentedCredential::Token(self.authenticate_bearer(first).await?.into())
             }
-            _ => PresentedCredential::Password(self.scram(mechanism, first).await?),
+            _ => PresentedCredential::Password(self.authenticate_scram(mechanism, first).await?),
         };
         Ok(VerifiedIdentity::new(shown, method))
     }
 
     /// Returns the SCRAM verifier for the user name, or a mock verifier if the user has no
     /// password.
-    fn verifier(&self) -> Result<ScramVerifier, ClientRefusal> {
+    fn scram_verifier(&self) -> Result<ScramVerifier, ClientRefusal> {
         let config = self.config()?;
         let known = self.user.parse::<PrincipalId>().ok();
         let passwords = known.and_then(|id| config.passwords.get(&id));
-        let mock_salts = config.mock_salts.as_ref().unwrap_or(&self.by.mock_salts);
+        let mock_salts = config.mock_salts.as_ref().unwrap_or(&self.authenticator.mock_salt_key);
         Ok(match passwords.filter(|passwords| !passwords.keys.is_empty()) {
             Some(passwords) => ScramVerifier::of(passwords),
             None => ScramVerifier::mock(mock_salts, self.user),
         })
     }
 
-    async fn scram(&mut self, mechanism: &str, first: &[u8]) -> Result<Actor, ClientRefusal> {
+    async fn authenticate_scram(
+        &mut self,
+        mechanism: &str,
+        first: &[u8],
+    ) -> Result<Actor, ClientRefusal> {
         let mut nonce = [0; NONCE_BYTES];
-        (self.by.random)(&mut nonce);
-        let exchange = ExpectClientFirst::new(&self.verifier()?, self.link.clone(), &nonce);
+        (self.authenticator.random)(&mut nonce);
+        let exchange =
+            ExpectClientFirst::new(&self.scram_verifier()?, self.channel_binding.clone(), &nonce);
         let (exchange, challenge) = exchange.first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
-        let last = self.response().await?;
-        self.heard(LoginFailureKind::Password).await?;
-        let proven = exchange.last(&self.verifier()?, self.user, last.expose());
+        let last = self.read_sasl_response().await?;
+        self.throttle_login(LoginFailureKind::Password).await?;
+        let proven = exchange.last(&self.scram_verifier()?, self.user, last.expose());
         let proven = proven.map_err(|refused| {
             if refused.code == sqlstate::BAD_PASSWORD {
-                self.failed(LoginFailureKind::Password);
+                self.record_failure(LoginFailureKind::Password);
             }
-            with_next_step(refused)
+            with_password_hint(refused)
         })?;
         self.send(&login::sasl_final(proven.message())).await?;
         // Only a valid principal id can have a password, so parsing succeeds.
-        let id = self.user.parse::<PrincipalId>().map_err(|_| not_an_answer())?;
-        self.config()?.actor(&id).map_err(may_not_act)
+        let id = self.user.parse::<PrincipalId>().map_err(|_| expected_sasl_refusal())?;
+        self.config()?.actor(&id).map_err(inactive_actor_refusal)
     }
 
-    async fn bearer(&mut self, first: &[u8]) -> Result<VerifiedToken, ClientRefusal> {
+    async fn authenticate_bearer(&mut self, first: &[u8]) -> Result<VerifiedToken, ClientRefusal> {
         let token = oauthbearer::first(first)?;
         if let Some(token) = token {
-            let verified = self.verified(&token).await?.ok();
-            if let Some(token) = verified.filter(|token| self.is_called(token.principal())) {
+            let verified = self.verify_token(&token).await?.ok();
+            if let Some(token) = verified.filter(|token| self.user_matches(token.principal())) {
                 return Ok(token);
             }
         }
         // Every failure gets the same reply, which tells the client where to get a new token.
-        let Some(issuer) = self.issuer()? else { return Err(not_an_answer()) };
+        let Some(issuer) = self.oauth_issuer()? else { return Err(expected_sasl_refusal()) };
         let failure = oauthbearer::failure(&issuer);
         self.send(&login::sasl_continue(&failure)).await?;
-        let last = self.response().await?;
+        let last = self.read_sasl_response().await?;
         Err(oauthbearer::last(self.user, last.expose()).into())
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), ClientRefusal> {
-        self.stream.write_all(bytes).await.map_err(broken_off)?;
-        self.stream.flush().await.map_err(broken_off)
+        self.stream.write_all(bytes).await.map_err(disconnected_refusal)?;
+        self.stream.flush().await.map_err(disconnected_refusal)
     }
 
     /// Reads the body of the client's next SASL response.
-    async fn response(&mut self) -> Result<Secret<Vec<u8>>, ClientRefusal> {
-        answer(self.stream).await.map_err(broken_off)?.ok_or_else(not_an_answer)
+    async fn read_sasl_response(&mut self) -> Result<Secret<Vec<u8>>, ClientRefusal> {
+        read_auth_message(self.stream)
+            .await
+            .map_err(disconnected_refusal)?
+            .ok_or_else(expected_sasl_refusal)
     }
 
     /// Reads a password message. Returns `None` if the client sent something else.
-    async fn password(&mut self) -> Result<Option<Secret<String>>, ClientRefusal> {
-        let body = answer(self.stream).await.map_err(broken_off)?;
+    async fn read_password(&mut self) -> Result<Option<Secret<String>>, ClientRefusal> {
+        let body = read_auth_message(self.stream).await.map_err(disconnected_refusal)?;
         let text = body.as_ref().and_then(|body| body.expose().strip_suffix(&[0]));
         let text = text.filter(|text| !text.is_empty());
         Ok(text.and_then(|text| String::from_utf8(text.to_vec()).ok()).map(Secret::new))
@@ -358,7 +387,7 @@ impl AuthExchange<'_> {
 
 /// Adds a hint to a password failure. It is the same for every user, so it does not reveal who has
 /// a password.
-fn with_next_step(mut message: DiagnosticMessage) -> DiagnosticMessage {
+fn with_password_hint(mut message: DiagnosticMessage) -> DiagnosticMessage {
     if message.code == sqlstate::BAD_PASSWORD {
         message.hint = "check the service's name and password; an administrator can list passwords with `writ \
                         identities password list`; with a token, connect with user=NAME, without `service:`"
@@ -370,11 +399,11 @@ fn with_next_step(mut message: DiagnosticMessage) -> DiagnosticMessage {
 /// Returns the error for a principal that is authenticated but is not allowed to act.
 // The error is made here, and has no other use.
 #[allow(clippy::needless_pass_by_value)]
-fn may_not_act(error: ActorError) -> ClientRefusal {
+fn inactive_actor_refusal(error: ActorError) -> ClientRefusal {
     ClientRefusal::new(sqlstate::REFUSED, error.to_string(), "ask an administrator")
 }
 
-fn not_an_answer() -> ClientRefusal {
+fn expected_sasl_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::PROTOCOL_VIOLATION,
         "expected a SASL response",
@@ -384,7 +413,7 @@ fn not_an_answer() -> ClientRefusal {
 
 // The error is the connection's own, and says nothing that the client could still read.
 #[allow(clippy::needless_pass_by_value)]
-fn broken_off(_: io::Error) -> ClientRefusal {
+fn disconnected_refusal(_: io::Error) -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::AUTHENTICATION,
         "the connection closed during authentication",
@@ -394,7 +423,7 @@ fn broken_off(_: io::Error) -> ClientRefusal {
 
 /// Reads the body of a `p` message. Returns `None` if the message has another type or an invalid
 /// length.
-async fn answer(stream: &mut ClientStream) -> io::Result<Option<Secret<Vec<u8>>>> {
+async fn read_auth_message(stream: &mut ClientStream) -> io::Result<Option<Secret<Vec<u8>>>> {
     let tag = stream.read_u8().await?;
     let length = stream.read_i32().await?;
     let length = match usize::try_from(length) {

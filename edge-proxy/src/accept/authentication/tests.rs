@@ -16,9 +16,9 @@ use writ_model::{DurationMs, Timestamp};
 use writ_node::token::{TokenClaims, issue};
 
 use super::*;
-use crate::accept::handshake::{HandshakeOutcome, open};
+use crate::accept::handshake::{HandshakeOutcome, run_handshake};
 use crate::accept::tls::ServerTlsProvider;
-use crate::accept::tls::testing::{SSL_REQUEST, listener, shake_hands};
+use crate::accept::tls::testing::{SSL_REQUEST, connect_tls, localhost_tls};
 
 const PASSWORD: &[u8] = b"correct horse battery staple";
 const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
@@ -52,7 +52,7 @@ fn signer() -> (Vec<u8>, Vec<u8>) {
 
 impl Edge {
     async fn start() -> Self {
-        let (tls, certificate) = listener();
+        let (tls, certificate) = localhost_tls();
         let oauth = OauthIssuer { url: "https://id.example".into(), scope: "openid".into() };
         let environment = Environment {
             name: "prod".parse().expect("a name"),
@@ -89,15 +89,15 @@ impl Edge {
     async fn log_in(&self) -> Result<VerifiedIdentity, ClientRefusal> {
         let (tcp, address) = self.listener.accept().await.expect("a client");
         let tls = self.tls.current();
-        let opening = open(tcp, tls.acceptor(false)).await.expect("opened");
+        let opening = run_handshake(tcp, tls.acceptor(false)).await.expect("opened");
         let HandshakeOutcome::Session(mut stream, startup) = opening else { panic!("no session") };
-        let from = (address.ip(), &tls.link);
+        let from = (address.ip(), &tls.channel_binding);
         let newest = || Some(Arc::clone(&self.config.lock()));
         self.authenticator.authenticate(&mut stream, &startup, &newest, from).await
     }
 
     /// Replaces the configuration with a modified copy.
-    fn change(&self, change: impl FnOnce(&mut EdgeConfig)) {
+    fn change_config(&self, change: impl FnOnce(&mut EdgeConfig)) {
         let mut config = self.config.lock();
         let mut next = EdgeConfig::clone(&config);
         change(&mut next);
@@ -109,7 +109,7 @@ impl Edge {
         let mut tcp = TcpStream::connect(address).await.expect("connected");
         tcp.write_all(&SSL_REQUEST).await.expect("sent");
         assert_eq!(tcp.read_u8().await.expect("an answer"), b'S');
-        let mut stream = shake_hands(tcp, &self.certificate, &[]).await.expect("TLS");
+        let mut stream = connect_tls(tcp, &self.certificate, &[]).await.expect("TLS");
         let body = [&[0, 3, 0, 0], b"user\0".as_slice(), user.as_bytes(), b"\0\0"].concat();
         let length = u32::try_from(4 + body.len()).expect("a length");
         stream.write_all(&[&length.to_be_bytes(), &body[..]].concat()).await.expect("sent");
@@ -118,14 +118,18 @@ impl Edge {
     }
 
     /// Logs a client in with SCRAM and returns the result.
-    async fn scram(&self, user: &str, password: &[u8]) -> Result<VerifiedIdentity, ClientRefusal> {
-        let hash = crate::upstream::end_point(&self.certificate).expect("a hash");
+    async fn scram_login(
+        &self,
+        user: &str,
+        password: &[u8],
+    ) -> Result<VerifiedIdentity, ClientRefusal> {
+        let hash = crate::upstream::channel_binding_hash(&self.certificate).expect("a hash");
         let client = async {
             let mut client = self.client(user).await;
-            let offered = client.request(10).await.expect("SASL");
+            let offered = client.read_auth_request(10).await.expect("SASL");
             assert_eq!(offered, b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0OAUTHBEARER\0\0");
             let binding = ChannelBinding::tls_server_end_point(hash);
-            client.prove(SCRAM_PLUS, password, binding).await;
+            client.run_scram(SCRAM_PLUS, password, binding).await;
         };
         tokio::join!(self.log_in(), client).0
     }
@@ -137,7 +141,7 @@ struct Client {
 
 impl Client {
     /// Reads an authentication request of this kind. Returns `None` if the connection closed.
-    async fn request(&mut self, kind: i32) -> Option<Vec<u8>> {
+    async fn read_auth_request(&mut self, kind: i32) -> Option<Vec<u8>> {
         let tag = self.stream.read_u8().await.ok()?;
         assert_eq!(tag, b'R');
         let length = self.stream.read_i32().await.ok()?;
@@ -147,31 +151,31 @@ impl Client {
         Some(body)
     }
 
-    async fn say(&mut self, body: &[u8]) {
+    async fn send_response(&mut self, body: &[u8]) {
         let length = i32::try_from(4 + body.len()).expect("a length");
         let message = [b"p", &length.to_be_bytes()[..], body].concat();
         self.stream.write_all(&message).await.expect("sent");
         self.stream.flush().await.expect("sent");
     }
 
-    async fn begin(&mut self, mechanism: &str, response: &[u8]) {
+    async fn begin_sasl(&mut self, mechanism: &str, response: &[u8]) {
         let length = i32::try_from(response.len()).expect("a length").to_be_bytes();
-        self.say(&[mechanism.as_bytes(), &[0], &length, response].concat()).await;
+        self.send_response(&[mechanism.as_bytes(), &[0], &length, response].concat()).await;
     }
 
-    async fn prove(&mut self, mechanism: &str, password: &[u8], binding: ChannelBinding) {
+    async fn run_scram(&mut self, mechanism: &str, password: &[u8], binding: ChannelBinding) {
         let mut scram = ScramSha256::new(password, binding);
-        self.begin(mechanism, scram.message()).await;
-        let Some(challenge) = self.request(11).await else { return };
+        self.begin_sasl(mechanism, scram.message()).await;
+        let Some(challenge) = self.read_auth_request(11).await else { return };
         scram.update(&challenge).expect("a challenge");
-        self.say(scram.message()).await;
-        if let Some(last) = self.request(12).await {
+        self.send_response(scram.message()).await;
+        if let Some(last) = self.read_auth_request(12).await {
             scram.finish(&last).expect("the edge proves itself too");
         }
     }
 }
 
-fn shown(
+fn summarize(
     outcome: Result<VerifiedIdentity, ClientRefusal>,
 ) -> Result<(String, &'static str), (String, String)> {
     let name =
@@ -180,9 +184,9 @@ fn shown(
 }
 
 #[tokio::test]
-async fn a_service_proves_its_password_bound_to_the_connection() {
+async fn scram_plus_login_requires_the_services_correct_password() {
     let edge = Edge::start().await;
-    let proven = shown(edge.scram("service:robot", PASSWORD).await);
+    let proven = summarize(edge.scram_login("service:robot", PASSWORD).await);
     assert_eq!(proven, Ok(("service:robot".into(), "scram-sha-256-plus")));
     let wrong = |user: &str| {
         let reason = format!("password authentication failed for user \"{user}\"");
@@ -191,12 +195,12 @@ async fn a_service_proves_its_password_bound_to_the_connection() {
     for (user, password) in
         [("service:robot", &b"wrong"[..]), ("service:nobody", PASSWORD), ("service:", PASSWORD)]
     {
-        assert_eq!(shown(edge.scram(user, password).await), wrong(user));
+        assert_eq!(summarize(edge.scram_login(user, password).await), wrong(user));
     }
 }
 
 #[tokio::test]
-async fn a_withheld_offer_and_another_certificate_are_found() {
+async fn channel_binding_downgrade_and_mismatch_are_refused() {
     let edge = Edge::start().await;
     let ways = [
         (SCRAM, ChannelBinding::unsupported(), None),
@@ -206,10 +210,10 @@ async fn a_withheld_offer_and_another_certificate_are_found() {
     for (mechanism, binding, refused) in ways {
         let client = async {
             let mut client = edge.client("service:robot").await;
-            client.request(10).await.expect("SASL");
-            client.prove(mechanism, PASSWORD, binding).await;
+            client.read_auth_request(10).await.expect("SASL");
+            client.run_scram(mechanism, PASSWORD, binding).await;
         };
-        match (shown(tokio::join!(edge.log_in(), client).0), refused) {
+        match (summarize(tokio::join!(edge.log_in(), client).0), refused) {
             (Ok((_, method)), None) => assert_eq!(method, "scram-sha-256"),
             (Err((code, reason)), Some(text)) => {
                 assert_eq!(code, "28000");
@@ -221,43 +225,44 @@ async fn a_withheld_offer_and_another_certificate_are_found() {
 }
 
 #[tokio::test]
-async fn after_some_failures_a_name_is_not_heard() {
+async fn user_name_is_throttled_after_repeated_login_failures() {
     let edge = Edge::start().await;
     for _ in 0..FAILURES_OF_NAME_MAX {
-        let (code, _) = shown(edge.scram("service:robot", b"guess").await).expect_err("wrong");
+        let (code, _) =
+            summarize(edge.scram_login("service:robot", b"guess").await).expect_err("wrong");
         assert_eq!(code, "28P01");
     }
-    let limited = shown(edge.scram("service:robot", PASSWORD).await);
+    let limited = summarize(edge.scram_login("service:robot", PASSWORD).await);
     let expected = ("28000".to_owned(), "too many logins failed from this address".to_owned());
     assert_eq!(limited, Err(expected), "even what is right");
     assert_eq!(edge.authenticator.metrics.logins_limited.get(), 1);
     assert_eq!(edge.authenticator.metrics.logins_failed.get(), u64::from(FAILURES_OF_NAME_MAX));
-    let other = shown(edge.scram("service:other", b"guess").await);
+    let other = summarize(edge.scram_login("service:other", b"guess").await);
     assert_eq!(other.expect_err("wrong").0, "28P01", "another name is heard");
 }
 
 #[tokio::test]
-async fn a_bearer_token_that_does_not_hold_is_told_where_to_get_one() {
+async fn invalid_bearer_token_gets_an_oauth_error_challenge() {
     let edge = Edge::start().await;
     for (user, auth) in [("user:dana", "auth=Bearer forged"), ("service:robot", "auth=")] {
         let client = async {
             let mut client = edge.client(user).await;
-            client.request(10).await.expect("SASL");
+            client.read_auth_request(10).await.expect("SASL");
             let first = format!("n,,\x01{auth}\x01\x01");
-            client.begin(oauthbearer::OAUTHBEARER, first.as_bytes()).await;
-            let told = client.request(11).await.expect("a failure");
+            client.begin_sasl(oauthbearer::OAUTHBEARER, first.as_bytes()).await;
+            let told = client.read_auth_request(11).await.expect("a failure");
             let told: serde_json::Value = serde_json::from_slice(&told).expect("JSON");
             assert_eq!(told["status"], "invalid_token");
-            client.say(b"\x01").await;
+            client.send_response(b"\x01").await;
         };
-        let refused = shown(tokio::join!(edge.log_in(), client).0).expect_err("refused");
+        let refused = summarize(tokio::join!(edge.log_in(), client).0).expect_err("refused");
         let reason = format!("OAuth bearer authentication failed for user \"{user}\"");
         assert_eq!(refused, ("28000".to_owned(), reason));
     }
 }
 
 #[tokio::test]
-async fn what_was_not_offered_is_not_taken() {
+async fn unoffered_or_malformed_sasl_mechanism_is_a_protocol_violation() {
     let edge = Edge::start().await;
     for (user, said) in [
         ("user:dana", &b"SCRAM-SHA-256\0\0\0\0\x0bn,,n=,r=abc"[..]),
@@ -267,10 +272,10 @@ async fn what_was_not_offered_is_not_taken() {
     ] {
         let client = async {
             let mut client = edge.client(user).await;
-            client.request(10).await.expect("SASL");
-            client.say(said).await;
+            client.read_auth_request(10).await.expect("SASL");
+            client.send_response(said).await;
         };
-        let refused = shown(tokio::join!(edge.log_in(), client).0).expect_err("refused");
+        let refused = summarize(tokio::join!(edge.log_in(), client).0).expect_err("refused");
         assert_eq!(refused.0, "08P01", "{said:?}");
     }
 }
@@ -278,7 +283,7 @@ async fn what_was_not_offered_is_not_taken() {
 /// A client may take ten seconds to respond. Its credential is checked against the configuration at
 /// that time (C6).
 #[tokio::test]
-async fn what_ended_while_the_client_was_asked_opens_nothing() {
+async fn credential_revoked_during_authentication_is_refused() {
     let edge = Edge::start().await;
     let robot: PrincipalId = "service:robot".parse().expect("an id");
     let actor = edge.config.lock().actor(&robot).expect("an actor");
@@ -292,30 +297,32 @@ async fn what_ended_while_the_client_was_asked_opens_nothing() {
     for ends in [false, true] {
         let client = async {
             let mut client = edge.client("robot").await;
-            client.request(3).await.expect("asked for a password");
+            client.read_auth_request(3).await.expect("asked for a password");
             if ends {
-                edge.change(disable_and_enable);
+                edge.change_config(disable_and_enable);
             }
-            client.say(&token).await;
+            client.send_response(&token).await;
         };
         let proven = tokio::join!(edge.log_in(), client).0;
-        assert_eq!(proven.is_err(), ends, "{:?}", shown(proven));
+        assert_eq!(proven.is_err(), ends, "{:?}", summarize(proven));
     }
-    let hash = crate::upstream::end_point(&edge.certificate).expect("a hash");
+    let hash = crate::upstream::channel_binding_hash(&edge.certificate).expect("a hash");
     for ends in [false, true] {
         let client = async {
             let mut client = edge.client("service:robot").await;
-            client.request(10).await.expect("SASL");
+            client.read_auth_request(10).await.expect("SASL");
             let binding = ChannelBinding::tls_server_end_point(hash.clone());
             let mut scram = ScramSha256::new(PASSWORD, binding);
-            client.begin(SCRAM_PLUS, scram.message()).await;
-            scram.update(&client.request(11).await.expect("a salt")).expect("a challenge");
+            client.begin_sasl(SCRAM_PLUS, scram.message()).await;
+            scram
+                .update(&client.read_auth_request(11).await.expect("a salt"))
+                .expect("a challenge");
             if ends {
-                edge.change(|config| config.passwords.clear());
+                edge.change_config(|config| config.passwords.clear());
             }
-            client.say(scram.message()).await;
+            client.send_response(scram.message()).await;
         };
         let proven = tokio::join!(edge.log_in(), client).0;
-        assert_eq!(proven.is_err(), ends, "a password: {:?}", shown(proven));
+        assert_eq!(proven.is_err(), ends, "a password: {:?}", summarize(proven));
     }
 }

@@ -29,7 +29,7 @@ const LEFTOVER_WAIT: Duration = Duration::from_secs(1);
 pub enum HandshakeOutcome {
     /// The client requests a session, and the protocol version is negotiated.
     Session(ClientStream, StartupMessage),
-    /// The client sent a cancel request. Close the connection with [`part`] once the request is
+    /// The client sent a cancel request. Close the connection with [`close_gracefully`] once the request is
     /// delivered.
     Cancel(ClientStream, CancelRequest),
     /// The peer is not a PostgreSQL client, was refused, or disconnected. Holds the reason.
@@ -37,7 +37,7 @@ pub enum HandshakeOutcome {
 }
 
 /// Runs the handshake up to the StartupMessage. The caller must apply a timeout.
-pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutcome> {
+pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutcome> {
     let mut first = [0];
     if tcp.peek(&mut first).await? == 0 {
         return Ok(HandshakeOutcome::Nothing("closed before sending any data".into()));
@@ -46,7 +46,7 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutc
     let direct_tls = is_direct_tls(first);
     let mut stream = ClientStream::Plain(tcp);
     if direct_tls {
-        stream = shake_hands(stream, tls).await?;
+        stream = accept_tls(stream, tls).await?;
         if !is_alpn_ours(stream.alpn()) {
             // Closed either way; the client may have gone before it could be told.
             let _ = stream.shutdown().await;
@@ -57,12 +57,12 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutc
     }
     let mut preamble = StartupNegotiation::new(direct_tls);
     loop {
-        match receive(&mut stream, &mut preamble).await? {
-            // `receive` has read all that it was to read.
+        match read_startup_packet(&mut stream, &mut preamble).await? {
+            // `read_startup_packet` has read all that it was to read.
             StartupAction::Read(_) => {}
             StartupAction::StartTls => {
                 send(&mut stream, TLS_ACCEPTED).await?;
-                stream = shake_hands(stream, tls).await?;
+                stream = accept_tls(stream, tls).await?;
             }
             StartupAction::Decline => send(&mut stream, ENCRYPTION_DECLINED).await?,
             StartupAction::Session(startup) => {
@@ -73,7 +73,7 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutc
             }
             StartupAction::Cancel(request) => return Ok(HandshakeOutcome::Cancel(stream, request)),
             StartupAction::Refuse(message) => {
-                turn_away(&mut stream, &message).await?;
+                close_with_error(&mut stream, &message).await?;
                 return Ok(HandshakeOutcome::Nothing(message.message));
             }
             StartupAction::Close(reason) => return Ok(HandshakeOutcome::Nothing(reason)),
@@ -82,7 +82,7 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutc
 }
 
 /// Reads one packet, and not one byte beyond it.
-async fn receive(
+async fn read_startup_packet(
     stream: &mut ClientStream,
     preamble: &mut StartupNegotiation,
 ) -> io::Result<StartupAction> {
@@ -106,7 +106,7 @@ async fn send(stream: &mut ClientStream, bytes: &[u8]) -> io::Result<()> {
     stream.flush().await
 }
 
-async fn shake_hands(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<ClientStream> {
+async fn accept_tls(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<ClientStream> {
     match stream {
         ClientStream::Plain(tcp) => Ok(ClientStream::Tls(Box::new(tls.accept(tcp).await?))),
         ClientStream::Tls(_) | ClientStream::Local(_) => Err(io::Error::other("TLS inside TLS")),
@@ -115,7 +115,10 @@ async fn shake_hands(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<Clie
 
 /// Sends an error and closes the connection. Remaining input is read for a short time, because
 /// closing with unread data resets the connection and the client would lose the error.
-pub async fn turn_away(stream: &mut ClientStream, message: &DiagnosticMessage) -> io::Result<()> {
+pub async fn close_with_error(
+    stream: &mut ClientStream,
+    message: &DiagnosticMessage,
+) -> io::Result<()> {
     let mut out = BytesMut::new();
     message.put(b'E', &mut out);
     send(stream, &out).await?;
@@ -128,7 +131,7 @@ pub async fn turn_away(stream: &mut ClientStream, message: &DiagnosticMessage) -
 }
 
 /// Closes a connection with a TLS `close_notify`. Without it, libpq reports an error.
-pub async fn part(mut stream: ClientStream) {
+pub async fn close_gracefully(mut stream: ClientStream) {
     // Whether the client is still there to hear it does not matter any more.
     let _ = tokio::time::timeout(LEFTOVER_WAIT, stream.shutdown()).await;
 }

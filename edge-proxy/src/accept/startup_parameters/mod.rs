@@ -31,7 +31,7 @@ const PASSED_PARAMETERS: &[&str] = &[
 
 /// The validated settings from a client's startup message, with unique lower-case names. As in
 /// PostgreSQL, the last value of a name wins, and a parameter overrides the same setting in
-/// `options`.
+/// `parse_options`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClientParameters(Vec<(String, String)>);
 
@@ -41,7 +41,7 @@ impl ClientParameters {
         let mut asked = Self(Vec::new());
         for (name, value) in &startup.parameters {
             if name.eq_ignore_ascii_case("options") {
-                for (name, value) in options(value)? {
+                for (name, value) in parse_options(value)? {
                     asked.set(&name, value);
                 }
             }
@@ -59,9 +59,9 @@ impl ClientParameters {
                 }
                 "replication" => {}
                 // Objects created without a schema would silently be temporary.
-                "search_path" if is_temporary(value) => return Err(unknown(name)),
-                known if is_passed(known) => asked.set(known, value.clone()),
-                _ => return Err(unknown(name)),
+                "search_path" if mentions_pg_temp(value) => return Err(parameter_refusal(name)),
+                known if is_forwardable(known) => asked.set(known, value.clone()),
+                _ => return Err(parameter_refusal(name)),
             }
         }
         Ok(asked)
@@ -77,13 +77,13 @@ impl ClientParameters {
     }
 
     /// Returns the settings that can make the same SQL behave differently than in other sessions.
-    pub(crate) fn meaningful(&self) -> impl Iterator<Item = &(String, String)> {
+    pub(crate) fn semantic_settings(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
         all.filter(|(name, _)| is_meaningful(name))
     }
 
     /// Returns true if the client set `search_path`.
-    pub(crate) fn names_path(&self) -> bool {
+    pub(crate) fn sets_search_path(&self) -> bool {
         self.get("search_path").is_some()
     }
 
@@ -96,7 +96,7 @@ impl ClientParameters {
     /// Returns the parameters to send to the database: the client's settings, plus its identity. A
     /// read-only session also starts read-only on the server, so that RESET and DISCARD restore
     /// read-only mode.
-    pub(crate) fn upstream(
+    pub(crate) fn into_upstream(
         mut self,
         principal: &PrincipalId,
         session: Option<&SessionId>,
@@ -120,21 +120,21 @@ impl ClientParameters {
 }
 
 /// Returns true if a search path mentions `pg_temp`, ignoring case.
-fn is_temporary(path: &str) -> bool {
+fn mentions_pg_temp(path: &str) -> bool {
     path.to_ascii_lowercase().contains("pg_temp")
 }
 
 /// Returns true if a client's setting may be forwarded. The edge sends each setting as a startup
 /// parameter, so it must exclude the names that select the login or contain further options.
-fn is_passed(name: &str) -> bool {
+fn is_forwardable(name: &str) -> bool {
     let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
         || name.starts_with("_pq_.");
     !is_of_protocol
         && (PASSED_PARAMETERS.contains(&name) || writ_sql::is_startup_setting_allowed(name))
 }
 
-/// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.
-fn words(text: &str) -> Vec<String> {
+/// Splits `parse_options` into words as PostgreSQL does. A backslash escapes the next character.
+fn split_options(text: &str) -> Vec<String> {
     let (mut words, mut word) = (Vec::new(), None::<String>);
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
@@ -148,10 +148,10 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// Parses the settings in `options`. Fails on any setting that may not be forwarded.
-fn options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
+/// Parses the settings in `parse_options`. Fails on any setting that may not be forwarded.
+fn parse_options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
     let mut settings = Vec::new();
-    let mut words = words(text).into_iter();
+    let mut words = split_options(text).into_iter();
     while let Some(word) = words.next() {
         let setting = match word.strip_prefix("-c") {
             Some("") => words.next(),
@@ -159,18 +159,18 @@ fn options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
             None => word.strip_prefix("--").map(str::to_owned),
         };
         let setting = setting.as_deref().and_then(|s| s.split_once('='));
-        let Some((name, value)) = setting else { return Err(unknown("options")) };
+        let Some((name, value)) = setting else { return Err(parameter_refusal("options")) };
         let name = name.to_ascii_lowercase().replace('-', "_");
-        let temporary = name == "search_path" && is_temporary(value);
-        if !is_passed(&name) || temporary {
-            return Err(unknown(&name));
+        let temporary = name == "search_path" && mentions_pg_temp(value);
+        if !is_forwardable(&name) || temporary {
+            return Err(parameter_refusal(&name));
         }
         settings.push((name, value.to_owned()));
     }
     Ok(settings)
 }
 
-fn unknown(name: &str) -> ClientRefusal {
+fn parameter_refusal(name: &str) -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::REFUSED,
         format!("startup parameter {name:?} is not allowed"),
@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(parameters: &[(&str, &str)]) -> Result<ClientParameters, ClientRefusal> {
+    fn read_parameters(parameters: &[(&str, &str)]) -> Result<ClientParameters, ClientRefusal> {
         let parameters = parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
         ClientParameters::read(&StartupMessage {
             parameters: parameters.collect(),
@@ -208,11 +208,11 @@ mod tests {
     }
 
     #[test]
-    fn a_read_only_session_cannot_begin_otherwise() {
+    fn read_only_session_overrides_the_clients_startup_setting() {
         let read_only = [("options", "-c default_transaction_read_only=off -c jit=off")];
         let begun = |read_only_session| {
-            let asked = asked(&read_only).expect("known settings");
-            asked.upstream(&ada(), None, None, read_only_session)
+            let asked = read_parameters(&read_only).expect("known settings");
+            asked.into_upstream(&ada(), None, None, read_only_session)
         };
         let expected = [
             ("jit", "off"),
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn options_pass_only_known_settings() {
-        let passed = options("-c search_path=a,\\ b --statement-timeout=5s -cjit=off -c work_mem=64MB -c shop.tenant=7").ok();
+        let passed = parse_options("-c search_path=a,\\ b --statement-timeout=5s -cjit=off -c work_mem=64MB -c shop.tenant=7").ok();
         let expected = [
             ("search_path", "a, b"),
             ("statement_timeout", "5s"),
@@ -250,13 +250,13 @@ mod tests {
             "-c session_replication_role=replica",
             "-c auto_explain.log_analyze=on",
         ] {
-            assert!(options(refused).is_err(), "{refused}");
-            assert!(asked(&[("OPTIONS", refused)]).is_err(), "in capitals: {refused}");
+            assert!(parse_options(refused).is_err(), "{refused}");
+            assert!(read_parameters(&[("OPTIONS", refused)]).is_err(), "in capitals: {refused}");
         }
     }
 
     #[test]
-    fn a_name_is_what_the_database_gets_whichever_way_it_is_said() {
+    fn application_name_follows_postgres_case_and_precedence_rules() {
         for (said, expected) in [
             (&[("application_name", "a")][..], "a"),
             (&[("Application_Name", "a")], "a"),
@@ -271,9 +271,9 @@ mod tests {
             (&[("application_name", "é")], "??"),
             (&[], ""),
         ] {
-            let asked = asked(said).expect("known settings");
+            let asked = read_parameters(said).expect("known settings");
             assert_eq!(asked.application_name(), expected, "{said:?}");
-            let sent = asked.upstream(&ada(), None, None, false);
+            let sent = asked.into_upstream(&ada(), None, None, false);
             let sent: Vec<_> = sent.iter().filter(|(name, _)| name == APPLICATION_NAME).collect();
             let sent: Vec<_> = sent.iter().map(|(_, value)| value.as_str()).collect();
             let expected: Vec<_> =
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_goes_before_the_name_and_policy_sees_the_name_alone() {
+    fn label_prefixes_application_name_upstream_but_not_for_policy() {
         let label = LabelMode::Principal.label_for(&ada(), None);
         for (said, expected) in [
             (&[("options", "-c application_name=psql")][..], "writ:user:ada psql"),
@@ -291,9 +291,9 @@ mod tests {
             // A client that imitates another principal's label still gets its own label first.
             (&[("application_name", "writ:user:bob")], "writ:user:ada writ:user:bob"),
         ] {
-            let asked = asked(said).expect("known settings");
+            let asked = read_parameters(said).expect("known settings");
             assert!(!asked.application_name().contains("ada"));
-            let sent = asked.upstream(&ada(), None, label.as_ref(), false);
+            let sent = asked.into_upstream(&ada(), None, label.as_ref(), false);
             assert!(sent.contains(&pairs(&[("application_name", expected)])[0]), "{sent:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Tests of the `role` startup parameter on a real PostgreSQL server: which statements return to
 //! that role, and which escape it and must be refused.
 
-use crate::upstream::testing::{Postgres, one};
+use crate::upstream::testing::{Postgres, query_one};
 use crate::upstream::{ConnectLimits, UpstreamConnection, connect};
 
 const WHO: &str = "SELECT current_user || ' ' || session_user || ' ' || current_setting('role')";
@@ -33,7 +33,7 @@ const REFUSED_OUT: &[&str] = &[
     "SELECT public.becomes_admin()",
 ];
 
-async fn prepare(server: &Postgres) {
+async fn create_roles(server: &Postgres) {
     let mut admin = server.connect().await;
     admin
         .query(
@@ -46,7 +46,7 @@ async fn prepare(server: &Postgres) {
         .expect("roles");
 }
 
-async fn begin(server: &Postgres, role: Option<&str>) -> Result<UpstreamConnection, String> {
+async fn connect_as(server: &Postgres, role: Option<&str>) -> Result<UpstreamConnection, String> {
     let mut database = server.database();
     database.username = "app".into();
     let role = role.map(|role| ("role".to_owned(), role.to_owned()));
@@ -55,9 +55,9 @@ async fn begin(server: &Postgres, role: Option<&str>) -> Result<UpstreamConnecti
 }
 
 #[tokio::test]
-async fn the_role_of_the_start_is_what_everything_goes_back_to() {
+async fn reset_commands_return_to_the_startup_role() {
     let server = Postgres::start();
-    prepare(&server).await;
+    create_roles(&server).await;
     let mut admin = server.connect().await;
     admin
         .query(&format!("ALTER ROLE app PASSWORD '{}'", crate::upstream::testing::PASSWORD))
@@ -65,52 +65,56 @@ async fn the_role_of_the_start_is_what_everything_goes_back_to() {
         .expect("set");
     const ACTING: &str = "analyst app analyst";
     for text in BACK.iter().chain(REFUSED_BACK) {
-        let mut upstream = begin(&server, Some("analyst")).await.expect("acting");
-        assert_eq!(one(&mut upstream, WHO).await, ACTING);
+        let mut upstream = connect_as(&server, Some("analyst")).await.expect("acting");
+        assert_eq!(query_one(&mut upstream, WHO).await, ACTING);
         upstream.query(text).await.expect("run");
-        assert_eq!(one(&mut upstream, WHO).await, ACTING, "{text}");
+        assert_eq!(query_one(&mut upstream, WHO).await, ACTING, "{text}");
         // Control: SET ROLE after the login would be undone by all that resets.
-        let mut late = begin(&server, None).await.expect("logged in");
+        let mut late = connect_as(&server, None).await.expect("logged in");
         late.query("SET ROLE analyst").await.expect("set");
         late.query("RESET ROLE").await.expect("reset");
-        assert_eq!(one(&mut late, WHO).await, "app app none", "control");
+        assert_eq!(query_one(&mut late, WHO).await, "app app none", "control");
     }
     for text in REFUSED_OUT {
-        let mut upstream = begin(&server, Some("analyst")).await.expect("acting");
+        let mut upstream = connect_as(&server, Some("analyst")).await.expect("acting");
         upstream.query(text).await.expect("run");
-        assert_ne!(one(&mut upstream, WHO).await, ACTING, "the edge need not refuse it: {text}");
+        assert_ne!(
+            query_one(&mut upstream, WHO).await,
+            ACTING,
+            "the edge need not refuse it: {text}"
+        );
     }
     // What is stored with the login gives way to the start.
     admin.query("ALTER ROLE app SET role = 'admin'").await.expect("stored");
-    let mut stored = begin(&server, None).await.expect("logged in");
-    assert_eq!(one(&mut stored, WHO).await, "admin app admin", "control");
-    let mut upstream = begin(&server, Some("analyst")).await.expect("acting");
+    let mut stored = connect_as(&server, None).await.expect("logged in");
+    assert_eq!(query_one(&mut stored, WHO).await, "admin app admin", "control");
+    let mut upstream = connect_as(&server, Some("analyst")).await.expect("acting");
     upstream.query("RESET ALL").await.expect("run");
-    assert_eq!(one(&mut upstream, WHO).await, ACTING);
+    assert_eq!(query_one(&mut upstream, WHO).await, ACTING);
 }
 
 #[tokio::test]
-async fn rights_and_names_are_those_of_the_role() {
+async fn startup_role_determines_privileges_and_search_path() {
     let server = Postgres::start();
-    prepare(&server).await;
+    create_roles(&server).await;
     let mut admin = server.connect().await;
     admin
         .query(&format!("ALTER ROLE app PASSWORD '{}'", crate::upstream::testing::PASSWORD))
         .await
         .expect("set");
-    let mut upstream = begin(&server, Some("analyst")).await.expect("acting");
+    let mut upstream = connect_as(&server, Some("analyst")).await.expect("acting");
     let path = "SELECT array_to_string(current_schemas(true), ',')";
-    assert_eq!(one(&mut upstream, path).await, "pg_catalog,analyst,public");
+    assert_eq!(query_one(&mut upstream, path).await, "pg_catalog,analyst,public");
     upstream.query("SELECT * FROM secret").await.expect_err("not the role's");
     // A function that is stored with a role runs as it: calls of such functions are refused by the edge.
-    assert_eq!(one(&mut upstream, "SELECT as_admin()").await, "0", "control");
-    let mut login = begin(&server, None).await.expect("logged in");
-    assert_eq!(one(&mut login, path).await, "pg_catalog,public", "control");
-    one(&mut login, "SELECT count(*) FROM secret").await;
+    assert_eq!(query_one(&mut upstream, "SELECT as_admin()").await, "0", "control");
+    let mut login = connect_as(&server, None).await.expect("logged in");
+    assert_eq!(query_one(&mut login, path).await, "pg_catalog,public", "control");
+    query_one(&mut login, "SELECT count(*) FROM secret").await;
     // A role that is not there, or not granted, is no session.
     admin.query("CREATE ROLE other").await.expect("a role");
     for role in ["other", "nobody", "analyst,admin", "ANALYST"] {
-        let error = begin(&server, Some(role)).await.expect_err("no such session");
+        let error = connect_as(&server, Some(role)).await.expect_err("no such session");
         assert!(error.contains("role"), "{role}: {error}");
     }
 }

@@ -13,14 +13,14 @@ use writ_edge_postgres::wire::startup::ALPN;
 use writ_node::NodeIdentity;
 
 use crate::identity::client_certificates::DeferredCertVerifier;
-use crate::upstream::end_point;
+use crate::upstream::channel_binding_hash;
 
 /// The TLS acceptors for one server certificate.
 pub struct ServerTls {
-    plain: TlsAcceptor,
-    asking: TlsAcceptor,
+    without_client_cert: TlsAcceptor,
+    with_client_cert: TlsAcceptor,
     /// The SCRAM channel binding data of the certificate.
-    pub link: ChannelBindingData,
+    pub channel_binding: ChannelBindingData,
     identity: Arc<NodeIdentity>,
 }
 
@@ -36,23 +36,28 @@ impl ServerTls {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| e.to_string())?;
         let leaf = chain.first().ok_or("the edge has no certificate")?;
-        let link =
-            end_point(leaf).map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
+        let link = channel_binding_hash(leaf)
+            .map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
             .map_err(|e| e.to_string())?;
-        let plain = acceptor(chain.clone(), key.clone_key(), false)?;
-        let asking = acceptor(chain, key, true)?;
-        Ok(Self { plain, asking, link, identity })
+        let plain = build_acceptor(chain.clone(), key.clone_key(), false)?;
+        let asking = build_acceptor(chain, key, true)?;
+        Ok(Self {
+            without_client_cert: plain,
+            with_client_cert: asking,
+            channel_binding: link,
+            identity,
+        })
     }
 
     /// Returns the acceptor. If `asks` is true, it requests an optional client certificate.
     #[must_use]
     pub fn acceptor(&self, asks: bool) -> &TlsAcceptor {
-        if asks { &self.asking } else { &self.plain }
+        if asks { &self.with_client_cert } else { &self.without_client_cert }
     }
 }
 
-fn acceptor(
+fn build_acceptor(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     asks: bool,

@@ -19,7 +19,7 @@ use super::ServerTlsProvider;
 pub(crate) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 /// Returns a listener for `localhost`, and its certificate.
-pub(crate) fn listener() -> (ServerTlsProvider, CertificateDer<'static>) {
+pub(crate) fn localhost_tls() -> (ServerTlsProvider, CertificateDer<'static>) {
     let key = KeyPair::generate().expect("a key");
     let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("names");
     let certificate = params.self_signed(&key).expect("a certificate");
@@ -38,7 +38,7 @@ pub(crate) fn listener() -> (ServerTlsProvider, CertificateDer<'static>) {
 }
 
 /// Performs a TLS handshake as a client that trusts `certificate` and offers these ALPN protocols.
-pub(crate) async fn shake_hands(
+pub(crate) async fn connect_tls(
     tcp: TcpStream,
     certificate: &CertificateDer<'static>,
     alpn: &[&str],

@@ -21,7 +21,7 @@ use writ_model::{Delegation, DelegationId};
 use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 
-use super::{ApprovalClient, RETRY, answer};
+use super::{ApprovalClient, RETRY, call_with_timeout};
 use crate::database::APPLICATION_NAME;
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 use crate::database::session_connection::connect;
@@ -56,36 +56,36 @@ pub(super) struct FollowedDeployments {
 type StoredDeployment = (Delegation, DatabaseSnapshot, UsedColumns);
 
 impl FollowedDeployments {
-    fn path(&self, id: &DelegationId) -> PathBuf {
+    fn state_path(&self, id: &DelegationId) -> PathBuf {
         self.directory.join(format!("{id}.json"))
     }
 
-    async fn store(
+    async fn save_deployment(
         &self,
         deployment: &Delegation,
         before: &DatabaseSnapshot,
         used: &UsedColumns,
     ) -> std::io::Result<()> {
         let (path, bytes) =
-            (self.path(&deployment.id), serde_json::to_vec(&(deployment, before, used))?);
+            (self.state_path(&deployment.id), serde_json::to_vec(&(deployment, before, used))?);
         std::fs::create_dir_all(&self.directory)?;
         tokio::task::spawn_blocking(move || atomic_file::write(&path, &bytes, FileAccess::Private))
             .await?
     }
 }
 
-fn load(path: PathBuf) -> Option<StoredDeployment> {
+fn load_deployment(path: PathBuf) -> Option<StoredDeployment> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
 /// The state that a deployment's sessions at this edge share.
 pub(crate) struct FollowedDeployment {
-    served: Arc<DatabaseHandle>,
+    database: Arc<DatabaseHandle>,
     /// Set once the database's earlier state is read.
-    begun: OnceCell<()>,
+    baseline_read: OnceCell<()>,
     /// The process id of each session's backend, and a time shortly after its start.
     backends: Mutex<Vec<(i32, Instant)>>,
-    pub(crate) used: Arc<UsedColumns>,
+    pub(crate) used_columns: Arc<UsedColumns>,
 }
 
 impl FollowedDeployment {
@@ -108,8 +108,8 @@ impl FollowedDeployment {
     }
 
     /// Terminates the backends that are left, and waits until they are gone. Code can ignore a cancel request.
-    async fn terminate(&self, served: &DatabaseHandle) -> Result<(), String> {
-        let mut connection = open(served).await?;
+    async fn terminate_backends(&self, served: &DatabaseHandle) -> Result<(), String> {
+        let mut connection = open_connection(served).await?;
         let started = Instant::now();
         loop {
             let action = if started.elapsed() < OUTCOME_WAIT_MAX {
@@ -127,8 +127,8 @@ impl FollowedDeployment {
     }
 
     /// Returns once another client waits for a lock of the deployment, or `None` if that cannot be checked.
-    async fn blocks_others(&self) -> Option<()> {
-        let mut connection = open(&self.served).await.ok()?;
+    async fn wait_until_blocking(&self) -> Option<()> {
+        let mut connection = open_connection(&self.database).await.ok()?;
         loop {
             let query = format!(
                 "SELECT pid FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND locktype <> 'advisory' \
@@ -144,7 +144,7 @@ impl FollowedDeployment {
     }
 }
 
-async fn open(served: &DatabaseHandle) -> Result<UpstreamConnection, String> {
+async fn open_connection(served: &DatabaseHandle) -> Result<UpstreamConnection, String> {
     let settings = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
     Ok(Box::pin(connect(served, &settings)).await.map_err(|refusal| refusal.reason)?.0)
 }
@@ -159,14 +159,15 @@ impl ApprovalClient {
     ) -> Result<Arc<FollowedDeployment>, String> {
         let mut stored = None;
         let new = || {
-            let (before, used) =
-                load(self.deployments.path(&deployment.id)).map(|it| (it.1, it.2)).unzip();
+            let (before, used) = load_deployment(self.deployments.state_path(&deployment.id))
+                .map(|it| (it.1, it.2))
+                .unzip();
             stored = before;
             Arc::new(FollowedDeployment {
-                served: Arc::clone(served),
-                begun: OnceCell::new(),
+                database: Arc::clone(served),
+                baseline_read: OnceCell::new(),
                 backends: Mutex::default(),
-                used: Arc::new(used.unwrap_or_default()),
+                used_columns: Arc::new(used.unwrap_or_default()),
             })
         };
         let followed = Arc::clone(
@@ -175,10 +176,10 @@ impl ApprovalClient {
         let begin = || async {
             let before = match stored {
                 Some(before) => before,
-                None => Box::pin(read(served, None, &followed.used)).await?,
+                None => Box::pin(read_snapshot(served, None, &followed.used_columns)).await?,
             };
             self.deployments
-                .store(deployment, &before, &followed.used)
+                .save_deployment(deployment, &before, &followed.used_columns)
                 .await
                 .map_err(|error| error.to_string())?;
             self.background.spawn(self.clone().report_at_end(
@@ -188,7 +189,7 @@ impl ApprovalClient {
             ));
             Ok::<(), String>(())
         };
-        followed.begun.get_or_try_init(begin).await?;
+        followed.baseline_read.get_or_try_init(begin).await?;
         Ok(followed)
     }
 
@@ -196,14 +197,14 @@ impl ApprovalClient {
     pub(crate) async fn resume_deployments(self, databases: Arc<DatabaseRegistry>) {
         let files = std::fs::read_dir(&self.deployments.directory).into_iter().flatten().flatten();
         let mut waiting: Vec<Delegation> =
-            files.filter_map(|it| Some(load(it.path())?.0)).collect();
+            files.filter_map(|it| Some(load_deployment(it.path())?.0)).collect();
         while !waiting.is_empty() {
             for deployment in std::mem::take(&mut waiting) {
                 let served =
                     deployment.deployment.as_ref().and_then(|it| databases.get(&it.database));
                 match served.filter(|it| it.state().is_some()) {
                     // After a takeover, the earlier process may have reported it.
-                    _ if !self.deployments.path(&deployment.id).exists() => {}
+                    _ if !self.deployments.state_path(&deployment.id).exists() => {}
                     Some(it)
                         if self.follow_deployment(&deployment, &it, &databases).await.is_ok() => {}
                     _ => waiting.push(deployment),
@@ -214,13 +215,13 @@ impl ApprovalClient {
     }
 
     /// Returns a reason once the deployment `id` blocks another client. Never returns for any other id.
-    pub(super) async fn deployment_blocks(&self, id: String) -> &'static str {
+    pub(super) async fn wait_deployment_blocking(&self, id: String) -> &'static str {
         let followed = id
             .parse::<DelegationId>()
             .ok()
             .and_then(|id| self.deployments.running.lock().get(&id).cloned());
         match followed {
-            Some(it) if it.blocks_others().await.is_some() => {
+            Some(it) if it.wait_until_blocking().await.is_some() => {
                 "its transaction was blocking other sessions"
             }
             _ => std::future::pending().await,
@@ -239,9 +240,13 @@ impl ApprovalClient {
             tokio::time::sleep(CHECK_EVERY).await;
             is_running = (self.clock)() < deployment.expires_at
                 && !databases.config().is_some_and(|it| it.is_revoked(id));
-            let uses = followed.used.count();
+            let uses = followed.used_columns.count();
             if uses > stored_uses
-                && self.deployments.store(&deployment, &before, &followed.used).await.is_ok()
+                && self
+                    .deployments
+                    .save_deployment(&deployment, &before, &followed.used_columns)
+                    .await
+                    .is_ok()
             {
                 stored_uses = uses;
             }
@@ -254,11 +259,11 @@ impl ApprovalClient {
             else {
                 return;
             };
-            match compare(&served, &before, &followed).await {
+            match build_report(&served, &before, &followed).await {
                 Ok(report) => {
                     self.send_report(id, &report).await;
                     // A file that stays only causes another report.
-                    return drop(std::fs::remove_file(self.deployments.path(&deployment.id)));
+                    return drop(std::fs::remove_file(self.deployments.state_path(&deployment.id)));
                 }
                 Err(reason) => {
                     tracing::warn!(deployment = id, %reason, "could not read the database after a deployment")
@@ -273,7 +278,8 @@ impl ApprovalClient {
         let (request, mut backoff) =
             (v1::ReportDeploymentRequest { id: id.to_owned(), report_json }, RETRY);
         while let Ok(mut client) = self.client() {
-            let Err(status) = answer(client.report_deployment(request.clone())).await else {
+            let Err(status) = call_with_timeout(client.report_deployment(request.clone())).await
+            else {
                 return;
             };
             if !matches!(
@@ -291,13 +297,13 @@ impl ApprovalClient {
     }
 }
 
-async fn compare(
+async fn build_report(
     served: &DatabaseHandle,
     before: &DatabaseSnapshot,
     followed: &FollowedDeployment,
 ) -> Result<DeploymentReport, String> {
-    followed.terminate(served).await?;
-    let after = read(served, Some(before), &followed.used).await?;
+    followed.terminate_backends(served).await?;
+    let after = read_snapshot(served, Some(before), &followed.used_columns).await?;
     let problems = || served.state().and_then(|state| role_problems(&state));
     for _ in 0..GRANT_CHECKS_MAX {
         if problems().is_none_or(|it| it.is_empty()) {
@@ -306,11 +312,11 @@ async fn compare(
         tokio::time::sleep(CHECK_EVERY).await;
         served.refresh().await;
     }
-    Ok(after.report(before, &followed.used, problems()))
+    Ok(after.report(before, &followed.used_columns, problems()))
 }
 
 /// Reads the definitions, and samples the sensitive columns and those that may be copies of them.
-async fn read(
+async fn read_snapshot(
     served: &DatabaseHandle,
     before: Option<&DatabaseSnapshot>,
     used: &UsedColumns,
@@ -330,7 +336,7 @@ async fn read(
         .then(|| served.state())
         .flatten()
         .ok_or("its catalog is not available")?;
-    let mut connection = open(served).await?;
+    let mut connection = open_connection(served).await?;
     let rows = connection.query(OBJECTS_QUERY).await.map_err(|error| error.to_string())?;
     let mut snapshot = DatabaseSnapshot::new(&state, &rows);
     for columns in snapshot.columns_to_sample(before, used) {

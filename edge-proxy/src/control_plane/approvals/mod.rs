@@ -56,7 +56,7 @@ pub struct ApprovalClient {
     estimates: InFlightEstimates,
     /// Set once the control plane knows that the previous process's approved statements have
     /// finished.
-    begun: Arc<OnceCell<()>>,
+    restart_reported: Arc<OnceCell<()>>,
     deployments: Arc<deployments::FollowedDeployments>,
 }
 
@@ -69,7 +69,7 @@ pub struct ApprovalNotifier {
 }
 
 impl ApprovalNotifier {
-    fn tell(&self, news: ApprovalUpdate) {
+    fn notify(&self, news: ApprovalUpdate) {
         // Sending fails only if the session has ended.
         let _ = self.events.send(SessionEvent::Approval(self.number, news));
     }
@@ -86,7 +86,7 @@ enum WatchInstruction {
     Forget,
 }
 
-async fn other_than_follow(wishes: &mut watch::Receiver<WatchInstruction>) -> WatchInstruction {
+async fn wait_for_stop(wishes: &mut watch::Receiver<WatchInstruction>) -> WatchInstruction {
     let wish = wishes.wait_for(|wish| *wish != WatchInstruction::Follow).await;
     wish.map_or(WatchInstruction::GiveUp("cancelled by the session"), |wish| *wish)
 }
@@ -98,19 +98,19 @@ pub struct ApprovalHandle {
     pub number: u64,
     /// The statement id. It identifies this session among those that wait on the request.
     pub key: String,
-    wish: watch::Sender<WatchInstruction>,
+    instruction: watch::Sender<WatchInstruction>,
 }
 
 impl ApprovalHandle {
     /// Withdraws this session from the request. The request stays open if other sessions wait on
     /// it.
-    pub fn give_up(self, reason: &'static str) {
-        self.wish.send_replace(WatchInstruction::GiveUp(reason));
+    pub fn abandon(self, reason: &'static str) {
+        self.instruction.send_replace(WatchInstruction::GiveUp(reason));
     }
 
     /// Stops watching the request, because the statement has finished.
-    pub fn forget(self) {
-        self.wish.send_replace(WatchInstruction::Forget);
+    pub fn stop_watching(self) {
+        self.instruction.send_replace(WatchInstruction::Forget);
     }
 }
 
@@ -123,7 +123,7 @@ impl Drop for ApprovalHandle {
             }
             WatchInstruction::GiveUp(_) | WatchInstruction::Forget => false,
         };
-        self.wish.send_if_modified(open);
+        self.instruction.send_if_modified(open);
     }
 }
 
@@ -157,7 +157,7 @@ impl ApprovalClient {
             clock,
             background,
             estimates,
-            begun,
+            restart_reported: begun,
             deployments: Arc::new(deployments::FollowedDeployments {
                 running: Default::default(),
                 directory: data_dir.join("deployments"),
@@ -166,7 +166,7 @@ impl ApprovalClient {
     }
 
     /// Does the work that no session starts, for as long as the edge runs.
-    pub(crate) async fn watch_databases(
+    pub(crate) async fn run_background_tasks(
         self,
         databases: Arc<crate::database::registry::DatabaseRegistry>,
     ) {
@@ -183,7 +183,7 @@ impl ApprovalClient {
     }
 
     /// Submits an approval request, and reports its status to the session until the request ends.
-    pub fn ask(
+    pub fn request_approval(
         &self,
         ask: ApprovalSubmission,
         requester: ApprovalRequester,
@@ -191,20 +191,23 @@ impl ApprovalClient {
         news: ApprovalNotifier,
     ) -> Box<ApprovalHandle> {
         let (wish, wishes) = watch::channel(WatchInstruction::Follow);
-        let asking =
-            Box::new(ApprovalHandle { number: ask.number, key: ask.statement_id.clone(), wish });
+        let asking = Box::new(ApprovalHandle {
+            number: ask.number,
+            key: ask.statement_id.clone(),
+            instruction: wish,
+        });
         let approvals = self.clone();
         let rows_estimate =
-            self.estimates.share(ask.binding.digest_without_session(), rows_estimate);
+            self.estimates.join_or_start(ask.binding.digest_without_session(), rows_estimate);
         self.background.spawn(async move {
             let estimate = rows_estimate.await;
             if *wishes.borrow() != WatchInstruction::Follow {
                 return;
             }
-            let request = request::request(&ask, &requester, estimate);
-            let ended = approvals.run(request, wishes, &news).await;
+            let request = request::build_approval_request(&ask, &requester, estimate);
+            let ended = approvals.submit_and_watch(request, wishes, &news).await;
             if let Err(reason) = ended {
-                news.tell(ApprovalUpdate::Ended(reason));
+                news.notify(ApprovalUpdate::Ended(reason));
             }
         });
         asking
@@ -212,9 +215,9 @@ impl ApprovalClient {
 
     async fn submit(&self, request: v1::ApprovalRequest) -> Result<v1::ApprovalTicket, String> {
         let (mut client, key) = (self.client()?, request.idempotency_key.clone());
-        self.begin(&mut client).await?;
+        self.report_restart(&mut client).await?;
         let has_steps = !request.earlier_steps.is_empty() || request.template.is_some();
-        let ticket = call(client.request_approval(request)).await?;
+        let ticket = call_or_message(client.request_approval(request)).await?;
         if has_steps && !ticket.knows_steps {
             self.withdraw(&ticket.id, &key, "the control plane is too old").await;
             return Err("the control plane does not support this request; upgrade it".into());
@@ -222,7 +225,7 @@ impl ApprovalClient {
         Ok(ticket)
     }
 
-    async fn run(
+    async fn submit_and_watch(
         &self,
         request: v1::ApprovalRequest,
         mut wishes: watch::Receiver<WatchInstruction>,
@@ -230,11 +233,11 @@ impl ApprovalClient {
     ) -> Result<(), String> {
         let key = request.idempotency_key.clone();
         let for_later = !request.statement_digests.is_empty();
-        let mut blocks = Box::pin(self.deployment_blocks(request.delegation.clone()));
+        let mut blocks = Box::pin(self.wait_deployment_blocking(request.delegation.clone()));
         let ticket = self.submit(request).await?;
-        let id = approval_id(&ticket.id)?;
+        let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
-        news.tell(ApprovalUpdate::Pending { id: id.clone(), expires });
+        news.notify(ApprovalUpdate::Pending { id: id.clone(), expires });
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let at_once = tokio::time::sleep(KEEPS_OTHERS_WAITING_MAX);
         tokio::pin!(deadline, at_once);
@@ -242,51 +245,51 @@ impl ApprovalClient {
         let mut followed = WatchedApproval { id, key, granted: false, states: None };
         loop {
             tokio::select! {
-                wish = other_than_follow(&mut wishes) => {
+                wish = wait_for_stop(&mut wishes) => {
                     if let WatchInstruction::GiveUp(reason) = wish {
-                        self.cancel(&followed, reason).await;
+                        self.withdraw_watched(&followed, reason).await;
                     }
                     if followed.granted {
-                        self.finish(&followed).await;
+                        self.report_finished(&followed).await;
                     }
                     return Ok(());
                 }
-                state = self.next(&mut followed) => {
+                state = self.next_state(&mut followed) => {
                     let Some(state) = state else {
                         if for_later && !followed.granted {
                             // An earlier session has requested the same change.
-                            news.tell(ApprovalUpdate::NotAtOnce);
+                            news.notify(ApprovalUpdate::NotAtOnce);
                             return Ok(());
                         }
-                        return unknown(&followed);
+                        return handle_unknown_request(&followed);
                     };
                     if state.confirmed_at_micros != 0 || !state.votes.is_empty() {
                         // A confirmation or a completed step gives the next approvers more time.
                         let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
                         deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }
-                    if self.hear(&mut followed, &state, news)? {
+                    if self.forward_status(&mut followed, &state, news)? {
                         if followed.granted {
                             // C4: the grant was revoked. Report it as finished only after the
                             // session has ended the statement.
-                            other_than_follow(&mut wishes).await;
-                            self.finish(&followed).await;
+                            wait_for_stop(&mut wishes).await;
+                            self.report_finished(&followed).await;
                         }
                         return Ok(());
                     }
                 }
                 () = &mut at_once, if !patient && !followed.granted => {
                     patient = true;
-                    news.tell(ApprovalUpdate::NotAtOnce);
+                    news.notify(ApprovalUpdate::NotAtOnce);
                 }
                 reason = &mut blocks, if !followed.granted => {
-                    self.cancel(&followed, reason).await;
+                    self.withdraw_watched(&followed, reason).await;
                     return Err(reason.into());
                 }
                 // C4: the deadline does not apply once granted. A revocation must end the statement
                 // however long it runs.
                 () = &mut deadline, if !followed.granted => {
-                    self.cancel(&followed, "expired").await;
+                    self.withdraw_watched(&followed, "expired").await;
                     return Err("it expired".into());
                 }
             }
@@ -298,33 +301,33 @@ impl ApprovalClient {
     }
 
     /// Forwards a status change to the session. Returns true if the request has ended.
-    fn hear(
+    fn forward_status(
         &self,
         followed: &mut WatchedApproval,
         state: &v1::Approval,
         news: &ApprovalNotifier,
     ) -> Result<bool, String> {
-        let id = approval_id(&state.id)?;
+        let id = parse_approval_id(&state.id)?;
         if id != followed.id {
             // A voter saw fewer sessions than are waiting, so this session was moved to another
             // request.
             followed.id = id.clone();
             let expires = self.time_until(state.expires_at_micros);
-            news.tell(ApprovalUpdate::Pending { id, expires });
+            news.notify(ApprovalUpdate::Pending { id, expires });
         }
-        match said(state) {
+        match approval_progress(state) {
             ApprovalProgress::Nothing => Ok(false),
             ApprovalProgress::Granted if followed.granted => Ok(false),
             ApprovalProgress::Granted => {
                 followed.granted = true;
-                news.tell(ApprovalUpdate::Granted);
+                news.notify(ApprovalUpdate::Granted);
                 Ok(false)
             }
             // This session used it: no other session has its key.
             ApprovalProgress::Used if followed.granted => Ok(false),
             ApprovalProgress::Used => Err("its grant was used already".into()),
             ApprovalProgress::Ended(reason) => {
-                news.tell(ApprovalUpdate::Ended(reason));
+                news.notify(ApprovalUpdate::Ended(reason));
                 Ok(true)
             }
         }
@@ -332,11 +335,11 @@ impl ApprovalClient {
 
     /// Returns the next state of the request, reconnecting if the stream breaks. Returns `None` if
     /// the control plane does not know the request.
-    async fn next(&self, followed: &mut WatchedApproval) -> Option<v1::Approval> {
+    async fn next_state(&self, followed: &mut WatchedApproval) -> Option<v1::Approval> {
         let mut backoff = RETRY;
         loop {
             if followed.states.is_none() {
-                match self.watch(&followed.id, &followed.key).await {
+                match self.open_watch_stream(&followed.id, &followed.key).await {
                     Ok(states) => followed.states = Some(states),
                     Err(status) if status.code() == Code::NotFound => return None,
                     Err(_) => {}
@@ -352,37 +355,46 @@ impl ApprovalClient {
         }
     }
 
-    async fn watch(&self, id: &ApprovalId, key: &str) -> Result<Streaming<v1::Approval>, Status> {
+    async fn open_watch_stream(
+        &self,
+        id: &ApprovalId,
+        key: &str,
+    ) -> Result<Streaming<v1::Approval>, Status> {
         let request =
             v1::WatchApprovalRequest { id: id.to_string(), idempotency_key: key.to_owned() };
         let mut client = self.client().map_err(Status::unavailable)?;
-        answer(client.watch_approval(request)).await
+        call_with_timeout(client.watch_approval(request)).await
     }
 
     /// Reports that all approved statements of this edge's previous process have finished. This
     /// happens once, before the first approval request, so it cannot affect this process's own
     /// grants.
-    async fn begin(&self, client: &mut EdgeServiceClient<RetryingChannel>) -> Result<(), String> {
+    async fn report_restart(
+        &self,
+        client: &mut EdgeServiceClient<RetryingChannel>,
+    ) -> Result<(), String> {
         let say = || async move {
             let all = v1::FinishApprovalRequest::default();
-            match answer(client.finish_approval(all)).await {
-                Err(status) if status.code() != Code::Unimplemented => Err(text(status)),
+            match call_with_timeout(client.finish_approval(all)).await {
+                Err(status) if status.code() != Code::Unimplemented => Err(status_message(status)),
                 // Older control planes do not implement this call.
                 _ => Ok(()),
             }
         };
-        self.begun.get_or_try_init(say).await.copied()
+        self.restart_reported.get_or_try_init(say).await.copied()
     }
 
     /// Reports that the session's grant is no longer in use. Retries until the report is
     /// acknowledged, because the control plane tracks the grant as running until then.
-    async fn finish(&self, followed: &WatchedApproval) {
+    async fn report_finished(&self, followed: &WatchedApproval) {
         let mut backoff = RETRY;
         loop {
             let (id, idempotency_key) = (followed.id.to_string(), followed.key.clone());
             let request = v1::FinishApprovalRequest { id, idempotency_key };
             let told = match self.client() {
-                Ok(mut client) => answer(client.finish_approval(request)).await.map(|_| ()),
+                Ok(mut client) => {
+                    call_with_timeout(client.finish_approval(request)).await.map(|_| ())
+                }
                 Err(reason) => Err(Status::unavailable(reason)),
             };
             match told.map_err(|status| status.code()) {
@@ -408,10 +420,12 @@ impl ApprovalClient {
                 end_is_told: true,
             };
             let used = match approvals.client() {
-                Ok(mut client) => call(client.use_grant(request)).await.map(|_approvers| ()),
+                Ok(mut client) => {
+                    call_or_message(client.use_grant(request)).await.map(|_approvers| ())
+                }
                 Err(reason) => Err(reason),
             };
-            news.tell(match used {
+            news.notify(match used {
                 Ok(()) => ApprovalUpdate::Used,
                 // The outcome is unknown. The statement does not run, and the grant cannot be used
                 // again.
@@ -421,16 +435,16 @@ impl ApprovalClient {
     }
 
     /// Returns the approvals of a delegation's session, oldest first. The session may be gone.
-    pub(crate) async fn find(
+    pub(crate) async fn find_approvals(
         &self,
         session: String,
         delegation: String,
     ) -> Result<Vec<v1::Approval>, String> {
         let request = v1::FindApprovalsRequest { session, delegation };
-        Ok(call(self.client()?.find_approvals(request)).await?.approvals)
+        Ok(call_or_message(self.client()?.find_approvals(request)).await?.approvals)
     }
 
-    async fn cancel(&self, followed: &WatchedApproval, reason: &str) {
+    async fn withdraw_watched(&self, followed: &WatchedApproval, reason: &str) {
         self.withdraw(followed.id.as_str(), &followed.key, reason).await;
     }
 
@@ -442,7 +456,7 @@ impl ApprovalClient {
             idempotency_key: key.to_owned(),
         };
         let told = match self.client() {
-            Ok(mut client) => call(client.cancel_approval(request)).await.map(|_| ()),
+            Ok(mut client) => call_or_message(client.cancel_approval(request)).await.map(|_| ()),
             Err(reason) => Err(reason),
         };
         if let Err(reason) = told {
@@ -454,7 +468,7 @@ impl ApprovalClient {
 
 /// Handles a request that the control plane does not know, for example after its log was restored
 /// from an older copy.
-fn unknown(followed: &WatchedApproval) -> Result<(), String> {
+fn handle_unknown_request(followed: &WatchedApproval) -> Result<(), String> {
     if followed.granted {
         tracing::warn!(approval = %followed.id, "the control plane does not know the approval of a running statement, so it cannot be revoked");
         return Ok(());
@@ -474,11 +488,11 @@ pub struct GrantToUse {
     pub epoch: Epoch,
 }
 
-fn approval_id(text: &str) -> Result<ApprovalId, String> {
+fn parse_approval_id(text: &str) -> Result<ApprovalId, String> {
     text.parse().map_err(|_| "the control plane returned an invalid approval id".to_owned())
 }
 
-async fn answer<T>(
+async fn call_with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
@@ -487,14 +501,14 @@ async fn answer<T>(
     }
 }
 
-async fn call<T>(
+async fn call_or_message<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, String> {
-    answer(call).await.map_err(text)
+    call_with_timeout(call).await.map_err(status_message)
 }
 
 #[allow(clippy::needless_pass_by_value)] // for map_err
-fn text(status: Status) -> String {
+fn status_message(status: Status) -> String {
     match status.code() {
         Code::Unavailable => "the control plane cannot be reached".into(),
         _ => status.message().to_owned(),
@@ -509,7 +523,7 @@ enum ApprovalProgress {
     Ended(String),
 }
 
-fn said(approval: &v1::Approval) -> ApprovalProgress {
+fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
     let denied_by = || {
         let no = approval.votes.iter().filter(|vote| !vote.approve);
         no.map(|vote| vote.approver.as_str()).collect::<Vec<_>>().join(", ")

@@ -5,7 +5,7 @@ use writ_proto::v1;
 
 use super::ApprovalRequester;
 
-pub(super) fn request(
+pub(super) fn build_approval_request(
     ask: &ApprovalSubmission,
     requester: &ApprovalRequester,
     rows_estimate: Option<f64>,
@@ -39,7 +39,7 @@ pub(super) fn request(
         statement_text: ask.shown.statement.clone(),
         bind_summary: ask.shown.values.clone(),
         kinds: ask.kinds.iter().map(ToString::to_string).collect(),
-        columns: ask.touched.iter().cloned().map(column).collect(),
+        columns: ask.touched.iter().cloned().map(column_to_proto).collect(),
         rows_estimate,
         approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
         quorum: ask.terms.quorum,
@@ -70,7 +70,7 @@ pub(super) fn request(
     .with_impact(ask.impact.as_ref())
 }
 
-fn column(
+fn column_to_proto(
     TouchedColumn { schema, relation, column, tag, written }: TouchedColumn,
 ) -> v1::TouchedColumn {
     v1::TouchedColumn { schema, relation, column, tag, written }

@@ -11,12 +11,12 @@ use writ_edge_postgres::policy_gate::{DatabaseStateSource, is_template_intact};
 use writ_model::{ApprovalId, Catalog};
 use writ_proto::v1;
 
-use super::{ApprovalClient, call};
+use super::{ApprovalClient, call_or_message};
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-fn catalog(database: &DatabaseHandle) -> Option<Arc<Catalog>> {
+fn current_catalog(database: &DatabaseHandle) -> Option<Arc<Catalog>> {
     database.state().map(|state| Arc::clone(&state.catalog))
 }
 
@@ -29,7 +29,7 @@ impl ApprovalClient {
             let before = std::mem::take(&mut intact);
             for template in databases.templates().iter() {
                 let Some(database) = databases.get(&template.database) else { continue };
-                let Some(now) = catalog(&database) else { continue };
+                let Some(now) = current_catalog(&database) else { continue };
                 if before.get(&template.id).is_some_and(|it| Arc::ptr_eq(it, &now))
                     || is_template_intact(template, &now)
                 {
@@ -38,17 +38,20 @@ impl ApprovalClient {
                 }
                 // This edge's catalog may be older than the template.
                 if database.refresh().await
-                    && catalog(&database).is_some_and(|it| !is_template_intact(template, &it))
+                    && current_catalog(&database)
+                        .is_some_and(|it| !is_template_intact(template, &it))
                 {
-                    self.suspend(&template.id).await;
+                    self.suspend_template(&template.id).await;
                 }
             }
         }
     }
 
-    async fn suspend(&self, id: &ApprovalId) {
+    async fn suspend_template(&self, id: &ApprovalId) {
         let request = v1::SuspendTemplateRequest { id: id.to_string() };
-        if let Err(reason) = async { call(self.client()?.suspend_template(request)).await }.await {
+        if let Err(reason) =
+            async { call_or_message(self.client()?.suspend_template(request)).await }.await
+        {
             tracing::debug!(approval = %id, %reason, "could not suspend a template; will try again");
         }
     }

@@ -32,7 +32,7 @@ struct Plane {
 #[derive(Clone)]
 struct Fake(Arc<Plane>);
 
-fn unused<T>() -> Result<T, Status> {
+fn unimplemented_rpc<T>() -> Result<T, Status> {
     Err(Status::unimplemented("not for these tests"))
 }
 
@@ -45,28 +45,28 @@ impl EdgeService for Fake {
         &self,
         _: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn renew(
         &self,
         _: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn subscribe(
         &self,
         _: Request<Streaming<v1::EdgeToControl>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn report_classification(
         &self,
         _: Request<v1::ReportClassificationRequest>,
     ) -> Result<Response<v1::ReportClassificationReply>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn request_approval(
@@ -99,7 +99,7 @@ impl EdgeService for Fake {
         &self,
         _: Request<v1::UseGrantRequest>,
     ) -> Result<Response<v1::UseGrantReply>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn cancel_approval(
@@ -113,14 +113,14 @@ impl EdgeService for Fake {
         &self,
         _: Request<v1::ReportDeploymentRequest>,
     ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn suspend_template(
         &self,
         _: Request<v1::SuspendTemplateRequest>,
     ) -> Result<Response<v1::SuspendTemplateReply>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 
     async fn find_approvals(
@@ -147,7 +147,7 @@ impl EdgeService for Fake {
 
 /// Returns a certificate for localhost, its key and the certificate of its new CA, all in PEM
 /// format.
-fn certified() -> (String, String, String) {
+fn localhost_certificate() -> (String, String, String) {
     let ca_key = KeyPair::generate().expect("a key");
     let mut ca = CertificateParams::new(vec![]).expect("params");
     ca.distinguished_name.push(DnType::CommonName, "Test CA");
@@ -174,7 +174,7 @@ impl World {
     async fn new(states: &[v1::ApprovalStatus], deaf: u32) -> Self {
         // Another test of this process may have been first.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let (certificate_pem, key_pem, ca_pem) = certified();
+        let (certificate_pem, key_pem, ca_pem) = localhost_certificate();
         let (watch, watched) = mpsc::unbounded_channel();
         let (finish, finished) = mpsc::unbounded_channel();
         let plane = Plane {
@@ -213,7 +213,7 @@ impl World {
 
     /// Watches one request. Returns the sender for the session's instructions, and the session's
     /// mailbox.
-    fn follow(&self) -> (watch::Sender<WatchInstruction>, EventReceiver) {
+    fn watch_request(&self) -> (watch::Sender<WatchInstruction>, EventReceiver) {
         let (wish, wishes) = watch::channel(WatchInstruction::Follow);
         let (events, session) = mailbox();
         let approvals = self.approvals.clone();
@@ -221,15 +221,15 @@ impl World {
             let request =
                 v1::ApprovalRequest { idempotency_key: "st-1".into(), ..Default::default() };
             let news = ApprovalNotifier { number: 1, events };
-            if let Err(reason) = approvals.run(request, wishes, &news).await {
-                news.tell(ApprovalUpdate::Ended(reason));
+            if let Err(reason) = approvals.submit_and_watch(request, wishes, &news).await {
+                news.notify(ApprovalUpdate::Ended(reason));
             }
         });
         (wish, session)
     }
 }
 
-async fn hears(session: &mut EventReceiver) -> ApprovalUpdate {
+async fn next_update(session: &mut EventReceiver) -> ApprovalUpdate {
     let event = tokio::time::timeout(PATIENCE, session.recv()).await.expect("in time");
     match event {
         Some(SessionEvent::Approval(1, news)) => news,
@@ -246,30 +246,30 @@ fn finished(id: &str, key: &str) -> Finished {
 }
 
 #[tokio::test]
-async fn the_control_plane_hears_when_a_statement_is_over_even_if_it_was_away() {
+async fn finished_statement_is_reported_after_a_control_plane_outage() {
     let states = [v1::ApprovalStatus::Granted, v1::ApprovalStatus::Used];
     let mut world = World::new(&states, 2).await;
-    let (wish, mut session) = world.follow();
-    assert!(matches!(hears(&mut session).await, ApprovalUpdate::Pending { .. }));
+    let (wish, mut session) = world.watch_request();
+    assert!(matches!(next_update(&mut session).await, ApprovalUpdate::Pending { .. }));
     assert_eq!(next(&mut world.finished).await, finished("", ""), "what ran before is over");
-    assert_eq!(hears(&mut session).await, ApprovalUpdate::Granted);
+    assert_eq!(next_update(&mut session).await, ApprovalUpdate::Granted);
     wish.send_replace(WatchInstruction::Forget);
     assert_eq!(next(&mut world.finished).await, finished("apr-1", "st-1"));
     // A second request does not report the process start again.
-    let (_wish, mut session) = world.follow();
-    assert!(matches!(hears(&mut session).await, ApprovalUpdate::Pending { .. }));
+    let (_wish, mut session) = world.watch_request();
+    assert!(matches!(next_update(&mut session).await, ApprovalUpdate::Pending { .. }));
     assert!(world.finished.try_recv().is_err());
 }
 
 #[tokio::test]
-async fn a_revoked_statement_is_over_once_its_session_says_so() {
+async fn revoked_statement_is_reported_finished_only_when_its_session_is_done() {
     let states = [v1::ApprovalStatus::Granted, v1::ApprovalStatus::Revoked];
     let mut world = World::new(&states, 0).await;
-    let (wish, mut session) = world.follow();
+    let (wish, mut session) = world.watch_request();
     for _ in 0..2 {
-        hears(&mut session).await;
+        next_update(&mut session).await;
     }
-    assert!(matches!(hears(&mut session).await, ApprovalUpdate::Ended(_)));
+    assert!(matches!(next_update(&mut session).await, ApprovalUpdate::Ended(_)));
     assert_eq!(next(&mut world.finished).await, finished("", ""));
     assert!(world.finished.try_recv().is_err(), "it may still run");
     drop(wish);
@@ -278,11 +278,11 @@ async fn a_revoked_statement_is_over_once_its_session_says_so() {
 
 /// Regression test: the edge used to retry twice a second, forever.
 #[tokio::test]
-async fn what_the_control_plane_does_not_know_is_not_followed() {
+async fn request_unknown_to_the_control_plane_ends_without_retries() {
     let mut world = World::new(&[v1::ApprovalStatus::Pending], 0).await;
-    let (_wish, mut session) = world.follow();
-    hears(&mut session).await;
-    let ApprovalUpdate::Ended(reason) = hears(&mut session).await else { panic!("goes on") };
+    let (_wish, mut session) = world.watch_request();
+    next_update(&mut session).await;
+    let ApprovalUpdate::Ended(reason) = next_update(&mut session).await else { panic!("goes on") };
     assert!(reason.contains("run the statement again"), "{reason}");
     for _ in 0..2 {
         next(&mut world.watched).await;

@@ -30,7 +30,7 @@ pub(super) struct LimitedLogins {
 }
 
 impl LimitedLogins {
-    pub(super) fn of(database: &Database) -> Self {
+    pub(super) fn for_database(database: &Database) -> Self {
         let entry = |kind| Some((kind, database.with_login(database.limited_login(kind)?)));
         Self {
             entries: LoginKind::LIMITED.into_iter().filter_map(entry).collect(),
@@ -42,7 +42,7 @@ impl LimitedLogins {
 }
 
 /// Updates the roles' privileges whenever the database's state changes, until the database is removed.
-pub(super) async fn keep_grants(served: Weak<DatabaseHandle>, changed: Arc<Notify>) {
+pub(super) async fn run_grant_updates(served: Weak<DatabaseHandle>, changed: Arc<Notify>) {
     while let Some(one) = served.upgrade().filter(|it| !it.roles.entries.is_empty()) {
         if one.watch.is_watching() {
             one.update_grants().await;
@@ -60,16 +60,17 @@ impl DatabaseHandle {
             let Some(state) = self.state.load_full() else { return };
             // The catalog was confirmed on the same clock, at most a few seconds ago.
             let now: Timestamp = self.watch.as_of();
-            let is_current = now.since(self.last_heard.load().by(now)) <= CURRENT_FOR;
-            let Some(outcome) = keeper.repair(self.target(), &state, is_current).await else {
+            let is_current = now.since(self.last_contact.load().by(now)) <= CURRENT_FOR;
+            let Some(outcome) = keeper.repair_privileges(self.target(), &state, is_current).await
+            else {
                 return;
             };
             if outcome.excess != state.roles.excess {
                 *self.roles.excess.lock() = outcome.excess;
-                *self.built_of.lock() = None;
-                self.rebuild();
+                *self.state_inputs.lock() = None;
+                self.rebuild_state();
             }
-            if !outcome.has_run || !self.read_again().await {
+            if !outcome.has_run || !self.reload_catalog().await {
                 return;
             }
         }

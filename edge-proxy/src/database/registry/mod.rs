@@ -67,15 +67,15 @@ struct AppliedConfig {
 
 /// The registry of the databases that this edge serves.
 pub struct DatabaseRegistry {
-    served: Mutex<HashMap<DatabaseName, Arc<DatabaseHandle>>>,
+    databases: Mutex<HashMap<DatabaseName, Arc<DatabaseHandle>>>,
     applied: Arc<Mutex<Option<AppliedConfig>>>,
-    last_heard: Arc<ArcSwap<LastContact>>,
+    last_contact: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     /// The approved templates.
     templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
     ledger: Arc<UsageLedger>,
     classify: ColumnClassifierFn,
-    detect: Arc<dyn ValueDetector>,
+    detector: Arc<dyn ValueDetector>,
     report: ReportPort,
     metrics: Arc<EdgeMetrics>,
     credentials: Arc<CredentialSources>,
@@ -93,21 +93,21 @@ pub struct DatabaseHandle {
     state: ArcSwapOption<DatabaseState>,
     watch: DatabaseWatch,
     applied: Arc<Mutex<Option<AppliedConfig>>>,
-    last_heard: Arc<ArcSwap<LastContact>>,
+    last_contact: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     /// The approved templates.
     templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
     ledger: Arc<UsageLedger>,
-    detect: Arc<dyn ValueDetector>,
+    detector: Arc<dyn ValueDetector>,
     /// The inputs of the current state. The lock also serializes rebuilds.
-    built_of: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
+    state_inputs: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
     /// The last catalog in which every table had been classified.
     classified: Mutex<Option<Arc<Catalog>>>,
     ready: watch::Sender<bool>,
     task: Mutex<Option<JoinHandle<()>>>,
     pool: Option<Arc<ConnectionPool>>,
-    redefinitions: Arc<DdlTracker>,
-    spoken: Mutex<OverrideBindingStore>,
+    ddl_tracker: Arc<DdlTracker>,
+    override_bindings: Mutex<OverrideBindingStore>,
     pub(crate) dry_runs: DryRuns,
 }
 
@@ -136,14 +136,14 @@ impl DatabaseRegistry {
             credentials,
             background,
             clock,
-            served: Mutex::default(),
+            databases: Mutex::default(),
             applied: Arc::default(),
-            last_heard: Arc::new(ArcSwap::from_pointee(LastContact::never())),
+            last_contact: Arc::new(ArcSwap::from_pointee(LastContact::never())),
             changes: Arc::default(),
             templates: Arc::default(),
             ledger: Arc::default(),
             classify,
-            detect,
+            detector: detect,
             report,
             dir: OnceLock::new(),
             census: OnceLock::new(),
@@ -152,19 +152,19 @@ impl DatabaseRegistry {
 
     /// Sets the directory in which override bindings are persisted. Call this before the first
     /// configuration is applied.
-    pub fn keep_in(&self, dir: &Path) {
+    pub fn set_bindings_dir(&self, dir: &Path) {
         let _ = self.dir.set(dir.to_owned());
     }
 
     /// Enables recording of the servers' own session counts, and sets when they are read. Call this before the first
     /// configuration is applied.
-    pub fn count_for(&self, census: CensusPorts, settings: super::WatchSettings) {
+    pub fn enable_census(&self, census: CensusPorts, settings: super::WatchSettings) {
         let _ = self.census.set((census, settings));
     }
 
     /// Stops serving all databases, and records the end of their session census.
-    pub fn end(&self) {
-        let served = std::mem::take(&mut *self.served.lock());
+    pub fn shut_down(&self) {
+        let served = std::mem::take(&mut *self.databases.lock());
         let databases: Vec<Database> = served.values().map(|one| one.database.clone()).collect();
         drop(served);
         let Some((ports, _)) = self.census.get() else { return };
@@ -178,17 +178,17 @@ impl DatabaseRegistry {
     }
 
     /// Applies a configuration to all databases at once (E5). Fails if its policies do not compile.
-    pub fn apply(&self, config: &Arc<EdgeConfig>) -> Result<(), String> {
+    pub fn apply_config(&self, config: &Arc<EdgeConfig>) -> Result<(), String> {
         let mut applied = self.applied.lock();
         let (policies, files) = match applied.as_ref() {
             Some(before) if *before.files == config.policies => {
                 (Arc::clone(&before.policies), Arc::clone(&before.files))
             }
-            _ => (Arc::new(compile(&config.policies)?), Arc::new(config.policies.clone())),
+            _ => (Arc::new(compile_policies(&config.policies)?), Arc::new(config.policies.clone())),
         };
         *applied = Some(AppliedConfig { config: Arc::clone(config), policies, files });
         drop(applied);
-        let mut served = self.served.lock();
+        let mut served = self.databases.lock();
         served.retain(|name, one| {
             let keep = config.databases.get(name) == Some(&one.database);
             if !keep {
@@ -198,18 +198,18 @@ impl DatabaseRegistry {
         });
         for (name, database) in &config.databases {
             if !served.contains_key(name) {
-                served.insert(name.clone(), self.serve(database.clone()));
+                served.insert(name.clone(), self.start_serving(database.clone()));
             }
         }
         let all: Vec<_> = served.values().cloned().collect();
         drop(served);
         for one in all {
-            one.rebuild();
+            one.rebuild_state();
         }
         Ok(())
     }
 
-    fn serve(&self, database: Database) -> Arc<DatabaseHandle> {
+    fn start_serving(&self, database: Database) -> Arc<DatabaseHandle> {
         let pool = crate::upstream::pool::connections_max(&database)
             .map(|max| (max, Arc::clone(&self.metrics), self.background.clone()))
             .map(|(max, metrics, background)| {
@@ -227,36 +227,40 @@ impl DatabaseRegistry {
         );
         let served = Arc::new(DatabaseHandle {
             pool: pool.map(Arc::new).inspect(|pool| {
-                pool.close_idle_connections(idle_after.unwrap_or(IDLE_MAX).min(IDLE_MAX))
+                pool.spawn_idle_reaper(idle_after.unwrap_or(IDLE_MAX).min(IDLE_MAX))
             }),
-            redefinitions: Arc::clone(watch.ddl()),
+            ddl_tracker: Arc::clone(watch.ddl()),
             watch,
             credentials: Arc::clone(&self.credentials),
-            roles: LimitedLogins::of(&database),
+            roles: LimitedLogins::for_database(&database),
             database,
             state: ArcSwapOption::empty(),
             applied: Arc::clone(&self.applied),
-            last_heard: Arc::clone(&self.last_heard),
+            last_contact: Arc::clone(&self.last_contact),
             changes: Arc::clone(&self.changes),
             templates: Arc::clone(&self.templates),
             dry_runs: DryRuns::default(),
             ledger: Arc::clone(&self.ledger),
-            detect: Arc::clone(&self.detect),
-            built_of: Mutex::new(None),
+            detector: Arc::clone(&self.detector),
+            state_inputs: Mutex::new(None),
             classified: Mutex::new(None),
             ready: watch::channel(false).0,
             task: Mutex::new(None),
-            spoken: Mutex::new(self.dir.get().map_or_else(OverrideBindingStore::default, |dir| {
-                OverrideBindingStore::open(dir, &name)
-            })),
+            override_bindings: Mutex::new(
+                self.dir.get().map_or_else(OverrideBindingStore::default, |dir| {
+                    OverrideBindingStore::open(dir, &name)
+                }),
+            ),
         });
         let (views, name) = (served.watch.view(), served.database.name.clone());
         let rebuilt = rebuild_at_each_view(Arc::downgrade(&served), views.clone());
         let reported = report_findings(name, views, Arc::clone(&self.report));
         // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
         // stale catalog in use.
-        let granted =
-            limited_logins::keep_grants(Arc::downgrade(&served), Arc::clone(&served.roles.changed));
+        let granted = limited_logins::run_grant_updates(
+            Arc::downgrade(&served),
+            Arc::clone(&served.roles.changed),
+        );
         let task = tokio::spawn(async move {
             tokio::join!(rebuilt, reported, granted);
         });
@@ -267,21 +271,24 @@ impl DatabaseRegistry {
     /// Returns the database called `name`.
     #[must_use]
     pub fn get(&self, name: &DatabaseName) -> Option<Arc<DatabaseHandle>> {
-        self.served.lock().get(name).cloned()
+        self.databases.lock().get(name).cloned()
     }
 
     /// Records contact with the control plane.
-    pub fn heard(&self, heard: LastContact) {
-        self.last_heard.store(Arc::new(heard));
+    pub fn record_contact(&self, heard: LastContact) {
+        self.last_contact.store(Arc::new(heard));
     }
 
     /// Replaces the approved changes and templates that may run.
-    pub fn may_run(&self, v1::ApprovedChanges { changes, templates }: v1::ApprovedChanges) {
+    pub fn set_approved_changes(
+        &self,
+        v1::ApprovedChanges { changes, templates }: v1::ApprovedChanges,
+    ) {
         self.changes.store(Arc::new(
-            changes.into_iter().filter_map(approved_change).map(Arc::new).collect(),
+            changes.into_iter().filter_map(change_from_proto).map(Arc::new).collect(),
         ));
         self.templates.store(Arc::new(
-            templates.into_iter().filter_map(approved_template).map(Arc::new).collect(),
+            templates.into_iter().filter_map(template_from_proto).map(Arc::new).collect(),
         ));
     }
 
@@ -304,14 +311,14 @@ impl DatabaseRegistry {
     /// Returns the time of the last contact with the control plane, on a clock that currently reads
     /// `now`.
     #[must_use]
-    pub fn last_heard(&self, now: Timestamp) -> Timestamp {
-        self.last_heard.load().by(now)
+    pub fn last_contact(&self, now: Timestamp) -> Timestamp {
+        self.last_contact.load().by(now)
     }
 }
 
 /// Converts an approved change from protobuf. Returns `None` if a newer control plane used a format
 /// that this version cannot parse.
-fn approved_change(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
+fn change_from_proto(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
     let v1::ApprovedChange {
         id,
         principal,
@@ -333,7 +340,7 @@ fn approved_change(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
 }
 
 /// Compiles a policy set on top of the default pack.
-pub fn compile(files: &[PolicyFile]) -> Result<Policies, String> {
+pub fn compile_policies(files: &[PolicyFile]) -> Result<Policies, String> {
     Policies::compile(&writ_policy::with_default_pack(files)).map_err(|e| e.to_string())
 }
 
@@ -345,9 +352,9 @@ async fn rebuild_at_each_view(
     loop {
         views.borrow_and_update();
         let Some(one) = served.upgrade() else { return };
-        one.rebuild();
+        one.rebuild_state();
         // The watcher may have found DDL that no session will ask about.
-        if !one.redefinitions.are_read() {
+        if !one.ddl_tracker.is_catalog_current() {
             one.refresh().await;
         }
         drop(one);
@@ -422,8 +429,8 @@ impl DatabaseHandle {
 
     /// Returns the tracker of DDL that this edge's sessions run on the database.
     #[must_use]
-    pub fn redefinitions(&self) -> &Arc<DdlTracker> {
-        &self.redefinitions
+    pub fn ddl_tracker(&self) -> &Arc<DdlTracker> {
+        &self.ddl_tracker
     }
 
     /// Returns the connection pool, if the database uses transaction pooling.
@@ -432,8 +439,8 @@ impl DatabaseHandle {
         self.pool.as_ref()
     }
 
-    fn rebuild(&self) {
-        let mut built_of = self.built_of.lock();
+    fn rebuild_state(&self) {
+        let mut built_of = self.state_inputs.lock();
         let applied = self.applied.lock().clone();
         let view = self.watch.view().borrow().clone();
         let (Some(applied), Some(view)) = (applied, view) else { return };
@@ -450,7 +457,7 @@ impl DatabaseHandle {
         *built_of = Some((Arc::clone(&applied.config), Arc::clone(&view)));
         let configured = applied.config.classifications.get(&self.database.name);
         let configured = configured.map_or(&[][..], Vec::as_slice);
-        let configured = self.spoken.lock().follow(configured, &view.catalog);
+        let configured = self.override_bindings.lock().follow_renames(configured, &view.catalog);
         let known = KnownColumns::new(&configured, &view.findings);
         // A renamed table keeps its classification until it is sampled again.
         let mut classified = self.classified.lock();
@@ -483,13 +490,13 @@ impl DatabaseHandle {
     /// Reloads and reclassifies the catalog, and installs the new state. Returns false if the
     /// reload failed, in which case the old state stays in use.
     pub async fn refresh(&self) -> bool {
-        let changed = self.redefinitions.changed();
-        let was_read = self.read_again().await;
+        let changed = self.ddl_tracker.finished_count();
+        let was_read = self.reload_catalog().await;
         if was_read {
-            self.redefinitions.note_read(changed);
+            self.ddl_tracker.mark_loaded(changed);
             // The session's next statement may use the table that it has just created.
             self.update_grants().await;
-        } else if !self.redefinitions.are_read() {
+        } else if !self.ddl_tracker.is_catalog_current() {
             // Sessions of masked principals retry until the reload succeeds. Pause so that they do
             // not spin.
             tokio::time::sleep(UNREAD_PAUSE).await;
@@ -497,10 +504,10 @@ impl DatabaseHandle {
         was_read
     }
 
-    async fn read_again(&self) -> bool {
+    async fn reload_catalog(&self) -> bool {
         match self.watch.refresh().await {
             Ok(_view) => {
-                self.rebuild();
+                self.rebuild_state();
                 true
             }
             // Unknown names continue to fail closed (E2).
@@ -519,7 +526,7 @@ impl DatabaseHandle {
             return false;
         }
         // The task that does this may not have seen the new view yet.
-        self.rebuild();
+        self.rebuild_state();
         if was_idle {
             self.update_grants().await;
         }
@@ -541,12 +548,12 @@ impl DatabaseStateSource for DatabaseHandle {
     }
 
     fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
-        self.redefinitions.are_read()
+        self.ddl_tracker.is_catalog_current()
             && self.state.load().as_ref().is_some_and(|newest| Arc::ptr_eq(newest, state))
     }
 
     fn last_heard(&self, now: Timestamp) -> Timestamp {
-        self.last_heard.load().by(now)
+        self.last_contact.load().by(now)
     }
 
     fn catalog_as_of(&self) -> Timestamp {
@@ -554,11 +561,11 @@ impl DatabaseStateSource for DatabaseHandle {
     }
 
     fn definitions(&self, own: bool) -> CatalogFreshness {
-        self.redefinitions.now(own)
+        self.ddl_tracker.freshness(own)
     }
 
     fn look_takes(&self) -> DurationMs {
-        self.watch.look_takes()
+        self.watch.check_duration()
     }
 
     fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
@@ -574,12 +581,12 @@ impl DatabaseStateSource for DatabaseHandle {
     }
 
     fn detect(&self) -> Option<Arc<dyn ValueDetector>> {
-        Some(Arc::clone(&self.detect))
+        Some(Arc::clone(&self.detector))
     }
 }
 
 /// Converts a template from protobuf. Returns `None` if this version cannot parse it.
-pub(crate) fn approved_template(wire: v1::ApprovedTemplate) -> Option<ApprovedTemplate> {
+pub(crate) fn template_from_proto(wire: v1::ApprovedTemplate) -> Option<ApprovedTemplate> {
     let v1::ApprovedTemplate { id, database, sql, template, usable_until_micros } = wire;
     let (id, database, terms) =
         (id.parse().ok()?, database.parse().ok()?, template?.try_into().ok()?);

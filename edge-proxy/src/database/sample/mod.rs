@@ -14,7 +14,9 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 use super::table_growth::{RowCounts, SETTLED_ROWS_MIN, SampleSchedule, TableRowStats};
-use super::{ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, ask, quoted};
+use super::{
+    ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, quote_ident, run_query,
+};
 use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
 
 /// The maximum number of rows sampled per table.
@@ -57,7 +59,7 @@ enum SampleOutcome {
 
 impl SampleOutcome {
     /// Returns true if the sample was inconclusive and should be retried.
-    fn is_put_off(self) -> bool {
+    fn needs_retry(self) -> bool {
         matches!(self, Self::Busy | Self::Locked | Self::Refused | Self::Hidden)
     }
 }
@@ -68,33 +70,33 @@ struct TableFindings {
     schema: String,
     name: String,
     columns: Vec<Column>,
-    seen: SampleOutcome,
-    look: SampleSchedule,
+    outcome: SampleOutcome,
+    schedule: SampleSchedule,
     findings: Vec<ColumnClassification>,
 }
 
 impl TableFindings {
-    fn holds_for(&self, relation: &Relation) -> bool {
+    fn matches_definition(&self, relation: &Relation) -> bool {
         self.schema == relation.schema
             && self.name == relation.name
             && self.columns == relation.columns
     }
 
     /// Returns the finding for the same column, even if it has been renamed since.
-    fn finding(&self, column: &Column) -> Option<&ColumnClassification> {
+    fn finding_for(&self, column: &Column) -> Option<&ColumnClassification> {
         let same =
             |known: &Column| known.number == column.number && known.type_name == column.type_name;
         self.columns.iter().zip(&self.findings).find(|(known, _)| same(known)).map(|(_, f)| f)
     }
 
     /// Returns the findings for a relation whose definition may have changed since the sample.
-    fn finding_now(&self, relation: &Relation) -> Vec<ColumnClassification> {
+    fn current_findings(&self, relation: &Relation) -> Vec<ColumnClassification> {
         let personal = self.findings.iter().any(|finding| finding.tag.is_some());
-        let now = |column: &Column| match self.finding(column) {
+        let now = |column: &Column| match self.finding_for(column) {
             Some(known) => {
-                ColumnClassification { column: reference(relation, column), ..known.clone() }
+                ColumnClassification { column: column_ref(relation, column), ..known.clone() }
             }
-            None => unseen(relation, column, personal),
+            None => unsampled_finding(relation, column, personal),
         };
         relation.columns.iter().map(now).collect()
     }
@@ -102,44 +104,44 @@ impl TableFindings {
     /// Keeps only the tags from an earlier result for the same table.
     fn with_tags_of(mut self, before: &Self) -> Self {
         for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
-            if let Some(known) = before.finding(column).filter(|it| it.tag.is_some()) {
-                *finding = under_name_of(finding, known);
+            if let Some(known) = before.finding_for(column).filter(|it| it.tag.is_some()) {
+                *finding = with_column_name_of(finding, known);
             }
         }
         self
     }
 
     /// Merges this result with an earlier one for the same table.
-    fn after(mut self, before: &Self) -> Self {
+    fn merge_earlier(mut self, before: &Self) -> Self {
         // An earlier empty sample says nothing about rows that cannot be read now. The exception is
         // a locked table, to which only the lock holder can write.
-        if self.seen.is_put_off()
-            && (before.seen != SampleOutcome::Empty || self.seen == SampleOutcome::Locked)
+        if self.outcome.needs_retry()
+            && (before.outcome != SampleOutcome::Empty || self.outcome == SampleOutcome::Locked)
         {
             self.findings.iter_mut().zip(&self.columns).for_each(|(finding, column)| {
-                if let Some(known) = before.finding(column) {
-                    *finding = under_name_of(finding, known);
+                if let Some(known) = before.finding_for(column) {
+                    *finding = with_column_name_of(finding, known);
                 }
             });
             if self.columns == before.columns {
-                self.seen = before.seen;
+                self.outcome = before.outcome;
             }
-            self.look = before.look.put_off();
+            self.schedule = before.schedule.postpone();
             return self;
         }
-        if self.seen == SampleOutcome::Empty || before.seen == SampleOutcome::Empty {
+        if self.outcome == SampleOutcome::Empty || before.outcome == SampleOutcome::Empty {
             return self;
         }
-        let settled = before.look.rows() >= SETTLED_ROWS_MIN;
+        let settled = before.schedule.rows() >= SETTLED_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
-            let Some(known) = before.finding(column) else { continue };
-            let was_seen = !before.seen.is_put_off() || !is_unclassified(known);
-            if was_seen && stands(known, finding, settled) {
-                *finding = under_name_of(finding, known);
+            let Some(known) = before.finding_for(column) else { continue };
+            let was_seen = !before.outcome.needs_retry() || !is_unclassified(known);
+            if was_seen && keeps_earlier_finding(known, finding, settled) {
+                *finding = with_column_name_of(finding, known);
             }
         }
         if self.findings == before.findings {
-            self.look = self.look.after(&before.look);
+            self.schedule = self.schedule.back_off_from(&before.schedule);
         }
         self
     }
@@ -148,7 +150,11 @@ impl TableFindings {
 /// Returns true if a column's earlier finding is kept after a new sample. Otherwise, anyone who can
 /// write to the table could hide sensitive values among harmless rows. Replacing a finding with an
 /// equivalent one would also invalidate cached decisions needlessly.
-fn stands(known: &ColumnClassification, now: &ColumnClassification, settled: bool) -> bool {
+fn keeps_earlier_finding(
+    known: &ColumnClassification,
+    now: &ColumnClassification,
+    settled: bool,
+) -> bool {
     match (&known.tag, &now.tag) {
         (None, None) => is_conclusive(known) == is_conclusive(now),
         (None, Some(_)) => false,
@@ -158,7 +164,7 @@ fn stands(known: &ColumnClassification, now: &ColumnClassification, settled: boo
 }
 
 /// Returns `known` with the column name from the newer `finding`.
-fn under_name_of(
+fn with_column_name_of(
     finding: &ColumnClassification,
     known: &ColumnClassification,
 ) -> ColumnClassification {
@@ -169,7 +175,7 @@ fn is_unclassified(finding: &ColumnClassification) -> bool {
     finding.tag.as_ref().is_some_and(|tag| tag.as_str() == UNCLASSIFIED)
 }
 
-fn reference(relation: &Relation, column: &Column) -> ColumnRef {
+fn column_ref(relation: &Relation, column: &Column) -> ColumnRef {
     ColumnRef {
         schema: relation.schema.clone(),
         relation: relation.name.clone(),
@@ -179,10 +185,10 @@ fn reference(relation: &Relation, column: &Column) -> ColumnRef {
 
 /// Returns the finding for a column that has not been sampled. It is tagged as unclassified if its
 /// type can hold personal data, or if `personal` says that its table does.
-fn unseen(relation: &Relation, column: &Column, personal: bool) -> ColumnClassification {
+fn unsampled_finding(relation: &Relation, column: &Column, personal: bool) -> ColumnClassification {
     let closed = personal || can_be_personal(column.type_category);
     ColumnClassification {
-        column: reference(relation, column),
+        column: column_ref(relation, column),
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),
         confidence_percent: 0,
         reason: "not sampled yet".to_owned(),
@@ -193,54 +199,58 @@ fn unseen(relation: &Relation, column: &Column, personal: bool) -> ColumnClassif
 /// The findings for all tables of a database, by OID.
 #[derive(Debug, Default)]
 pub(super) struct DatabaseFindings {
-    examined: BTreeMap<u32, TableFindings>,
+    by_table: BTreeMap<u32, TableFindings>,
     /// Tables to sample again, because they have grown or were empty.
-    outgrown: BTreeSet<u32>,
+    to_resample: BTreeSet<u32>,
     /// Those of them that may have grown while the edge was away. Their columns are no longer known to be harmless.
     grown_unwatched: BTreeSet<u32>,
     /// See [`RowCounts::resets`].
     resets: Option<Vec<u8>>,
     /// Tables that existed at startup and have not been sampled since. Their previously reported
     /// classifications still apply.
-    from_before: Option<BTreeSet<u32>>,
+    pending_since_start: Option<BTreeSet<u32>>,
     /// Increases whenever the findings may have changed.
-    looks: u64,
+    revision: u64,
 }
 
 impl DatabaseFindings {
     /// Returns the tables that are new, changed or grown, newest first, because a session may be
     /// waiting for a new table. Forgets tables that were dropped.
-    pub(super) fn due<'a>(&mut self, catalog: &'a Catalog) -> Vec<&'a Relation> {
-        let seen = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(has_rows_to_see);
-        self.examined.retain(|oid, _| seen(oid));
-        self.inherit(catalog);
-        self.outgrown.retain(seen);
-        let tables = || catalog.relations().iter().filter(|relation| has_rows_to_see(relation));
-        self.from_before.get_or_insert_with(|| tables().map(|relation| relation.oid).collect());
+    pub(super) fn tables_due<'a>(&mut self, catalog: &'a Catalog) -> Vec<&'a Relation> {
+        let seen = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(can_be_sampled);
+        self.by_table.retain(|oid, _| seen(oid));
+        self.inherit_partition_tags(catalog);
+        self.to_resample.retain(seen);
+        let tables = || catalog.relations().iter().filter(|relation| can_be_sampled(relation));
+        self.pending_since_start
+            .get_or_insert_with(|| tables().map(|relation| relation.oid).collect());
         let is_due = |relation: &&Relation| {
-            self.outgrown.contains(&relation.oid) || !self.holds_for(relation)
+            self.to_resample.contains(&relation.oid) || !self.is_current_for(relation)
         };
         let mut due: Vec<&Relation> = tables().filter(is_due).collect();
         // In a large database the first pass takes a while. Tables that are known to have rows are needed soonest.
         let can_wait = |relation: &Relation| {
             relation.row_estimate <= 0.0
-                && self.from_before.as_ref().is_some_and(|tables| tables.contains(&relation.oid))
+                && self
+                    .pending_since_start
+                    .as_ref()
+                    .is_some_and(|tables| tables.contains(&relation.oid))
         };
-        due.sort_by_cached_key(|r| (self.holds_for(r), can_wait(r), Reverse(r.oid)));
+        due.sort_by_cached_key(|r| (self.is_current_for(r), can_wait(r), Reverse(r.oid)));
         due
     }
 
     /// Copies the tags of partitioned tables to their partitions, regardless of a partition's own
     /// rows. A partition keeps these tags after it is detached. Otherwise its creator could fill it
     /// with harmless rows first.
-    fn inherit(&mut self, catalog: &Catalog) {
+    fn inherit_partition_tags(&mut self, catalog: &Catalog) {
         for part in catalog.relations() {
             let tables = part.parents.iter().filter_map(|oid| catalog.relation_by_oid(*oid));
             for table in tables.filter(|table| table.kind == RelationKind::PartitionedTable) {
-                let Some(known) = self.examined.get(&table.oid) else { continue };
+                let Some(known) = self.by_table.get(&table.oid) else { continue };
                 let tagged = known.findings.iter().filter(|finding| finding.tag.is_some());
                 let tagged: Vec<ColumnClassification> = tagged.cloned().collect();
-                let Some(own) = self.examined.get_mut(&part.oid) else { continue };
+                let Some(own) = self.by_table.get_mut(&part.oid) else { continue };
                 for (finding, of_table) in own.findings.iter_mut().flat_map(|finding| {
                     let same = tagged.iter().find(|t| t.column.column == finding.column.column);
                     same.map(|of_table| (finding, of_table))
@@ -249,65 +259,71 @@ impl DatabaseFindings {
                         finding.tag.clone_from(&of_table.tag);
                         finding.confidence_percent = of_table.confidence_percent.max(SURE_PERCENT);
                         finding.reason = "the table that it is a partition of holds it".to_owned();
-                        self.looks += 1;
+                        self.revision += 1;
                     }
                 }
             }
         }
     }
 
-    fn holds_for(&self, relation: &Relation) -> bool {
-        self.examined.get(&relation.oid).is_some_and(|known| known.holds_for(relation))
+    fn is_current_for(&self, relation: &Relation) -> bool {
+        self.by_table.get(&relation.oid).is_some_and(|known| known.matches_definition(relation))
     }
 
-    fn add(&mut self, oid: u32, mut examined: TableFindings) {
-        if let Some(before) = self.examined.remove(&oid) {
-            examined = match self.grown_unwatched.remove(&oid) && examined.seen.is_put_off() {
+    fn record_sample(&mut self, oid: u32, mut examined: TableFindings) {
+        if let Some(before) = self.by_table.remove(&oid) {
+            examined = match self.grown_unwatched.remove(&oid) && examined.outcome.needs_retry() {
                 true => examined.with_tags_of(&before),
-                false => examined.after(&before),
+                false => examined.merge_earlier(&before),
             };
         }
-        self.examined.insert(oid, examined);
-        self.outgrown.remove(&oid);
-        self.looks += 1;
-        if let Some(from_before) = &mut self.from_before {
+        self.by_table.insert(oid, examined);
+        self.to_resample.remove(&oid);
+        self.revision += 1;
+        if let Some(from_before) = &mut self.pending_since_start {
             from_before.remove(&oid);
         }
     }
 
     /// Returns true if the table's previous sample had the same outcome.
-    fn is_still(&self, oid: u32, seen: SampleOutcome) -> bool {
-        self.examined.get(&oid).is_some_and(|known| known.seen == seen)
+    fn had_same_outcome(&self, oid: u32, seen: SampleOutcome) -> bool {
+        self.by_table.get(&oid).is_some_and(|known| known.outcome == seen)
     }
 
     /// Returns a counter that increases whenever the findings may have changed.
-    pub(super) fn looks(&self) -> u64 {
-        self.looks
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
     /// to be sampled again.
     /// Unless the edge `was_away`, only a few at a time.
-    pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog, was_away: bool) {
-        self.inherit(catalog);
+    pub(super) fn schedule_grown_tables(
+        &mut self,
+        counts: &RowCounts,
+        catalog: &Catalog,
+        was_away: bool,
+    ) {
+        self.inherit_partition_tags(catalog);
         // A server that was paused may have lost its statistics. Any table may have grown then.
         let was_reset = std::mem::replace(&mut self.resets, counts.resets.clone()) != counts.resets;
-        let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
+        let outgrown = self.by_table.iter().filter(|(oid, examined)| match examined.outcome {
             SampleOutcome::Busy
             | SampleOutcome::Locked
             | SampleOutcome::Refused
-            | SampleOutcome::Hidden => examined.look.is_worth_another(),
+            | SampleOutcome::Hidden => examined.schedule.has_backoff_elapsed(),
             SampleOutcome::Rows | SampleOutcome::Empty => {
-                let now = counts.of(catalog, **oid);
-                examined.look.is_outgrown(now, counts.is_standby)
-                    || (was_away && (was_reset || examined.look.may_be_outgrown(now)))
+                let now = counts.stats_for(catalog, **oid);
+                examined.schedule.needs_resample(now, counts.is_standby)
+                    || (was_away && (was_reset || examined.schedule.may_need_resample(now)))
             }
         });
         // The oldest samples come first, so that every table gets its turn.
-        let mut outgrown: Vec<_> = outgrown.map(|(oid, it)| (it.look.at(), *oid)).collect();
+        let mut outgrown: Vec<_> =
+            outgrown.map(|(oid, it)| (it.schedule.sampled_at(), *oid)).collect();
         outgrown.sort_unstable();
         self.grown_unwatched.extend(outgrown.iter().filter(|_| was_away).map(|it| it.1));
-        self.outgrown.extend(
+        self.to_resample.extend(
             outgrown
                 .into_iter()
                 .take(if was_away { usize::MAX } else { OUTGROWN_MAX })
@@ -316,33 +332,36 @@ impl DatabaseFindings {
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
-    pub(super) fn note_empty(&mut self) {
+    pub(super) fn schedule_empty_tables(&mut self) {
         let empty =
-            self.examined.iter().filter(|(_, examined)| examined.seen == SampleOutcome::Empty);
-        let mut empty: Vec<_> = empty.map(|(oid, examined)| (examined.look.at(), *oid)).collect();
+            self.by_table.iter().filter(|(_, examined)| examined.outcome == SampleOutcome::Empty);
+        let mut empty: Vec<_> =
+            empty.map(|(oid, examined)| (examined.schedule.sampled_at(), *oid)).collect();
         empty.sort_unstable();
-        self.outgrown.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));
+        self.to_resample.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));
     }
 
     /// Returns the findings for all tables of a catalog in OID order, and whether all tables have
     /// been sampled.
-    pub(super) fn of(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
-        let tables = catalog.relations().iter().filter(|relation| has_rows_to_see(relation));
+    pub(super) fn for_catalog(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
+        let tables = catalog.relations().iter().filter(|relation| can_be_sampled(relation));
         let mut tables: Vec<&Relation> = tables.collect();
         tables.sort_by_key(|relation| relation.oid);
-        let whole = tables.iter().all(|relation| self.holds_for(relation));
-        (tables.into_iter().flat_map(|relation| self.of_relation(relation)).collect(), whole)
+        let whole = tables.iter().all(|relation| self.is_current_for(relation));
+        (tables.into_iter().flat_map(|relation| self.for_relation(relation)).collect(), whole)
     }
 
-    fn of_relation(&self, relation: &Relation) -> Vec<ColumnClassification> {
+    fn for_relation(&self, relation: &Relation) -> Vec<ColumnClassification> {
         let from_before =
-            self.from_before.as_ref().is_none_or(|tables| tables.contains(&relation.oid));
-        match self.examined.get(&relation.oid) {
-            Some(known) if known.holds_for(relation) => known.findings.clone(),
-            Some(known) => known.finding_now(relation),
+            self.pending_since_start.as_ref().is_none_or(|tables| tables.contains(&relation.oid));
+        match self.by_table.get(&relation.oid) {
+            Some(known) if known.matches_definition(relation) => known.findings.clone(),
+            Some(known) => known.current_findings(relation),
             None if from_before => Vec::new(),
             // An earlier table of that name may have been reported.
-            None => relation.columns.iter().map(|c| unseen(relation, c, false)).collect(),
+            None => {
+                relation.columns.iter().map(|c| unsampled_finding(relation, c, false)).collect()
+            }
         }
     }
 }
@@ -350,33 +369,33 @@ impl DatabaseFindings {
 /// Samples the tables that are due, until all are done or `is_over` reports a newer catalog.
 ///
 /// Findings made before an error are kept, and the next attempt resumes from there.
-pub(super) async fn look_into(
+pub(super) async fn sample_due_tables(
     findings: &Mutex<DatabaseFindings>,
     upstream: &mut UpstreamConnection,
     catalog: &Catalog,
     classifier: &ColumnClassifierFn,
     is_over: impl Fn() -> bool,
 ) -> Result<(), DatabaseReadError> {
-    let due = findings.lock().due(catalog);
+    let due = findings.lock().tables_due(catalog);
     if due.is_empty() {
         return Ok(());
     }
-    let counts = RowCounts::ask(upstream).await?;
+    let counts = RowCounts::fetch(upstream).await?;
     for relation in due {
-        let rows = counts.of(catalog, relation.oid);
-        let sampled = sample(upstream, relation, rows.live, counts.is_standby).await;
+        let rows = counts.stats_for(catalog, relation.oid);
+        let sampled = read_sample(upstream, relation, rows.live, counts.is_standby).await;
         // If sampling a table breaks the connection, back off as for a locked table, so that it
         // does not always come first.
         let (seen, sampled, lost) = match sampled {
             Ok((seen, sampled)) => (seen, sampled, None),
             Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
         };
-        if seen.is_put_off() && !findings.lock().is_still(relation.oid, seen) {
+        if seen.needs_retry() && !findings.lock().had_same_outcome(relation.oid, seen) {
             let table = format_args!("{}.{}", relation.schema, relation.name);
             tracing::warn!(%table, why = ?seen, "could not sample table; columns not identified by name or type are treated as sensitive");
         }
-        let examined = examine(relation, seen, &sampled, rows, classifier).await?;
-        findings.lock().add(relation.oid, examined);
+        let examined = classify_sample(relation, seen, &sampled, rows, classifier).await?;
+        findings.lock().record_sample(relation.oid, examined);
         if let Some(error) = lost {
             return Err(error);
         }
@@ -387,7 +406,7 @@ pub(super) async fn look_into(
     Ok(())
 }
 
-fn has_rows_to_see(relation: &Relation) -> bool {
+fn can_be_sampled(relation: &Relation) -> bool {
     let kind = matches!(
         relation.kind,
         RelationKind::Table
@@ -398,7 +417,7 @@ fn has_rows_to_see(relation: &Relation) -> bool {
     kind && !relation.is_system() && !relation.columns.is_empty()
 }
 
-async fn examine(
+async fn classify_sample(
     relation: &Relation,
     seen: SampleOutcome,
     rows: &[ResultRow],
@@ -411,12 +430,13 @@ async fn examine(
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
     let is_unmasked = |at: &usize| findings.get(*at).is_some_and(|it| it.tag.is_none());
-    look.has_empty_column = empty_columns::positions(relation, rows).iter().any(is_unmasked);
-    if seen.is_put_off() {
+    look.has_empty_column =
+        empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
+    if seen.needs_retry() {
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
             if finding.tag.is_none() {
-                *finding = unseen(relation, column, true);
+                *finding = unsampled_finding(relation, column, true);
                 if seen != SampleOutcome::Locked && is_key_or_flag(column) {
                     finding.tag = None;
                 }
@@ -438,24 +458,24 @@ async fn examine(
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         columns: relation.columns.clone(),
-        seen,
-        look,
+        outcome: seen,
+        schedule: look,
         findings,
     })
 }
 
 /// Reads sample rows. Returns no rows if the server refuses; the table is then classified by column
 /// names and types alone.
-async fn sample(
+async fn read_sample(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
     live: u64,
     is_standby: bool,
 ) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
-    let is_scattered = scatter(relation, live).is_some();
+    let is_scattered = tablesample_clause(relation, live).is_some();
     // If sampling across the whole table times out, fall back to its first rows.
-    for scatter in scatter(relation, live).into_iter().chain([String::new()]) {
-        match ask(upstream, &sample_query(relation, &scatter)).await {
+    for scatter in tablesample_clause(relation, live).into_iter().chain([String::new()]) {
+        match run_query(upstream, &sample_query(relation, &scatter)).await {
             Ok(rows) if rows.is_empty() => {}
             Ok(mut rows) => {
                 // The table is larger than the server thinks, as after a loss of its statistics.
@@ -464,11 +484,12 @@ async fn sample(
                     && relation.kind != RelationKind::ForeignTable
                 {
                     let counted = count_rows(upstream, relation).await?;
-                    if self::scatter(relation, counted).is_some() {
-                        return Box::pin(sample(upstream, relation, counted, is_standby)).await;
+                    if self::tablesample_clause(relation, counted).is_some() {
+                        return Box::pin(read_sample(upstream, relation, counted, is_standby))
+                            .await;
                     }
                 }
-                empty_columns::add_values(upstream, relation, live, &mut rows).await?;
+                empty_columns::sample_empty_columns(upstream, relation, live, &mut rows).await?;
                 return Ok((SampleOutcome::Rows, rows));
             }
             Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => {
@@ -489,7 +510,7 @@ async fn sample(
             Err(error) => return Err(error),
         }
     }
-    Ok((without_rows(relation, is_standby), Vec::new()))
+    Ok((empty_sample_outcome(relation, is_standby), Vec::new()))
 }
 
 /// Counts a table's rows, up to a number that is enough to choose a sampling rate. A table that cannot be counted has that many.
@@ -498,8 +519,8 @@ async fn count_rows(
     relation: &Relation,
 ) -> Result<u64, DatabaseReadError> {
     const ENOUGH: u64 = 1_000_000;
-    let (schema, table) = (quoted(&relation.schema), quoted(&relation.name));
-    match ask(
+    let (schema, table) = (quote_ident(&relation.schema), quote_ident(&relation.name));
+    match run_query(
         upstream,
         &format!(
             "SELECT pg_catalog.count(*) FROM (SELECT FROM {schema}.{table} LIMIT {ENOUGH}) AS t"
@@ -508,12 +529,12 @@ async fn count_rows(
     .await
     {
         Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => Ok(ENOUGH),
-        answer => super::only_text(answer?)?.parse().map_err(|_| DatabaseReadError::Shape),
+        answer => super::single_text(answer?)?.parse().map_err(|_| DatabaseReadError::Shape),
     }
 }
 
 /// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.
-fn without_rows(relation: &Relation, is_standby: bool) -> SampleOutcome {
+fn empty_sample_outcome(relation: &Relation, is_standby: bool) -> SampleOutcome {
     let is_uncounted = is_standby || relation.kind == RelationKind::ForeignTable;
     if relation.row_security || is_uncounted { SampleOutcome::Hidden } else { SampleOutcome::Empty }
 }
@@ -529,7 +550,7 @@ fn is_key_or_flag(column: &Column) -> bool {
 /// Returns the `TABLESAMPLE` clause that picks rows from the whole table, or `None` if the table is
 /// small. The first rows may not reflect how the table is used now. The selection is repeatable, so
 /// all edges classify an unchanged table the same way.
-fn scatter(relation: &Relation, live: u64) -> Option<String> {
+fn tablesample_clause(relation: &Relation, live: u64) -> Option<String> {
     let can = matches!(
         relation.kind,
         RelationKind::Table | RelationKind::MaterializedView | RelationKind::PartitionedTable
@@ -550,14 +571,14 @@ fn sample_query(relation: &Relation, scatter: &str) -> String {
     let mut sql = "SELECT ".to_owned();
     for (index, column) in relation.columns.iter().enumerate() {
         let comma = if index == 0 { "" } else { ", " };
-        let name = quoted(&column.name);
+        let name = quote_ident(&column.name);
         // Writing to a String cannot fail.
         let _ = write!(
             sql,
             "{comma}pg_catalog.left(t.{name}::pg_catalog.text, {SAMPLE_VALUE_CHARS_MAX})"
         );
     }
-    let (schema, table) = (quoted(&relation.schema), quoted(&relation.name));
+    let (schema, table) = (quote_ident(&relation.schema), quote_ident(&relation.name));
     let _ = write!(sql, " FROM {schema}.{table} AS t");
     let _ = write!(sql, "{scatter} LIMIT {SAMPLE_ROWS_MAX}");
     sql

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use writ_audit::{RecordBody, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 
-use super::super::census::{CensusPorts, ServerCensus, end};
+use super::super::census::{CensusPorts, ServerCensus, record_census_end};
 use super::*;
 use crate::upstream::testing::Postgres;
 use crate::upstream::{ConnectTarget, CredentialSources};
@@ -28,7 +28,7 @@ fn ports(written: &Arc<Mutex<Written>>) -> CensusPorts {
         !written.refuses
     };
     let (process_since, every) = (Timestamp(7), Duration::from_secs(60));
-    CensusPorts { records: Arc::new(records), process_since, every }
+    CensusPorts { records: Arc::new(records), process_since, interval: every }
 }
 
 fn counts(written: &Mutex<Written>) -> Vec<ServerSessions> {
@@ -45,7 +45,7 @@ fn roles(written: &Mutex<Written>) -> Vec<ServerRoles> {
 }
 
 #[tokio::test]
-async fn a_server_counts_one_more_than_was_opened() {
+async fn census_counts_a_session_that_bypassed_the_edge() {
     let server = Postgres::start();
     let config = crate::upstream::CredentialsConfig {
         dir: "/".into(),
@@ -59,7 +59,7 @@ async fn a_server_counts_one_more_than_was_opened() {
     let mut census = ServerCensus::new(ports(&written), database.clone(), Arc::clone(&credentials));
     let mut reader = open_reader(target()).await.expect("connected");
     let mut look = async |second: i64| {
-        census.look(&mut reader, Timestamp(second * SECOND_US)).await.expect("read");
+        census.poll_if_due(&mut reader, Timestamp(second * SECOND_US)).await.expect("read");
     };
     look(0).await;
     written.lock().refuses = false;
@@ -96,7 +96,7 @@ async fn a_server_counts_one_more_than_was_opened() {
     // A statistics reset shows as a later `counted_since`.
     beside.query("SELECT pg_stat_reset()").await.expect("reset");
     look(200).await;
-    end(&ports(&written), &database, &credentials);
+    record_census_end(&ports(&written), &database, &credentials);
     let all = counts(&written);
     let [.., reset, ended] = all.as_slice() else { panic!("{all:?}") };
     assert!(reset.counted_since > last.counted_since && reset.counted < last.counted);

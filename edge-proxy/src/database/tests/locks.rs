@@ -28,7 +28,7 @@ fn body<'a>(catalog: &'a Catalog, name: &str) -> &'a str {
     catalog.function_body(function.oid).and_then(|body| body.body.as_deref()).expect("a body")
 }
 
-fn is_closed(text: &str) -> bool {
+fn is_unread(text: &str) -> bool {
     text.starts_with('(')
 }
 
@@ -38,7 +38,7 @@ async fn read_after(upstream: &mut UpstreamConnection, before: &ParsedCatalog) -
 }
 
 #[tokio::test]
-async fn what_is_locked_is_left_out_and_all_else_is_of_now() {
+async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
     let server = Postgres::start();
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     other.query(MADE).await.expect("made");
@@ -61,7 +61,7 @@ async fn what_is_locked_is_left_out_and_all_else_is_of_now() {
     assert_eq!(body(&now.catalog, "f"), "SELECT 2");
     assert_eq!(view(&now.catalog, "kept"), view(&before.catalog, "kept"));
     assert_eq!(body(&now.catalog, "counted"), body(&before.catalog, "counted"));
-    assert!(is_closed(view(&now.catalog, "changed")));
+    assert!(is_unread(view(&now.catalog, "changed")));
     assert_eq!((now.unread.views.len(), now.unread.functions.len()), (2, 1));
 
     other.query("ROLLBACK").await.expect("let go");
@@ -72,7 +72,7 @@ async fn what_is_locked_is_left_out_and_all_else_is_of_now() {
 /// A definition is printed with the current names. One that was printed before a rename may refer
 /// to a different column.
 #[tokio::test]
-async fn a_definition_with_names_that_changed_is_not_kept() {
+async fn locked_view_definition_is_discarded_after_a_column_rename() {
     let server = Postgres::start();
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     other.query(MADE).await.expect("made");
@@ -83,7 +83,7 @@ async fn a_definition_with_names_that_changed_is_not_kept() {
     other.query(swap).await.expect("renamed");
     other.query("BEGIN; LOCK TABLE people IN ACCESS EXCLUSIVE MODE").await.expect("locked");
     let now = read_after(&mut edge, &before).await;
-    assert!(is_closed(view(&now.catalog, "kept")));
+    assert!(is_unread(view(&now.catalog, "kept")));
     other.query("ROLLBACK").await.expect("let go");
     let after = read_after(&mut edge, &now).await;
     assert!(view(&after.catalog, "kept").contains("ssn"), "control: the same column");
@@ -91,7 +91,7 @@ async fn a_definition_with_names_that_changed_is_not_kept() {
 
 /// PostgreSQL does not record which views depend on system relations.
 #[tokio::test]
-async fn a_lock_that_nobody_can_find_leaves_all_definitions_out() {
+async fn untraceable_lock_marks_all_view_definitions_unread() {
     let server = Postgres::start();
     let (mut edge, mut other) = (reader(&server).await, server.connect().await);
     let over_system = "CREATE VIEW large AS SELECT oid FROM pg_catalog.pg_largeobject_metadata";
@@ -111,38 +111,38 @@ async fn a_lock_that_nobody_can_find_leaves_all_definitions_out() {
 }
 
 #[tokio::test]
-async fn a_view_is_there_again_when_the_lock_is_gone() {
+async fn view_definition_is_loaded_once_its_lock_is_released() {
     let server = Postgres::start();
     let (mut admin, mut other) = (server.connect().await, server.connect().await);
     admin.query(MADE).await.expect("made");
     other.query("BEGIN; LOCK TABLE people IN ACCESS EXCLUSIVE MODE").await.expect("locked");
-    let watch = watch(server.database(), at_signs(&Arc::default()));
+    let watch = watch(server.database(), email_classifier(&Arc::default()));
     let first = watch.refresh().await.expect("a view");
-    assert!(is_closed(view(&first.catalog, "kept")));
+    assert!(is_unread(view(&first.catalog, "kept")));
 
     let asked = now();
     let change = "CREATE FUNCTION fresh() RETURNS int LANGUAGE sql AS 'SELECT 1'";
     admin.query(change).await.expect("a function");
     let second = watch.refresh().await.expect("a view");
     assert_eq!(body(&second.catalog, "fresh"), "SELECT 1");
-    assert!(is_closed(view(&second.catalog, "kept")) && watch.as_of() >= asked);
+    assert!(is_unread(view(&second.catalog, "kept")) && watch.as_of() >= asked);
     // The view is unchanged, so no decisions are invalidated while the lock is held.
     assert!(Arc::ptr_eq(&second, &watch.refresh().await.expect("a view")));
 
     other.query("ROLLBACK").await.expect("let go");
-    let is_whole = |known: &DatabaseView| !is_closed(view(&known.catalog, "kept"));
-    follows(&mut watch.view(), is_whole).await;
+    let is_whole = |known: &DatabaseView| !is_unread(view(&known.catalog, "kept"));
+    wait_for_view(&mut watch.view(), is_whole).await;
 }
 
 /// A client that keeps creating and locking tables neither delays other sessions nor exposes any
 /// data.
 #[tokio::test]
-async fn tables_that_cannot_be_looked_at_hold_nothing_up() {
+async fn locked_new_tables_stay_masked_and_do_not_delay_a_refresh() {
     const TABLES: u32 = 40;
     let server = Postgres::start();
     let (mut admin, mut other) = (server.connect().await, server.connect().await);
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let watch = watch(server.database(), at_signs(&seen));
+    let watch = watch(server.database(), email_classifier(&seen));
     watch.refresh().await.expect("a view");
     let all = |what: &dyn Fn(u32) -> String| (1..=TABLES).map(what).collect::<Vec<_>>().join("; ");
     let make = |n| format!("CREATE TABLE t{n} AS SELECT 'plain' AS v, 1 AS n");
@@ -163,6 +163,6 @@ async fn tables_that_cannot_be_looked_at_hold_nothing_up() {
     assert!(!is_masked(&known, "public.t1.n"), "a number is no text");
 
     other.query("ROLLBACK").await.expect("let go");
-    let all_seen = |known: &DatabaseView| known.is_classified && tagged(known).is_empty();
-    follows(&mut watch.view(), all_seen).await;
+    let all_seen = |known: &DatabaseView| known.is_classified && tagged_columns(known).is_empty();
+    wait_for_view(&mut watch.view(), all_seen).await;
 }

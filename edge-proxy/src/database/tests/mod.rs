@@ -12,10 +12,10 @@ use writ_edge_postgres::catalog::{CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, pars
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind, Timestamp};
 
-use super::sample::{DatabaseFindings, look_into};
+use super::sample::{DatabaseFindings, sample_due_tables};
 use super::table_growth::RowCounts;
 use super::*;
-use crate::upstream::testing::{Postgres, one};
+use crate::upstream::testing::{Postgres, query_one};
 use crate::upstream::{ANYWHERE, QueryParameters};
 
 /// The maximum time to wait for the edge to notice a change in the database.
@@ -43,7 +43,7 @@ const SHOP: &str = "
 
 async fn catalog(upstream: &mut UpstreamConnection) -> Catalog {
     upstream.query("SET search_path = pg_catalog").await.expect("set");
-    parse_catalog(&one(upstream, CATALOG_QUERY).await).expect("readable")
+    parse_catalog(&query_one(upstream, CATALOG_QUERY).await).expect("readable")
 }
 
 fn column_names(relation: &Relation) -> Vec<(i16, &str)> {
@@ -51,7 +51,7 @@ fn column_names(relation: &Relation) -> Vec<(i16, &str)> {
 }
 
 #[tokio::test]
-async fn a_catalog_says_what_was_made() {
+async fn catalog_query_describes_created_relations_and_functions() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     upstream.query(SHOP).await.expect("the shop");
@@ -99,7 +99,7 @@ async fn every_ddl_changes_the_fingerprint_and_small_changes_of_data_do_not() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     upstream.query(SHOP).await.expect("the shop");
-    let mut before = one(&mut upstream, CATALOG_FINGERPRINT_QUERY).await;
+    let mut before = query_one(&mut upstream, CATALOG_FINGERPRINT_QUERY).await;
     for sql in [
         "ALTER TABLE shop.people ADD COLUMN phone text",
         "ALTER TABLE shop.people RENAME COLUMN phone TO tel",
@@ -116,30 +116,30 @@ async fn every_ddl_changes_the_fingerprint_and_small_changes_of_data_do_not() {
         "DELETE FROM store.persons WHERE id > 10; ANALYZE store.persons",
     ] {
         upstream.query(sql).await.expect(sql);
-        let after = one(&mut upstream, CATALOG_FINGERPRINT_QUERY).await;
+        let after = query_one(&mut upstream, CATALOG_FINGERPRINT_QUERY).await;
         assert_ne!(before, after, "{sql}");
         before = after;
     }
     let quiet = "DELETE FROM store.persons WHERE id = 10; ANALYZE store.persons; CREATE TEMP TABLE passing (a int)";
     upstream.query(quiet).await.expect("changes of data");
-    assert_eq!(one(&mut upstream, CATALOG_FINGERPRINT_QUERY).await, before);
+    assert_eq!(query_one(&mut upstream, CATALOG_FINGERPRINT_QUERY).await, before);
 }
 
 #[tokio::test]
-async fn the_later_commit_of_an_earlier_transaction_is_seen() {
+async fn fingerprint_changes_when_an_older_transaction_commits_later() {
     let server = Postgres::start();
     let (mut early, mut late) = (server.connect().await, server.connect().await);
     early.query("CREATE TABLE a (x int); CREATE TABLE b (x int)").await.expect("tables");
     early.query("BEGIN; ALTER TABLE a ALTER COLUMN x TYPE bigint").await.expect("begun");
     late.query("ALTER TABLE b ALTER COLUMN x TYPE bigint").await.expect("done");
-    let before = one(&mut late, CATALOG_FINGERPRINT_QUERY).await;
+    let before = query_one(&mut late, CATALOG_FINGERPRINT_QUERY).await;
     early.query("COMMIT").await.expect("done");
-    assert_ne!(before, one(&mut late, CATALOG_FINGERPRINT_QUERY).await);
+    assert_ne!(before, query_one(&mut late, CATALOG_FINGERPRINT_QUERY).await);
 }
 
 /// Returns a classifier that tags a column `pii.email` if any value contains `@`, and records its
 /// input in `seen`.
-fn at_signs(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
+fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
     let seen = Arc::clone(seen);
     Arc::new(move |tables| {
         seen.lock().extend_from_slice(tables);
@@ -172,25 +172,28 @@ fn now() -> Timestamp {
     Timestamp(i64::try_from(since.as_micros()).expect("not so late"))
 }
 
-async fn look(
+async fn sample_all(
     findings: &Mutex<DatabaseFindings>,
     upstream: &mut UpstreamConnection,
     catalog: &Catalog,
     classifier: &ColumnClassifierFn,
 ) {
-    look_into(findings, upstream, catalog, classifier, || false).await.expect("examined");
+    sample_due_tables(findings, upstream, catalog, classifier, || false).await.expect("examined");
 }
 
-fn all(findings: &Mutex<DatabaseFindings>, catalog: &Catalog) -> Vec<ColumnClassification> {
-    findings.lock().of(catalog).0
+fn all_findings(
+    findings: &Mutex<DatabaseFindings>,
+    catalog: &Catalog,
+) -> Vec<ColumnClassification> {
+    findings.lock().for_catalog(catalog).0
 }
 
-fn tagged(view: &DatabaseView) -> Vec<String> {
+fn tagged_columns(view: &DatabaseView) -> Vec<String> {
     let tagged = view.findings.iter().filter(|finding| finding.tag.is_some());
     tagged.map(|finding| finding.column.to_string()).collect()
 }
 
-async fn follows(
+async fn wait_for_view(
     views: &mut Receiver<Option<Arc<DatabaseView>>>,
     wanted: impl Fn(&DatabaseView) -> bool,
 ) -> Arc<DatabaseView> {
@@ -200,14 +203,14 @@ async fn follows(
 }
 
 #[tokio::test]
-async fn findings_follow_the_tables() {
+async fn findings_are_updated_when_tables_change_or_are_dropped() {
     let server = Postgres::start();
     let mut admin = server.connect().await;
     admin.query(SHOP).await.expect("the shop");
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let watch = watch(server.database(), at_signs(&seen));
+    let watch = watch(server.database(), email_classifier(&seen));
     let view = watch.refresh().await.expect("a view");
-    assert_eq!((view.version, tagged(&view)), (1, vec!["shop.people.E mail".to_owned()]));
+    assert_eq!((view.version, tagged_columns(&view)), (1, vec!["shop.people.E mail".to_owned()]));
     let sampled: Vec<TableSample> = std::mem::take(&mut *seen.lock());
     let people = sampled.iter().find(|table| table.relation == "people").expect("sampled");
     assert!(people.columns.iter().all(|column| column.values.len() == 200));
@@ -222,9 +225,9 @@ async fn findings_follow_the_tables() {
     let change = "ALTER TABLE shop.people ADD COLUMN second text DEFAULT 'b@example.com'";
     admin.query(change).await.expect("a column");
     watch.refresh().await.expect("a view");
-    let is_new = |view: &DatabaseView| view.is_classified && tagged(view).len() == 2;
-    let view = follows(&mut watch.view(), is_new).await;
-    assert_eq!(tagged(&view), ["shop.people.E mail", "shop.people.second"]);
+    let is_new = |view: &DatabaseView| view.is_classified && tagged_columns(view).len() == 2;
+    let view = wait_for_view(&mut watch.view(), is_new).await;
+    assert_eq!(tagged_columns(&view), ["shop.people.E mail", "shop.people.second"]);
     assert!(view.catalog.relation("shop", "people").expect("there").column("second").is_some());
     let again: Vec<String> = seen.lock().iter().map(|table| table.relation.clone()).collect();
     assert_eq!(again, ["people"], "only the changed table is sampled again");
@@ -232,23 +235,23 @@ async fn findings_follow_the_tables() {
     // Without a refresh, the poll sees it.
     admin.query("DROP TABLE shop.people CASCADE").await.expect("dropped");
     let is_gone = |view: &DatabaseView| view.catalog.relation("shop", "people").is_none();
-    let view = follows(&mut watch.view(), is_gone).await;
-    assert!(tagged(&view).is_empty());
+    let view = wait_for_view(&mut watch.view(), is_gone).await;
+    assert!(tagged_columns(&view).is_empty());
 }
 
 #[tokio::test]
-async fn tables_that_were_empty_are_looked_at_again_and_large_ones_all_over() {
+async fn empty_tables_are_resampled_and_large_ones_sampled_throughout() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     let tables = "CREATE TABLE mails (m text);
         CREATE TABLE large AS SELECT generate_series(0, 199999) AS n; ANALYZE large";
     upstream.query(tables).await.expect("tables");
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let classifier = at_signs(&seen);
+    let classifier = email_classifier(&seen);
     let catalog = catalog(&mut upstream).await;
     let findings = Mutex::new(DatabaseFindings::default());
-    look(&findings, &mut upstream, &catalog, &classifier).await;
-    assert!(all(&findings, &catalog).iter().all(|finding| finding.tag.is_none()));
+    sample_all(&findings, &mut upstream, &catalog, &classifier).await;
+    assert!(all_findings(&findings, &catalog).iter().all(|finding| finding.tag.is_none()));
     let sampled: Vec<TableSample> = std::mem::take(&mut *seen.lock());
     let large = sampled.iter().find(|table| table.relation == "large").expect("sampled");
     let values = large.columns.iter().flat_map(|column| &column.values);
@@ -257,18 +260,21 @@ async fn tables_that_were_empty_are_looked_at_again_and_large_ones_all_over() {
     assert!(values.len() == 200 && spread > 10_000, "{} values, {spread} apart", values.len());
 
     upstream.query("INSERT INTO public.mails VALUES ('a@example.com')").await.expect("a row");
-    look(&findings, &mut upstream, &catalog, &classifier).await;
+    sample_all(&findings, &mut upstream, &catalog, &classifier).await;
     assert!(seen.lock().is_empty(), "nothing new, nothing noted");
-    findings.lock().note_empty();
-    assert_eq!(findings.lock().due(&catalog).len(), 1);
-    look(&findings, &mut upstream, &catalog, &classifier).await;
-    assert_eq!(all(&findings, &catalog).iter().filter(|finding| finding.tag.is_some()).count(), 1);
-    findings.lock().note_empty();
-    assert!(findings.lock().due(&catalog).is_empty(), "none is empty any more");
+    findings.lock().schedule_empty_tables();
+    assert_eq!(findings.lock().tables_due(&catalog).len(), 1);
+    sample_all(&findings, &mut upstream, &catalog, &classifier).await;
+    assert_eq!(
+        all_findings(&findings, &catalog).iter().filter(|finding| finding.tag.is_some()).count(),
+        1
+    );
+    findings.lock().schedule_empty_tables();
+    assert!(findings.lock().tables_due(&catalog).is_empty(), "none is empty any more");
 }
 
 #[tokio::test]
-async fn a_table_that_was_filled_is_looked_at_again() {
+async fn table_is_reclassified_after_it_grows() {
     let server = Postgres::start();
     let mut admin = server.connect().await;
     let tables = "CREATE TABLE later AS SELECT 'entry ' || n AS v FROM generate_series(1, 20) AS n;
@@ -277,9 +283,9 @@ async fn a_table_that_was_filled_is_looked_at_again() {
         INSERT INTO parts SELECT 'entry' FROM generate_series(1, 20)";
     admin.query(tables).await.expect("tables");
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let watch = watch(server.database(), at_signs(&seen));
+    let watch = watch(server.database(), email_classifier(&seen));
     let view = watch.refresh().await.expect("a view");
-    assert!(tagged(&view).is_empty() && view.findings.len() == 4);
+    assert!(tagged_columns(&view).is_empty() && view.findings.len() == 4);
     let fill = |table: &str| {
         format!("INSERT INTO {table} SELECT n || '@example.com' FROM generate_series(1, 500) AS n")
     };
@@ -290,8 +296,8 @@ async fn a_table_that_was_filled_is_looked_at_again() {
         .query(&format!("{}; {}", fill("later"), fill("parts")))
         .await
         .expect("rows");
-    let view = follows(&mut watch.view(), |view| tagged(view).len() == 3).await;
-    assert_eq!(tagged(&view), ["public.later.v", "public.parts.v", "public.part.v"]);
+    let view = wait_for_view(&mut watch.view(), |view| tagged_columns(view).len() == 3).await;
+    assert_eq!(tagged_columns(&view), ["public.later.v", "public.parts.v", "public.part.v"]);
 }
 
 #[tokio::test]
@@ -299,50 +305,50 @@ async fn a_column_that_was_empty_is_classified_when_a_few_rows_get_values() {
     let server = Postgres::start();
     let table = "CREATE TABLE parcels AS SELECT n AS id, NULL::text AS contact FROM generate_series(1, 20000) AS n";
     server.connect().await.query(&format!("{table}; ANALYZE parcels")).await.expect("a table");
-    let watch = watch(server.database(), at_signs(&Arc::default()));
+    let watch = watch(server.database(), email_classifier(&Arc::default()));
     watch.refresh().await.expect("a view");
-    let view = follows(&mut watch.view(), |view| view.is_classified).await;
-    assert!(tagged(&view).is_empty());
+    let view = wait_for_view(&mut watch.view(), |view| view.is_classified).await;
+    assert!(tagged_columns(&view).is_empty());
     let fill = "UPDATE parcels SET contact = 'a@example.com' WHERE id = 12345";
     server.connect().await.query(fill).await.expect("a value");
-    let view = follows(&mut watch.view(), |view| !tagged(view).is_empty()).await;
-    assert_eq!(tagged(&view), ["public.parcels.contact"]);
+    let view = wait_for_view(&mut watch.view(), |view| !tagged_columns(view).is_empty()).await;
+    assert_eq!(tagged_columns(&view), ["public.parcels.contact"]);
 }
 
 #[tokio::test]
-async fn what_was_found_is_not_buried_under_other_rows() {
+async fn sensitive_tag_survives_flooding_the_table_with_harmless_rows() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     let fill =
         "CREATE TABLE mails AS SELECT n || '@example.com' AS m FROM generate_series(1, 200) AS n";
     upstream.query(fill).await.expect("a table");
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let classifier = at_signs(&seen);
+    let classifier = email_classifier(&seen);
     let catalog = catalog(&mut upstream).await;
     let findings = Mutex::new(DatabaseFindings::default());
-    look(&findings, &mut upstream, &catalog, &classifier).await;
-    let found = all(&findings, &catalog);
+    sample_all(&findings, &mut upstream, &catalog, &classifier).await;
+    let found = all_findings(&findings, &catalog);
     assert_eq!(found.iter().filter(|finding| finding.tag.is_some()).count(), 1);
     seen.lock().clear();
     let bury = "DELETE FROM public.mails WHERE m <> '7@example.com';
         INSERT INTO public.mails SELECT 'nothing' FROM generate_series(1, 9000)";
     server.connect().await.query(bury).await.expect("other rows");
     let outgrown = async {
-        while findings.lock().due(&catalog).is_empty() {
+        while findings.lock().tables_due(&catalog).is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let counts = RowCounts::ask(&mut upstream).await.expect("asked");
-            findings.lock().note_growth(&counts, &catalog, false);
+            let counts = RowCounts::fetch(&mut upstream).await.expect("asked");
+            findings.lock().schedule_grown_tables(&counts, &catalog, false);
         }
     };
     tokio::time::timeout(FOLLOW_MAX, outgrown).await.expect("in time");
-    look(&findings, &mut upstream, &catalog, &classifier).await;
+    sample_all(&findings, &mut upstream, &catalog, &classifier).await;
     let values = seen.lock().iter().flat_map(|table| table.columns.clone()).next();
     assert!(values.is_some_and(|column| column.values.len() == 200), "control: it looked again");
-    assert_eq!(all(&findings, &catalog), found);
+    assert_eq!(all_findings(&findings, &catalog), found);
 }
 
 #[tokio::test]
-async fn what_may_not_be_read_is_closed_until_somebody_has_looked() {
+async fn columns_stay_unclassified_until_the_edge_may_read_them() {
     let server = Postgres::start();
     let mut admin = server.connect().await;
     admin.query(SHOP).await.expect("the shop");
@@ -352,20 +358,21 @@ async fn what_may_not_be_read_is_closed_until_somebody_has_looked() {
         .expect("a role");
     let seen = Arc::new(Mutex::new(Vec::new()));
     let database = Database { username: "reader".to_owned(), ..server.database() };
-    let watch = watch(database, at_signs(&seen));
+    let watch = watch(database, email_classifier(&seen));
     let view = watch.refresh().await.expect("a view");
-    assert!(view.findings.iter().any(is_closed), "{:?}", view.findings);
+    assert!(view.findings.iter().any(is_unclassified), "{:?}", view.findings);
     assert!(seen.lock().iter().all(|table| table.columns.iter().all(|c| c.values.is_empty())));
     // The right to read comes later, and nobody tells the edge.
     let grant = "GRANT pg_read_all_data TO reader; ALTER ROLE reader BYPASSRLS";
     admin.query(grant).await.expect("granted");
     let mut views = watch.view();
-    let looked = views
-        .wait_for(|view| view.as_ref().is_some_and(|view| !view.findings.iter().any(is_closed)));
+    let looked = views.wait_for(|view| {
+        view.as_ref().is_some_and(|view| !view.findings.iter().any(is_unclassified))
+    });
     tokio::time::timeout(Duration::from_secs(30), looked).await.expect("in time").expect("a view");
 }
 
-fn is_closed(finding: &ColumnClassification) -> bool {
+fn is_unclassified(finding: &ColumnClassification) -> bool {
     finding.tag.as_ref().is_some_and(|tag| tag.as_str() == "unclassified")
 }
 
@@ -379,14 +386,14 @@ async fn a_refresh_succeeds_after_the_server_ended_the_connection_of_the_reader(
         "SELECT count(pg_terminate_backend(pid, 30000)) > 0 FROM pg_stat_activity \
          WHERE application_name = '{APPLICATION_NAME}'"
     );
-    assert_eq!(one(&mut admin, &terminate).await, "t");
+    assert_eq!(query_one(&mut admin, &terminate).await, "t");
     admin.query("CREATE TABLE later (a int)").await.expect("a table");
     let view = watch.refresh().await.expect("connected again");
     assert!(view.catalog.relation("public", "later").is_some());
 }
 
 #[tokio::test]
-async fn a_view_stays_while_the_database_is_away_and_follows_when_it_is_back() {
+async fn watcher_keeps_its_catalog_during_an_outage_and_then_catches_up() {
     let server = Postgres::start();
     let looks = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&looks);
@@ -396,8 +403,8 @@ async fn a_view_stays_while_the_database_is_away_and_follows_when_it_is_back() {
     });
     let watch = watch(server.database(), classifier);
     let mut views = watch.view();
-    follows(&mut views, |view| view.version == 1).await;
-    assert!(server.control("stop"));
+    wait_for_view(&mut views, |view| view.version == 1).await;
+    assert!(server.pg_ctl("stop"));
     let error = watch.refresh().await.expect_err("away");
     assert!(!error.is_empty());
     let error = watch.refresh().await.expect_err("still away");
@@ -405,19 +412,19 @@ async fn a_view_stays_while_the_database_is_away_and_follows_when_it_is_back() {
     assert!(views.borrow().is_some());
     let (as_of, away) = (watch.as_of(), now());
     assert!(as_of.0 > 0 && as_of < away, "what nobody could ask for is not of now");
-    assert!(server.control("start"));
+    assert!(server.pg_ctl("start"));
     server.connect().await.query("CREATE TABLE back (a int)").await.expect("a table");
     let is_back = |view: &DatabaseView| {
         view.is_classified && view.catalog.relation("public", "back").is_some()
     };
-    follows(&mut views, is_back).await;
+    wait_for_view(&mut views, is_back).await;
     assert_eq!(looks.load(Ordering::Relaxed), 1);
     watch.refresh().await.expect("back");
     assert!(watch.as_of() > away);
 }
 
 #[tokio::test]
-async fn the_planner_says_how_many_rows() {
+async fn estimate_returns_planner_rows_without_running_the_statement() {
     let server = Postgres::start();
     let mut admin = server.connect().await;
     admin
@@ -436,7 +443,9 @@ async fn the_planner_says_how_many_rows() {
     };
     let rows = async |sql: &str, tail: Option<&[u8]>| {
         let parameters = QueryParameters { types: &[], bind_tail: tail.unwrap_or_default() };
-        estimate(&database, EstimateRequest { sql, parameters, ..session }).await.map(f64::round)
+        estimate_rows(&database, EstimateRequest { sql, parameters, ..session })
+            .await
+            .map(f64::round)
     };
     assert_eq!(rows("DELETE FROM people", None).await, Some(1000.0));
     assert_eq!(rows("SELECT * FROM people WHERE id <= 100", None).await, Some(100.0));
@@ -450,13 +459,13 @@ async fn the_planner_says_how_many_rows() {
     };
     let sql = "DELETE FROM people WHERE id = $1";
     let request = EstimateRequest { sql, parameters: binary, ..session };
-    assert_eq!(estimate(&database, request).await, Some(1.0));
+    assert_eq!(estimate_rows(&database, request).await, Some(1.0));
 
     // What follows is not explained but would run: it must not.
     assert_eq!(rows("SELECT 1; COMMIT; DROP TABLE shop.victim", None).await, None);
     assert_eq!(rows("SELECT 1", None).await, Some(1.0));
-    assert_eq!(one(&mut admin, "SELECT count(*) FROM shop.victim").await, "0");
-    assert_eq!(one(&mut admin, "SELECT count(*) FROM shop.people").await, "1000");
+    assert_eq!(query_one(&mut admin, "SELECT count(*) FROM shop.victim").await, "0");
+    assert_eq!(query_one(&mut admin, "SELECT count(*) FROM shop.people").await, "1000");
     assert_eq!(rows("DROP TABLE shop.victim", None).await, None);
     assert_eq!(rows("DELETE FROM people WHERE id = $1", None).await, None);
 }

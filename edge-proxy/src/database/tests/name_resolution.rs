@@ -8,7 +8,7 @@ use writ_edge_postgres::catalog::{
 use writ_model::Catalog;
 
 use super::*;
-use crate::upstream::testing::{Postgres, one};
+use crate::upstream::testing::{Postgres, query_one};
 
 async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
     let rows = upstream.query(NAMES_QUERY).await.expect("names");
@@ -17,7 +17,7 @@ async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
 }
 
 #[tokio::test]
-async fn names_follow_the_session() {
+async fn names_query_reports_the_sessions_settings_despite_shadowing() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     let row = names(&mut upstream).await;
@@ -56,7 +56,7 @@ async fn names_follow_the_session() {
 /// The catalog that a session reads inside its transaction must match the one that the edge reads
 /// on its own connection.
 #[tokio::test]
-async fn a_sessions_own_catalog_is_printed_as_the_shared_one() {
+async fn session_catalog_matches_the_shared_one_despite_session_settings() {
     const SETTINGS: &str = "SELECT concat_ws('|', current_setting('search_path'), \
         current_setting('quote_all_identifiers'), current_setting('standard_conforming_strings'))";
     let server = Postgres::start();
@@ -64,59 +64,63 @@ async fn a_sessions_own_catalog_is_printed_as_the_shared_one() {
     let made = "CREATE DOMAIN shop.code AS text; CREATE VIEW shop.odd AS SELECT 'a\\b'::shop.code AS c FROM shop.people";
     shared.query(&format!("{SHOP}; {made}")).await.expect("the shop");
     shared.query("SET search_path = pg_catalog").await.expect("set");
-    let expected = one(&mut shared, CATALOG_QUERY).await;
+    let expected = query_one(&mut shared, CATALOG_QUERY).await;
 
     let mut own = server.connect().await;
     own.query("SET standard_conforming_strings = off; SET quote_all_identifiers = on")
         .await
         .expect("set");
     own.query("BEGIN; SET search_path = shop, public").await.expect("a transaction");
-    let before = one(&mut own, SETTINGS).await;
-    assert_ne!(one(&mut own, CATALOG_QUERY).await, expected, "control");
+    let before = query_one(&mut own, SETTINGS).await;
+    assert_ne!(query_one(&mut own, CATALOG_QUERY).await, expected, "control");
     own.query(PRINT_PLAINLY).await.expect("set");
-    assert_eq!(one(&mut own, CATALOG_QUERY).await, expected);
+    assert_eq!(query_one(&mut own, CATALOG_QUERY).await, expected);
     own.query(PRINT_AS_BEFORE).await.expect("set");
-    assert_eq!(one(&mut own, SETTINGS).await, before);
+    assert_eq!(query_one(&mut own, SETTINGS).await, before);
     // What the client set for the session outlasts the transaction, as it would have.
     own.query("COMMIT").await.expect("committed");
-    assert_eq!(one(&mut own, SETTINGS).await, before);
+    assert_eq!(query_one(&mut own, SETTINGS).await, before);
     assert_eq!(before, "\"shop\", \"public\"|on|off");
 }
 
 /// An internal query in a client's transaction must release its locks, or they would block other
 /// sessions' DDL until the transaction ends.
 #[tokio::test]
-async fn a_question_in_a_transaction_leaves_nothing_behind() {
+async fn internal_query_in_a_transaction_leaves_no_locks_or_settings() {
     const LOCKED: &str = "SELECT pg_catalog.count(*)::text FROM pg_catalog.pg_locks
         WHERE pid = pg_catalog.pg_backend_pid() AND locktype = 'relation'";
     let server = Postgres::start();
     let mut own = server.connect().await;
     own.query(SHOP).await.expect("a shop");
     own.query("SET search_path = pg_catalog").await.expect("set");
-    let expected = one(&mut own, CATALOG_QUERY).await;
+    let expected = query_one(&mut own, CATALOG_QUERY).await;
     own.query("BEGIN; SET LOCAL search_path = shop").await.expect("a transaction");
-    let before = one(&mut own, LOCKED).await;
+    let before = query_one(&mut own, LOCKED).await;
     // As a client may have it that tries plans out.
     own.query("SET LOCAL enable_seqscan = off; SET LOCAL quote_all_identifiers = on")
         .await
         .expect("set");
     own.query(SET_MARK).await.expect("a savepoint");
     own.query(ASK_PLAINLY).await.expect("set");
-    assert_eq!(one(&mut own, CATALOG_QUERY).await, expected, "as it is printed elsewhere");
-    assert_eq!(one(&mut own, "SHOW enable_seqscan").await, "on");
+    assert_eq!(query_one(&mut own, CATALOG_QUERY).await, expected, "as it is printed elsewhere");
+    assert_eq!(query_one(&mut own, "SHOW enable_seqscan").await, "on");
     for text in [NAMES_QUERY, BACK_TO_MARK, DROP_MARK] {
         own.query(text).await.expect(text);
     }
-    assert_eq!(one(&mut own, "SHOW enable_seqscan").await, "off");
-    assert_eq!(one(&mut own, LOCKED).await, before);
-    assert_eq!(one(&mut own, "SHOW search_path").await, "shop");
+    assert_eq!(query_one(&mut own, "SHOW enable_seqscan").await, "off");
+    assert_eq!(query_one(&mut own, LOCKED).await, before);
+    assert_eq!(query_one(&mut own, "SHOW search_path").await, "shop");
     own.query(CATALOG_QUERY).await.expect("a catalog");
-    assert_ne!(one(&mut own, LOCKED).await, before, "control: to print a view locks what it reads");
+    assert_ne!(
+        query_one(&mut own, LOCKED).await,
+        before,
+        "control: to print a view locks what it reads"
+    );
 }
 
 /// A session that runs DDL sees its own changes, without waiting for other sessions' locks.
 #[tokio::test]
-async fn ones_own_definitions_are_told_whatever_others_lock() {
+async fn session_reads_its_own_ddl_despite_other_sessions_locks() {
     let server = Postgres::start();
     let (mut own, mut other) = (server.connect().await, server.connect().await);
     own.query(
@@ -126,7 +130,7 @@ async fn ones_own_definitions_are_told_whatever_others_lock() {
     )
     .await
     .expect("made");
-    let before = parse_catalog(&one(&mut own, CATALOG_QUERY).await).expect("a catalog");
+    let before = parse_catalog(&query_one(&mut own, CATALOG_QUERY).await).expect("a catalog");
     other.query("BEGIN; LOCK TABLE people IN ACCESS EXCLUSIVE MODE").await.expect("locked");
     own.query(
         "BEGIN; CREATE OR REPLACE VIEW public.replaced AS SELECT id FROM public.plain WHERE id > 1;
@@ -134,7 +138,7 @@ async fn ones_own_definitions_are_told_whatever_others_lock() {
     )
     .await
     .expect("defined");
-    let told = one(&mut own, &OWN_CATALOG_QUERY).await;
+    let told = query_one(&mut own, &OWN_CATALOG_QUERY).await;
     let now = parse_catalog_after(&told, Some(&before)).expect("a catalog").catalog;
     let view = |catalog: &Catalog, name: &str| {
         let found = catalog.relations().iter().find(|relation| relation.name == name);
@@ -149,7 +153,7 @@ async fn ones_own_definitions_are_told_whatever_others_lock() {
 /// User code attached to a temporary table runs as it does for any other table, but only the
 /// session can see the table.
 #[tokio::test]
-async fn temporary_tables_with_code_behind_them_are_told() {
+async fn names_query_lists_temporary_tables_that_run_user_code() {
     let server = Postgres::start();
     let mut upstream = server.connect().await;
     upstream

@@ -47,7 +47,7 @@ impl ClientCertVerifier for DeferredCertVerifier {
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // This authenticates nobody. `proven` verifies the chain before the certificate identifies
+        // This authenticates nobody. `verify_principal` verifies the chain before the certificate identifies
         // a principal.
         Ok(ClientCertVerified::assertion())
     }
@@ -79,7 +79,7 @@ impl ClientCertVerifier for DeferredCertVerifier {
 
 /// Returns the client's certificate chain, leaf first. Only possession of the leaf's private key
 /// has been verified.
-pub(crate) fn presented(stream: &ClientStream) -> Option<&[CertificateDer<'static>]> {
+pub(crate) fn presented_chain(stream: &ClientStream) -> Option<&[CertificateDer<'static>]> {
     match stream {
         ClientStream::Plain(_) | ClientStream::Local(_) => None,
         ClientStream::Tls(stream) => stream.get_ref().1.peer_certificates(),
@@ -88,16 +88,17 @@ pub(crate) fn presented(stream: &ClientStream) -> Option<&[CertificateDer<'stati
 
 /// Verifies a certificate chain as of `now` and returns the principal that it names, which must
 /// match `user`.
-pub(crate) fn proven(
+pub(crate) fn verify_principal(
     presented: &[CertificateDer<'_>],
     rule: &CertificateLogin,
     config: &EdgeConfig,
     user: &str,
     now: Timestamp,
 ) -> Result<PrincipalId, ClientRefusal> {
-    let (own, between) = presented.split_first().ok_or_else(|| refused("is missing", RENEW))?;
-    ClientCas::of(rule)?.check(own, between, now)?;
-    let names = names(own).ok_or_else(|| refused("cannot be parsed", RENEW))?;
+    let (own, between) =
+        presented.split_first().ok_or_else(|| certificate_refusal("is missing", RENEW))?;
+    ClientCas::from_rule(rule)?.verify_chain(own, between, now)?;
+    let names = subject_names(own).ok_or_else(|| certificate_refusal("cannot be parsed", RENEW))?;
     let hint = format!(
         "add the URI {URI_PREFIX}KIND:NAME to the certificate; `writ identities list` shows the known principals"
     );
@@ -118,7 +119,7 @@ const RENEW: &str = "request a new certificate from the administrator of the env
 const LEAVE_OUT: &str = "use a certificate from the environment's CA, or stop the client from sending one \
                          (sslcertmode=disable, or set sslcert to a nonexistent file)";
 
-fn refused(what: &str, hint: &str) -> ClientRefusal {
+fn certificate_refusal(what: &str, hint: &str) -> ClientRefusal {
     ClientRefusal::new(sqlstate::AUTHENTICATION, format!("the client certificate {what}"), hint)
 }
 
@@ -130,11 +131,11 @@ pub(crate) struct ClientCas {
 
 impl ClientCas {
     /// Builds the verifier for `rule`. Fails if its CA certificates are unusable.
-    pub(crate) fn of(rule: &CertificateLogin) -> Result<Self, ClientRefusal> {
-        Ok(Self { verifier: verifier(rule)?, names: rule.names })
+    pub(crate) fn from_rule(rule: &CertificateLogin) -> Result<Self, ClientRefusal> {
+        Ok(Self { verifier: build_verifier(rule)?, names: rule.names })
     }
 
-    fn check(
+    fn verify_chain(
         &self,
         own: &CertificateDer<'_>,
         between: &[CertificateDer<'_>],
@@ -142,25 +143,25 @@ impl ClientCas {
     ) -> Result<(), ClientRefusal> {
         let seconds = u64::try_from(at.seconds()).unwrap_or(0);
         let at = UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
-        self.verifier.verify_client_cert(own, between, at).map(drop).map_err(why)
+        self.verifier.verify_client_cert(own, between, at).map(drop).map_err(refusal_from_tls_error)
     }
 
     /// Returns true if these CAs would have accepted the chain at time `at`. Later expiry is
     /// ignored: as with tokens, a session outlives the credential that opened it.
-    pub(crate) fn would_let_in(&self, shown: &[CertificateDer<'_>], at: Timestamp) -> bool {
+    pub(crate) fn accepts_chain_at(&self, shown: &[CertificateDer<'_>], at: Timestamp) -> bool {
         let Some((own, between)) = shown.split_first() else { return false };
         let is_named = match self.names {
             CertificateNames::UriOrCommonName => true,
-            CertificateNames::Uri => names(own).is_some_and(|named| named.has_id()),
+            CertificateNames::Uri => subject_names(own).is_some_and(|named| named.has_id()),
         };
-        is_named && self.check(own, between, at).is_ok()
+        is_named && self.verify_chain(own, between, at).is_ok()
     }
 }
 
-fn verifier(rule: &CertificateLogin) -> Result<Arc<dyn ClientCertVerifier>, ClientRefusal> {
+fn build_verifier(rule: &CertificateLogin) -> Result<Arc<dyn ClientCertVerifier>, ClientRefusal> {
     let unusable = |reason: String| {
         tracing::error!(%reason, "the environment's CA for client certificates cannot be used");
-        refused("cannot be checked", "ask an operator to check the edge's log")
+        certificate_refusal("cannot be checked", "ask an operator to check the edge's log")
     };
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(rule.ca_pem.as_bytes()) {
@@ -173,34 +174,37 @@ fn verifier(rule: &CertificateLogin) -> Result<Arc<dyn ClientCertVerifier>, Clie
         .map_err(|e| unusable(e.to_string()))
 }
 
-fn why(error: Error) -> ClientRefusal {
+fn refusal_from_tls_error(error: Error) -> ClientRefusal {
     let Error::InvalidCertificate(error) = error else {
-        return refused(&format!("cannot be checked: {error}"), RENEW);
+        return certificate_refusal(&format!("cannot be checked: {error}"), RENEW);
     };
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            refused("has expired", RENEW)
+            certificate_refusal("has expired", RENEW)
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            refused("is not valid yet", "check the clocks of the issuer and of the edge")
+            certificate_refusal(
+                "is not valid yet",
+                "check the clocks of the issuer and of the edge",
+            )
         }
         CertificateError::UnknownIssuer => {
-            refused("is not from a CA that this environment trusts", LEAVE_OUT)
+            certificate_refusal("is not from a CA that this environment trusts", LEAVE_OUT)
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            refused(
+            certificate_refusal(
                 "is not valid for client authentication",
                 "issue it with the extended key usage clientAuth",
             )
         }
         CertificateError::BadSignature => {
-            refused("is not signed by the CA that it names", LEAVE_OUT)
+            certificate_refusal("is not signed by the CA that it names", LEAVE_OUT)
         }
-        other => refused(&format!("is not acceptable: {other}"), RENEW),
+        other => certificate_refusal(&format!("is not acceptable: {other}"), RENEW),
     }
 }
 
-fn names(certificate: &CertificateDer<'_>) -> Option<CertificateSubjectNames> {
+fn subject_names(certificate: &CertificateDer<'_>) -> Option<CertificateSubjectNames> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let common_names = parsed.subject().iter_common_name();
     let common_names = common_names.map(|name| name.as_str().map(str::to_owned).ok());

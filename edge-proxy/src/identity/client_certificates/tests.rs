@@ -28,13 +28,13 @@ pub(crate) fn params(uri: &str) -> CertificateParams {
     params
 }
 
-pub(crate) fn issued(params: &CertificateParams, issuer: &Issuer) -> CertificateDer<'static> {
+pub(crate) fn issue_cert(params: &CertificateParams, issuer: &Issuer) -> CertificateDer<'static> {
     let key = KeyPair::generate().expect("a key");
     params.signed_by(&key, issuer).expect("a certificate").into()
 }
 
 /// Verifies a chain for `user` at Unix time `seconds`. Returns the principal or the error message.
-fn outcome(
+fn verify_at(
     chain: &[CertificateDer<'_>],
     trusted: &Issuer,
     user: &str,
@@ -42,22 +42,22 @@ fn outcome(
 ) -> Result<String, String> {
     let rule = CertificateLogin { ca_pem: trusted.pem(), names: CertificateNames::UriOrCommonName };
     let now = Timestamp(seconds * 1_000_000);
-    proven(chain, &rule, &EdgeConfig::default(), user, now).map(|id| id.to_string()).map_err(
-        |refused| {
+    verify_principal(chain, &rule, &EdgeConfig::default(), user, now)
+        .map(|id| id.to_string())
+        .map_err(|refused| {
             assert_eq!(refused.code, sqlstate::AUTHENTICATION);
             assert!(!refused.hint.is_empty(), "the next step");
             refused.reason
-        },
-    )
+        })
 }
 
 #[test]
-fn only_a_good_certificate_proves_its_own_name() {
+fn certificate_must_be_valid_trusted_and_name_the_user() {
     let (ours, theirs) = (ca("ours"), ca("theirs"));
     // rcgen's certificates hold from 1975 to 4096 where nothing else is said.
     let now = 1_700_000_000;
-    let good = issued(&params("writ://principal/service:batch"), &ours);
-    let said = |chain: &[CertificateDer<'_>], user| outcome(chain, &ours, user, now);
+    let good = issue_cert(&params("writ://principal/service:batch"), &ours);
+    let said = |chain: &[CertificateDer<'_>], user| verify_at(chain, &ours, user, now);
     for user in ["batch", "service:batch"] {
         assert_eq!(said(std::slice::from_ref(&good), user), Ok("service:batch".into()), "control");
     }
@@ -66,7 +66,7 @@ fn only_a_good_certificate_proves_its_own_name() {
         refusal(std::slice::from_ref(&good), "dana"),
         "the client certificate belongs to service:batch, not to \"dana\""
     );
-    let foreign = issued(&params("writ://principal/service:batch"), &theirs);
+    let foreign = issue_cert(&params("writ://principal/service:batch"), &theirs);
     let unknown = "the client certificate is not from a CA that this environment trusts";
     assert_eq!(refusal(std::slice::from_ref(&foreign), "batch"), unknown);
     // To bring its own CA along does not help.
@@ -74,33 +74,33 @@ fn only_a_good_certificate_proves_its_own_name() {
     let mut server = params("writ://principal/service:batch");
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     assert_eq!(
-        refusal(&[issued(&server, &ours)], "batch"),
+        refusal(&[issue_cert(&server, &ours)], "batch"),
         "the client certificate is not valid for client authentication"
     );
     let mut short = params("writ://principal/service:batch");
     short.not_before = rcgen::date_time_ymd(2023, 11, 1);
     short.not_after = rcgen::date_time_ymd(2023, 12, 1);
-    let short = issued(&short, &ours);
+    let short = issue_cert(&short, &ours);
     assert_eq!(said(std::slice::from_ref(&short), "batch"), Ok("service:batch".into()), "control");
-    let at = |days: i64| outcome(std::slice::from_ref(&short), &ours, "batch", now + days * DAY);
+    let at = |days: i64| verify_at(std::slice::from_ref(&short), &ours, "batch", now + days * DAY);
     assert_eq!(at(60), Err("the client certificate has expired".into()));
     assert_eq!(at(-60), Err("the client certificate is not valid yet".into()));
     assert_eq!(refusal(&[], "batch"), "the client certificate is missing");
     assert!(said(&[CertificateDer::from(vec![1, 2, 3])], "batch").is_err());
-    let nobody = issued(&params("writ://edge/e1"), &ours);
+    let nobody = issue_cert(&params("writ://edge/e1"), &ours);
     assert_eq!(refusal(&[nobody], "e1").split(" names").next(), Some("the client certificate"));
 }
 
 #[test]
-fn certificates_between_are_followed() {
+fn chain_with_an_intermediate_ca_is_accepted() {
     let root = ca("root");
     let mut params_of_ca = CertificateParams::default();
     params_of_ca.distinguished_name.push(DnType::CommonName, "between");
     params_of_ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let key = KeyPair::generate().expect("a key");
     let between = CertifiedIssuer::signed_by(params_of_ca, key, &root).expect("a CA");
-    let own = issued(&params("writ://principal/user:dana"), &between);
-    let said = |chain: &[CertificateDer<'_>]| outcome(chain, &root, "dana", 1_700_000_000);
+    let own = issue_cert(&params("writ://principal/user:dana"), &between);
+    let said = |chain: &[CertificateDer<'_>]| verify_at(chain, &root, "dana", 1_700_000_000);
     assert_eq!(said(&[own.clone(), between.der().clone()]), Ok("user:dana".into()));
     assert!(said(&[own]).is_err(), "negative control");
 }
@@ -111,6 +111,6 @@ fn a_common_name_is_read_from_the_subject() {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "service:batch");
-    let said = outcome(&[issued(&params, &ours)], &ours, "batch", 1_700_000_000);
+    let said = verify_at(&[issue_cert(&params, &ours)], &ours, "batch", 1_700_000_000);
     assert_eq!(said, Ok("service:batch".into()));
 }

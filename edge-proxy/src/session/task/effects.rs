@@ -11,7 +11,7 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
-use crate::supervision::{DRAINED, shutdown};
+use crate::supervision::{DRAINED, shutdown_error};
 use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
 
@@ -26,18 +26,18 @@ impl SessionTask {
     }
 
     /// Closes the session if its running statement has lost its access.
-    fn recheck(&mut self) {
+    fn recheck_access(&mut self) {
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         if self.supervisor.closing.is_none()
             && let Some(reason) = writ_edge_postgres::lost_access(&mut self.session, &mut cx)
         {
-            self.close(shutdown(reason), EndReason::Revoked);
+            self.begin_closing(shutdown_error(reason), EndReason::Revoked);
         }
     }
 
     /// Cancels the running statement (C4), and ends the session as soon as that statement's outcome is known (E10).
-    pub(crate) fn close(&mut self, message: DiagnosticMessage, reason: EndReason) {
+    pub(crate) fn begin_closing(&mut self, message: DiagnosticMessage, reason: EndReason) {
         if self.supervisor.closing.replace(Box::new((message, reason))).is_some() {
             return;
         }
@@ -76,7 +76,7 @@ impl SessionTask {
             SessionEvent::TimeLimit => {
                 let state = self.session.activity(0).doing;
                 if let Some((message, reason)) = self.supervisor.check_time_limits(&state, now) {
-                    self.close(message, reason);
+                    self.begin_closing(message, reason);
                 }
             }
             SessionEvent::Wake => self.session.on_wake(),
@@ -86,23 +86,23 @@ impl SessionTask {
             SessionEvent::DatabaseUnread => self.session.on_database_unread(),
             SessionEvent::Revoked => {
                 let text = "access was revoked for this session's principal or its credentials";
-                self.close(shutdown(text.to_owned()), EndReason::Revoked);
+                self.begin_closing(shutdown_error(text.to_owned()), EndReason::Revoked);
             }
             SessionEvent::Killed(killed) => {
                 let message = self.supervisor.on_killed(killed);
-                self.close(message, EndReason::Killed);
+                self.begin_closing(message, EndReason::Killed);
             }
             SessionEvent::Describe(answers) => {
                 let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
-                self.supervisor.describe(self.session.id().clone(), activity, &answers);
+                self.supervisor.report_activity(self.session.id().clone(), activity, &answers);
             }
             SessionEvent::Recheck => match writ_edge_postgres::write_grace(&self.session, now) {
                 Some(grace) => self
                     .supervisor
                     .send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded),
-                None => self.recheck(),
+                None => self.recheck_access(),
             },
-            SessionEvent::GraceEnded => self.recheck(),
+            SessionEvent::GraceEnded => self.recheck_access(),
             SessionEvent::Drain => self.supervisor.draining = true,
             SessionEvent::Resume => self.supervisor.draining = false,
             SessionEvent::Kill if self.supervisor.closing.is_some() => {
@@ -110,27 +110,29 @@ impl SessionTask {
                 self.terminate_upstream();
                 self.finish_closing();
             }
-            SessionEvent::Kill => self.close(shutdown(DRAINED.to_owned()), EndReason::Drained),
+            SessionEvent::Kill => {
+                self.begin_closing(shutdown_error(DRAINED.to_owned()), EndReason::Drained)
+            }
         }
     }
 
     /// Executes one effect.
-    pub(super) fn carry_out(&mut self, effect: Effect) {
+    pub(super) fn execute_effect(&mut self, effect: Effect) {
         match effect {
-            Effect::Sync(_) => self.supervisor.shared.spool.request_sync(),
-            Effect::Acquire => self.acquire(),
+            Effect::Sync(_) => self.supervisor.services.spool.request_sync(),
+            Effect::Acquire => self.acquire_connection(),
             Effect::StopAcquiring => self.stop_acquiring(),
             Effect::ConnectMainLogin => self.connect_main_login(),
             Effect::ReturnToWriter => self.return_to_writer(),
-            Effect::Wake { at, refused } => self.supervisor.wake_at(at, refused),
+            Effect::Wake { at, refused } => self.supervisor.schedule_wakeup(at, refused),
             Effect::RequestApproval(ask) => self.request_approval(*ask),
-            Effect::DryRun(request) => self.dry_run(request),
+            Effect::DryRun(request) => self.start_dry_run(request),
             Effect::UseGrant { number, id, digest, epoch } => {
                 self.supervisor.use_grant(number, id, digest, epoch)
             }
-            Effect::CancelApproval { reason, .. } => self.supervisor.give_up_approval(reason),
+            Effect::CancelApproval { reason, .. } => self.supervisor.withdraw_approval(reason),
             Effect::Estimate { search_path, text, parameters } => {
-                self.estimate(search_path, text, parameters)
+                self.start_row_estimate(search_path, text, parameters)
             }
             Effect::CancelUpstream => {
                 let events = self.supervisor.events.clone();
@@ -142,18 +144,18 @@ impl SessionTask {
             Effect::Stop(stop) => {
                 let now = self.supervisor.now();
                 let principal = &self.session.profile().principal;
-                if !self.supervisor.shared.sessions.stop(principal, stop, now) {
+                if !self.supervisor.services.sessions.stop_own_session(principal, stop, now) {
                     let mut cx =
                         StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                     self.session.on_nobody_stopped(stop.process_id, &mut cx);
                 }
             }
-            Effect::Redefining => self.redefining = Some(self.served.redefinitions().begin()),
-            Effect::Redefined => self.redefining = None,
+            Effect::Redefining => self.ddl_guard = Some(self.database.ddl_tracker().mark_ending()),
+            Effect::Redefined => self.ddl_guard = None,
             Effect::RefreshDatabase => {
-                let served = Arc::clone(&self.served);
+                let served = Arc::clone(&self.database);
                 let events = self.supervisor.events.clone();
-                self.supervisor.shared.background.spawn(async move {
+                self.supervisor.services.background.spawn(async move {
                     let _ = events.send(match served.refresh().await {
                         true => SessionEvent::DatabaseFresh,
                         false => SessionEvent::DatabaseUnread,
@@ -161,7 +163,7 @@ impl SessionTask {
                 });
             }
             Effect::End(reason) => {
-                self.supervisor.end = Some(reason);
+                self.supervisor.end_reason = Some(reason);
                 let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.note_unrun(&self.client.inbox, &mut cx);
@@ -169,13 +171,13 @@ impl SessionTask {
         }
     }
 
-    fn estimate(&mut self, search_path: Vec<String>, text: String, parameters: u32) {
-        let served = Arc::clone(&self.served);
+    fn start_row_estimate(&mut self, search_path: Vec<String>, text: String, parameters: u32) {
+        let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login();
         let (events, principal) =
             (self.supervisor.events.clone(), self.session.profile().principal.clone());
-        self.supervisor.shared.background.spawn(async move {
+        self.supervisor.services.background.spawn(async move {
             let rows = async {
                 let request = EstimateRequest {
                     search_path: &search_path,
@@ -191,21 +193,21 @@ impl SessionTask {
     }
 
     /// Returns the key of the session's backend, and a guard that keeps a pooled one from other sessions.
-    fn backend(&self) -> Option<(CancelKey, Option<CancelInFlight>)> {
+    fn backend_cancel_key(&self) -> Option<(CancelKey, Option<CancelInFlight>)> {
         match &self.link {
             UpstreamLink::Own { cancel_key, .. } => Some((cancel_key.clone(), None)),
-            UpstreamLink::Shared(PooledLink { leased, .. }) => {
-                leased.as_ref().map(|it| (it.pooled.cancel_key.clone(), it.pooled.hold()))
-            }
+            UpstreamLink::Shared(PooledLink { leased, .. }) => leased
+                .as_ref()
+                .map(|it| (it.pooled.cancel_key.clone(), it.pooled.reserve_for_cancel())),
         }
     }
 
     /// Terminates the session's backend. A cancel request follows, because that works even if the server has no free connection.
     fn terminate_upstream(&mut self) {
-        let (served, login) = (Arc::clone(&self.served), self.session.gate_mut().login());
-        let Some((key, hold)) = self.backend() else { return };
-        hold.iter().for_each(CancelInFlight::lost);
-        self.supervisor.shared.background.spawn(async move {
+        let (served, login) = (Arc::clone(&self.database), self.session.gate_mut().login());
+        let Some((key, hold)) = self.backend_cancel_key() else { return };
+        hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
+        self.supervisor.services.background.spawn(async move {
             let target = served.session_target(login).unwrap_or_else(|| served.target());
             let terminated = Box::pin(crate::upstream::terminate(target, &key)).await;
             if let Err(reason) = terminated.and(crate::upstream::cancel(target, &key).await) {
@@ -217,14 +219,14 @@ impl SessionTask {
     /// Sends a cancel request to the server, then calls `then` whether or not the request
     /// succeeded.
     fn cancel_upstream(&self, then: impl FnOnce() + Send + 'static) {
-        let served = Arc::clone(&self.served);
-        let Some((key, hold)) = self.backend() else { return then() };
-        self.supervisor.shared.background.spawn(async move {
+        let served = Arc::clone(&self.database);
+        let Some((key, hold)) = self.backend_cancel_key() else { return then() };
+        self.supervisor.services.background.spawn(async move {
             // Keep the connection from going to another session until the cancel request is done.
             let hold = hold;
             let asked = crate::upstream::cancel(served.target(), &key).await;
             if let Err(reason) = asked {
-                hold.iter().for_each(CancelInFlight::lost);
+                hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
                 tracing::warn!(%reason, "could not forward a cancel request");
             }
             then();

@@ -23,7 +23,7 @@ use crate::spool::journal::SpoolJournal;
 use crate::stream::ClientStream;
 use crate::supervision::{DRAINED, SessionSummary, SessionSupervisor};
 use crate::telemetry::SessionWaits;
-use crate::upstream::buffering::buffer_pool::lend;
+use crate::upstream::buffering::buffer_pool::acquire_buffer;
 use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
 use crate::upstream::pool::{AcquireError, LeasedConnection, PoolKey};
 use crate::upstream::{CancelKey, UpstreamStream};
@@ -47,7 +47,7 @@ pub struct SessionTaskParts {
     /// The way to the main login, if the session uses the writer role.
     pub main_login: Option<Box<MainLoginLink>>,
     /// The database.
-    pub served: Arc<DatabaseHandle>,
+    pub database: Arc<DatabaseHandle>,
 }
 
 /// The connection to the server.
@@ -68,7 +68,7 @@ pub struct PooledLink {
     /// The pool key, which selects the connections that the session may use.
     pub key: PoolKey,
     /// The ParameterStatus values that the client has received.
-    pub told: Arc<Vec<(String, String)>>,
+    pub reported_parameters: Arc<Vec<(String, String)>>,
     /// The connection that the session currently holds.
     pub(crate) leased: Option<LeasedConnection>,
     /// The pending wait for a connection.
@@ -81,21 +81,21 @@ impl PooledLink {
     /// Creates the state of a session that holds no connection yet.
     #[must_use]
     pub fn new(key: PoolKey, told: Arc<Vec<(String, String)>>) -> Self {
-        Self { key, told, leased: None, acquiring: None }
+        Self { key, reported_parameters: told, leased: None, acquiring: None }
     }
 }
 
 impl UpstreamLink {
-    pub(crate) fn side(&mut self) -> Option<&mut BufferedPeer<UpstreamStream>> {
+    pub(crate) fn peer_mut(&mut self) -> Option<&mut BufferedPeer<UpstreamStream>> {
         match self {
             Self::Own { side, .. } => Some(side),
-            Self::Shared(sharing) => Some(&mut sharing.leased.as_mut()?.pooled.side),
+            Self::Shared(sharing) => Some(&mut sharing.leased.as_mut()?.pooled.peer),
         }
     }
 
     /// Sends Terminate, and closes the connection.
     pub(crate) async fn terminate(&mut self) -> std::io::Result<()> {
-        let Some(side) = self.side() else { return Ok(()) };
+        let Some(side) = self.peer_mut() else { return Ok(()) };
         side.stream.write_all(b"X\0\0\0\x04").await?;
         side.stream.shutdown().await
     }
@@ -117,21 +117,21 @@ pub(crate) struct SessionTask {
     pub(crate) main_login: Option<Box<MainLoginLink>>,
     pub(crate) outbox: Outbox,
     pub(crate) supervisor: SessionSupervisor,
-    pub(crate) served: Arc<DatabaseHandle>,
+    pub(crate) database: Arc<DatabaseHandle>,
     pub(crate) journal: SpoolJournal,
     /// Keeps the held statement's dry run available to other sessions.
     pub(crate) dry_run: Option<SharedDryRun>,
     /// Held while a transaction of this session that ran DDL is ending.
-    redefining: Option<DdlGuard>,
+    ddl_guard: Option<DdlGuard>,
 }
 
 impl SessionTask {
     /// Creates a session. It is boxed to keep the task's future small.
     pub(crate) fn new(parts: SessionTaskParts, supervisor: SessionSupervisor) -> Box<Self> {
-        let SessionTaskParts { session, client, link, main_login, served } = parts;
-        let mut journal = supervisor.shared.journal.of_session(session.profile());
+        let SessionTaskParts { session, client, link, main_login, database: served } = parts;
+        let mut journal = supervisor.services.journal.for_session(session.profile());
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
-            trace.at_server(&served.database().dbname, &cancel_key.server);
+            trace.set_server(&served.database().dbname, &cancel_key.server);
         }
         Box::new(Self {
             session,
@@ -140,26 +140,26 @@ impl SessionTask {
             main_login,
             outbox: Outbox::default(),
             supervisor,
-            served,
+            database: served,
             journal,
             dry_run: None,
-            redefining: None,
+            ddl_guard: None,
         })
     }
 
     /// Runs the session until it ends.
     pub(crate) async fn run(mut self: Box<Self>) -> SessionSummary {
-        while self.supervisor.end.is_none() {
-            self.turn().await;
+        while self.supervisor.end_reason.is_none() {
+            self.handle_next_wakeup().await;
         }
         let summary = self.supervisor.finish(self.session.statement_count());
-        Box::pin(self.farewell()).await;
+        Box::pin(self.flush_and_close()).await;
         summary
     }
 
     /// Waits for one event and handles it.
-    async fn turn(&mut self) {
-        match self.something().await {
+    async fn handle_next_wakeup(&mut self) {
+        match self.next_wakeup().await {
             SessionWakeup::Io(Ok(())) => {}
             SessionWakeup::Io(Err(FailedPeer::Client)) => {
                 let now = self.supervisor.now();
@@ -167,21 +167,21 @@ impl SessionTask {
                 self.session.on_client_closed(&mut cx);
             }
             SessionWakeup::Io(Err(FailedPeer::Upstream)) => {
-                if let Some(side) = self.link.side() {
+                if let Some(side) = self.link.peer_mut() {
                     side.eof = true;
                 }
             }
-            SessionWakeup::Acquired(acquired) => self.acquired(*acquired),
+            SessionWakeup::Acquired(acquired) => self.on_acquired(*acquired),
             SessionWakeup::MainLogin(connected) => self.on_main_login_connected(*connected),
             SessionWakeup::Durable(seq) => self.session.on_durable(seq),
             SessionWakeup::Event(event) => self.on_event(event),
         }
-        self.note_buffers();
-        self.work();
+        self.charge_buffers();
+        self.process_input();
     }
 
     /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
-    fn something(&mut self) -> impl Future<Output = SessionWakeup> {
+    fn next_wakeup(&mut self) -> impl Future<Output = SessionWakeup> {
         let recorded = self.session.awaits_durable();
         std::future::poll_fn(move |cx| {
             // Check the mailbox first. A busy session always has I/O ready, which must not delay a
@@ -199,13 +199,13 @@ impl SessionTask {
             }
             // E6
             if let Some(seq) = recorded
-                && let Poll::Ready(durable) = self.supervisor.shared.spool.poll_durable(seq, cx)
+                && let Poll::Ready(durable) = self.supervisor.services.spool.poll_durable(seq, cx)
             {
                 let never = SessionWakeup::Event(SessionEvent::Kill);
                 return Poll::Ready(durable.map_or(never, SessionWakeup::Durable));
             }
             if let Poll::Ready(io) =
-                poll_io(&mut self.client, self.link.side(), &mut self.outbox, cx)
+                poll_io(&mut self.client, self.link.peer_mut(), &mut self.outbox, cx)
             {
                 return Poll::Ready(SessionWakeup::Io(io));
             }
@@ -217,7 +217,7 @@ impl SessionTask {
     #[inline]
     fn process_replies(&mut self, now: writ_model::Timestamp) -> usize {
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        let (used, is_done) = self.link.side().map_or((0, true), |side| {
+        let (used, is_done) = self.link.peer_mut().map_or((0, true), |side| {
             let (used, is_done) = match self.supervisor.closing {
                 None => (self.session.on_upstream(&side.inbox, &mut cx), false),
                 Some(_) => closing::on_upstream(&mut self.session, &side.inbox, &mut cx),
@@ -233,15 +233,15 @@ impl SessionTask {
 
     /// Feeds buffered input to the core and executes its effects, until the core makes no more
     /// progress.
-    fn work(&mut self) {
+    fn process_input(&mut self) {
         let before = self.session.statement_count();
         let now = self.supervisor.now();
-        lend(&mut self.outbox.to_client);
-        lend(self.outbox.to_upstream());
+        acquire_buffer(&mut self.outbox.to_client);
+        acquire_buffer(self.outbox.to_upstream());
         loop {
             let from_upstream = self.process_replies(now);
             if from_upstream > 0 {
-                self.give_way();
+                self.release_if_contended();
             }
             let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
             let from_client = if self.supervisor.closing.is_some() {
@@ -261,16 +261,16 @@ impl SessionTask {
             let effects = std::mem::take(&mut self.outbox.effects);
             let idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
             for effect in effects {
-                self.carry_out(effect);
+                self.execute_effect(effect);
             }
-            if idle || self.supervisor.end.is_some() {
+            if idle || self.supervisor.end_reason.is_some() {
                 break;
             }
             self.supervisor.note_activity(now);
         }
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let is_over = !self.session.keeps_answer() && self.session.ended().is_none();
-        if self.link.side().is_some_and(|side| side.eof) && is_over {
+        if self.link.peer_mut().is_some_and(|side| side.eof) && is_over {
             self.session.on_upstream_closed(&mut cx);
         } else if self.client.eof && self.session.ended().is_none() {
             self.session.on_client_eof(&mut cx);
@@ -278,31 +278,34 @@ impl SessionTask {
             self.session.end_with(sqlstate::ADMIN_SHUTDOWN, DRAINED, EndReason::Drained, &mut cx);
         }
         for effect in std::mem::take(&mut self.outbox.effects) {
-            self.carry_out(effect);
+            self.execute_effect(effect);
         }
-        if self.link.side().is_none() && !self.outbox.to_upstream().is_empty() {
-            self.acquire();
+        if self.link.peer_mut().is_none() && !self.outbox.to_upstream().is_empty() {
+            self.acquire_connection();
         }
-        self.release();
+        self.release_connection();
         let screened = std::mem::take(&mut self.outbox.values_screened);
         if screened > 0 {
-            self.supervisor.shared.metrics.values_screened.add(screened);
+            self.supervisor.services.metrics.values_screened.add(screened);
         }
         let is_held = self.session.is_held();
         self.dry_run.take_if(|_| !is_held);
-        self.supervisor.note_held(is_held, |number| self.session.runs_approved(number));
+        self.supervisor.update_hold_tracking(is_held, |number| self.session.runs_approved(number));
         if self.session.statement_count() > before {
             let took = self.supervisor.now().0.saturating_sub(now.0);
-            self.journal.class().decide.observe_us(u64::try_from(took).unwrap_or(0));
+            self.journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));
         }
         if let Some(trace) = self.journal.trace() {
-            trace.turn_ended(now, waits(&self.session, &self.client.inbox, &self.link));
+            trace.record_loop_iteration(
+                now,
+                wait_reasons(&self.session, &self.client.inbox, &self.link),
+            );
         }
     }
 
     /// Flushes the remaining output to the client, and sends Terminate to the server.
-    async fn farewell(&mut self) {
-        self.release();
+    async fn flush_and_close(&mut self) {
+        self.release_connection();
         let last = self.outbox.to_client.split();
         let client = &mut self.client.stream;
         let told = async {
@@ -310,7 +313,7 @@ impl SessionTask {
             client.shutdown().await
         };
         let thrown_out =
-            matches!(self.supervisor.end, Some(EndReason::Revoked | EndReason::Killed));
+            matches!(self.supervisor.end_reason, Some(EndReason::Revoked | EndReason::Killed));
         let patience = if thrown_out { FAREWELL_REVOKED } else { FAREWELL };
         let told = tokio::time::timeout(patience, told);
         let parted = self.link.terminate();
@@ -321,9 +324,13 @@ impl SessionTask {
 }
 
 /// Returns the reasons that the session is waiting, for tracing.
-fn waits(session: &Session<PolicyGate>, inbox: &BytesMut, link: &UpstreamLink) -> SessionWaits {
+fn wait_reasons(
+    session: &Session<PolicyGate>,
+    inbox: &BytesMut,
+    link: &UpstreamLink,
+) -> SessionWaits {
     let connection = matches!(link, UpstreamLink::Shared(PooledLink { acquiring: Some(_), .. }));
-    SessionWaits { in_line: !inbox.is_empty(), held: session.is_held(), connection }
+    SessionWaits { input_pending: !inbox.is_empty(), held: session.is_held(), connection }
 }
 
 enum SessionWakeup {
@@ -342,7 +349,7 @@ mod tests {
     const IDLE_BYTES_MAX: usize = 2_560;
 
     #[test]
-    fn an_idle_session_is_small() {
+    fn session_task_and_event_structs_stay_within_their_size_limits() {
         assert!(size_of::<SessionTask>() <= IDLE_BYTES_MAX, "{}", size_of::<SessionTask>());
         // An empty mailbox allocates no space for events.
         assert!(size_of::<SessionEvent>() <= 64, "{}", size_of::<SessionEvent>());

@@ -24,7 +24,9 @@ use writ_node::atomic_file::{self, FileAccess};
 use writ_node::private_directory;
 
 use crate::spool::shipper::{LakeRoute, ShipPorts, ShipStatus};
-use crate::spool::{Spool, SpoolConfig, SpoolError, SpoolRecoveryReport, all_shipped, shipper};
+use crate::spool::{
+    Spool, SpoolConfig, SpoolError, SpoolRecoveryReport, is_fully_shipped, shipper,
+};
 
 /// The lock file of the process that accepts connections. Only one process per data directory does.
 const SERVING_FILE: &str = "serving.lock";
@@ -38,7 +40,7 @@ const SHIPPED_EVERY: Duration = Duration::from_millis(100);
 
 /// Takes the data directory's serving lock, which is held while the returned file is open. Returns
 /// `None` if another process holds it.
-pub fn serve_from(data_dir: &Path) -> Result<Option<File>, SpoolError> {
+pub fn try_serving_lock(data_dir: &Path) -> Result<Option<File>, SpoolError> {
     let path = data_dir.join(SERVING_FILE);
     let opened = private_directory(data_dir).and_then(|()| File::create(&path));
     let file = opened.map_err(|source| SpoolError::File { path, source })?;
@@ -59,13 +61,13 @@ pub struct SpoolDirectories {
 }
 
 impl SpoolDirectories {
-    fn dir(&self, number: u8) -> PathBuf {
+    fn spool_dir(&self, number: u8) -> PathBuf {
         let first = self.data_dir.join("spool");
         if number == 1 { first } else { self.data_dir.join(format!("spool-{number}")) }
     }
 
-    fn config(&self, number: u8) -> SpoolConfig {
-        let dir = self.dir(number);
+    fn spool_config(&self, number: u8) -> SpoolConfig {
+        let dir = self.spool_dir(number);
         // Ignore a file that does not name one of this edge's streams.
         let lone = std::fs::read_to_string(dir.join(STREAM_FILE)).ok();
         let lone =
@@ -79,16 +81,16 @@ impl SpoolDirectories {
     }
 
     /// Opens the first spool that no other process has locked.
-    pub fn open(&self) -> Result<(Spool, SpoolRecoveryReport), SpoolError> {
+    pub fn open_unlocked(&self) -> Result<(Spool, SpoolRecoveryReport), SpoolError> {
         let mut locked = None;
         for number in 1..=STREAMS_MAX {
-            match Spool::open(self.config(number)) {
+            match Spool::open(self.spool_config(number)) {
                 Err(error @ SpoolError::Locked(_)) => locked = Some(error),
                 other => return other,
             }
         }
         // All are locked. The last error tells the operator what to do.
-        Err(locked.unwrap_or_else(|| SpoolError::Locked(self.dir(1))))
+        Err(locked.unwrap_or_else(|| SpoolError::Locked(self.spool_dir(1))))
     }
 
     /// Switches an empty spool to a new stream that is named by the random `id`.
@@ -96,10 +98,14 @@ impl SpoolDirectories {
     /// This is for a lake that is unreachable at startup. The lake may have records of the usual
     /// stream from a lost disk, so the next sequence number is unknown. The new stream is shipped
     /// later like any other (L1).
-    pub fn go_alone(&self, spool: &Spool, id: [u8; LONE_ID_BYTES]) -> Result<(), SpoolError> {
+    pub fn switch_to_new_stream(
+        &self,
+        spool: &Spool,
+        id: [u8; LONE_ID_BYTES],
+    ) -> Result<(), SpoolError> {
         let name = unnumbered_stream_name(&self.source, id);
         // The lake may have answered just now.
-        if is_unnumbered_stream(spool.source()) || !spool.rename(name.clone()) {
+        if is_unnumbered_stream(spool.source()) || !spool.rename_source(name.clone()) {
             return Ok(());
         }
         tracing::warn!(stream = %name, "the lake is not responding; records will be shipped later as a new stream");
@@ -111,17 +117,17 @@ impl SpoolDirectories {
     }
 
     /// Returns the numbers of the spools that may hold unshipped records, including locked ones.
-    fn with_records(&self) -> Vec<u8> {
+    fn unshipped_spools(&self) -> Vec<u8> {
         let left = |number: &u8| {
-            let dir = self.dir(*number);
-            dir.is_dir() && !all_shipped(&dir)
+            let dir = self.spool_dir(*number);
+            dir.is_dir() && !is_fully_shipped(&dir)
         };
         (1..=STREAMS_MAX).filter(left).collect()
     }
 }
 
 /// Ships the spools that exited processes left behind, until `shutdown` is cancelled.
-pub async fn ship_left_behind(
+pub async fn ship_orphaned_spools(
     spools: SpoolDirectories,
     route: LakeRoute,
     shutdown: CancellationToken,
@@ -130,14 +136,14 @@ pub async fn ship_left_behind(
     let mut shipping = JoinSet::new();
     loop {
         while shipping.try_join_next().is_some() {}
-        for number in spools.with_records() {
-            let config = spools.config(number);
+        for number in spools.unshipped_spools() {
+            let config = spools.spool_config(number);
             let dir = config.dir.clone();
             match tokio::task::spawn_blocking(move || Spool::open(config)).await {
                 Ok(Ok((spool, recovered))) => {
                     let records = recovered.last_seq.saturating_sub(spool.acknowledged().seq);
                     tracing::info!(dir = %dir.display(), records, "shipping records left behind by a previous process");
-                    shipping.spawn(ship_all(spool, route.clone(), shutdown.child_token()));
+                    shipping.spawn(ship_and_close(spool, route.clone(), shutdown.child_token()));
                 }
                 // A live process owns it, or it is already being shipped.
                 Ok(Err(SpoolError::Locked(_))) => {}
@@ -155,7 +161,7 @@ pub async fn ship_left_behind(
 }
 
 /// Ships one spool until the lake has acknowledged all of its records, then closes it.
-async fn ship_all(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
+async fn ship_and_close(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
     let (status, seen) = watch::channel(ShipStatus::default());
     let ports = ShipPorts { route, status, metrics: Default::default() };
     let all = async {

@@ -47,7 +47,7 @@ impl IngestService for FakeLake {
         let (send, acks) = mpsc::channel(64);
         tokio::spawn(async move {
             while let Some(Ok(v1::ShipBatch { source, records })) = batches.next().await {
-                let ack = lake.take(source, &records);
+                let ack = lake.ingest(source, &records);
                 let _ = send.send(ack).await;
             }
         });
@@ -56,7 +56,7 @@ impl IngestService for FakeLake {
 }
 
 impl FakeLake {
-    fn take(&self, source: String, records: &[v1::FramedRecord]) -> Result<v1::ShipAck, Status> {
+    fn ingest(&self, source: String, records: &[v1::FramedRecord]) -> Result<v1::ShipAck, Status> {
         let mut streams = self.0.lock();
         let state = streams.entry(source).or_default();
         for v1::FramedRecord { seq, record, chain } in records {
@@ -67,7 +67,7 @@ impl FakeLake {
         Ok(v1::ShipAck { seq: state.seq })
     }
 
-    fn has(&self, stream: &str) -> u64 {
+    fn last_seq(&self, stream: &str) -> u64 {
         self.0.lock().get(stream).map_or(0, |at| at.seq)
     }
 
@@ -105,57 +105,58 @@ fn append(spool: &Spool, count: usize) {
 fn each_process_has_a_spool_and_a_stream_of_its_own() {
     let dir = tempfile::tempdir().expect("a directory");
     let spools = spools(&dir);
-    let (one, _) = spools.open().expect("the first");
-    let (two, _) = spools.open().expect("the second");
+    let (one, _) = spools.open_unlocked().expect("the first");
+    let (two, _) = spools.open_unlocked().expect("the second");
     assert_eq!((one.source(), two.source()), ("edge-1", "edge-1#2"));
     append(&two, 3);
     drop(one);
-    let (again, _) = spools.open().expect("the first again");
+    let (again, _) = spools.open_unlocked().expect("the first again");
     assert_eq!((again.source(), again.last_seq()), ("edge-1", 0), "not the other's records");
-    let others: Vec<_> = (3..=STREAMS_MAX).map(|_| spools.open().expect("one more")).collect();
-    let full = spools.open().err().expect("no more");
+    let others: Vec<_> =
+        (3..=STREAMS_MAX).map(|_| spools.open_unlocked().expect("one more")).collect();
+    let full = spools.open_unlocked().err().expect("no more");
     assert!(matches!(full, SpoolError::Locked(_)), "{full}");
     drop(others);
-    spools.open().expect("room again");
+    spools.open_unlocked().expect("room again");
 }
 
 #[test]
-fn one_process_serves() {
+fn serving_lock_is_exclusive() {
     let dir = tempfile::tempdir().expect("a directory");
-    let serving = serve_from(dir.path()).expect("a file").expect("nobody else");
-    assert!(serve_from(dir.path()).expect("a file").is_none());
+    let serving = try_serving_lock(dir.path()).expect("a file").expect("nobody else");
+    assert!(try_serving_lock(dir.path()).expect("a file").is_none());
     drop(serving);
-    assert!(serve_from(dir.path()).expect("a file").is_some());
+    assert!(try_serving_lock(dir.path()).expect("a file").is_some());
 }
 
 #[tokio::test]
-async fn what_was_left_behind_is_shipped_once_and_what_lives_is_left_alone() {
+async fn orphaned_spool_is_shipped_once_and_a_live_one_is_skipped() {
     let dir = tempfile::tempdir().expect("a directory");
     let spools = spools(&dir);
-    let (killed, _) = spools.open().expect("the first");
+    let (killed, _) = spools.open_unlocked().expect("the first");
     append(&killed, 5);
-    let (lives, _) = spools.open().expect("the second");
+    let (lives, _) = spools.open_unlocked().expect("the second");
     append(&lives, 2);
     drop(killed);
     let lake = FakeLake::default();
     let shutdown = CancellationToken::new();
     let route = lake.clone().serve().await;
-    let task = tokio::spawn(ship_left_behind(spools.clone(), route, shutdown.clone()));
-    let first = spools.dir(1);
+    let task = tokio::spawn(ship_orphaned_spools(spools.clone(), route, shutdown.clone()));
+    let first = spools.spool_dir(1);
     let shipped = async {
-        while !all_shipped(&first) {
+        while !is_fully_shipped(&first) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(DEADLINE, shipped).await.expect("shipped");
-    assert_eq!((lake.has("edge-1"), lake.has("edge-1#2")), (5, 0));
-    assert_eq!(spools.with_records(), [2], "its process ships it");
+    assert_eq!((lake.last_seq("edge-1"), lake.last_seq("edge-1#2")), (5, 0));
+    assert_eq!(spools.unshipped_spools(), [2], "its process ships it");
     shutdown.cancel();
     task.await.expect("ended");
     // Once the lock is released, the next process continues after the shipped records.
     let opened = async {
         loop {
-            match Spool::open(spools.config(1)) {
+            match Spool::open(spools.spool_config(1)) {
                 Err(SpoolError::Locked(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
                 other => break other.expect("the first again"),
             }
@@ -168,39 +169,39 @@ async fn what_was_left_behind_is_shipped_once_and_what_lives_is_left_alone() {
 }
 
 #[tokio::test]
-async fn an_empty_spool_goes_on_after_the_lake_or_is_a_stream_of_its_own() {
+async fn empty_spool_resumes_at_the_lakes_position_or_starts_a_new_stream() {
     const ID: [u8; LONE_ID_BYTES] = [7; LONE_ID_BYTES];
     const ALONE: &str = "edge-1#0707070707070707";
     let lake = FakeLake::default();
     let route = lake.clone().serve().await;
     // An earlier disk of this edge, which is gone.
     let gone = tempfile::tempdir().expect("a directory");
-    let (spool, recovered) = spools(&gone).open().expect("opened");
+    let (spool, recovered) = spools(&gone).open_unlocked().expect("opened");
     assert!(recovered.fresh);
     append(&spool, 5);
     ship_until(&spool, &route, 5).await;
     drop(spool);
 
     let there = tempfile::tempdir().expect("a directory");
-    let (spool, _) = spools(&there).open().expect("opened");
+    let (spool, _) = spools(&there).open_unlocked().expect("opened");
     ship_until(&spool, &route, 5).await;
     assert_eq!((spool.source(), spool.last_seq()), ("edge-1", 5), "the control");
-    spools(&there).go_alone(&spool, ID).expect("not any more");
+    spools(&there).switch_to_new_stream(&spool, ID).expect("not any more");
     assert_eq!(spool.source(), "edge-1", "it knows its number");
 
     // The lake is away.
     let dir = tempfile::tempdir().expect("a directory");
-    let (spool, _) = spools(&dir).open().expect("opened");
-    spools(&dir).go_alone(&spool, ID).expect("alone");
+    let (spool, _) = spools(&dir).open_unlocked().expect("opened");
+    spools(&dir).switch_to_new_stream(&spool, ID).expect("alone");
     assert_eq!((spool.source(), spool.last_seq()), (ALONE, 0));
     spool.resume_from("edge-1", 5, ChainHash([7; 32])).expect_err("an answer that came late");
     append(&spool, 3);
     // Its process is killed; the next one finds the lake.
     drop(spool);
-    let (spool, recovered) = spools(&dir).open().expect("again");
+    let (spool, recovered) = spools(&dir).open_unlocked().expect("again");
     assert_eq!((spool.source(), recovered.last_seq, recovered.fresh), (ALONE, 3, false));
     ship_until(&spool, &route, 3).await;
-    assert_eq!((lake.has("edge-1"), lake.has(ALONE)), (5, 3));
+    assert_eq!((lake.last_seq("edge-1"), lake.last_seq(ALONE)), (5, 3));
 }
 
 /// Ships until the lake has acknowledged sequence number `last`.

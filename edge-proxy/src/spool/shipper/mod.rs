@@ -95,7 +95,7 @@ pub fn lake_route(
 }
 
 /// Waits until the set of enrolled lakes changes.
-async fn others_enrolled(mut config: watch::Receiver<Arc<EdgeConfig>>) {
+async fn wait_for_lake_change(mut config: watch::Receiver<Arc<EdgeConfig>>) {
     let before = Arc::clone(&config.borrow_and_update());
     let lakes = |config: &EdgeConfig| (config.names_lakes, config.nodes.clone());
     if config.wait_for(|now| lakes(now) != lakes(&before)).await.is_err() {
@@ -191,17 +191,17 @@ pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
         let agreed = ports.metrics.connections.get();
         let ended = tokio::select! {
             () = shutdown.cancelled() => return,
-            ended = connected(&spool, &ports) => ended,
+            ended = ship_over_connection(&spool, &ports) => ended,
             // C6: the lake's certificate was checked only at the handshake, so reconnect to check
             // it again.
-            () = others_enrolled(ports.route.config.clone()) => {
+            () = wait_for_lake_change(ports.route.config.clone()) => {
                 Err(ShipError::Connection("the set of enrolled lakes changed".to_owned()))
             }
         };
         if ports.metrics.connections.get() > agreed {
             backoff.reset();
         }
-        report(ended, &ports);
+        report_disconnect(ended, &ports);
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = backoff.wait() => {}
@@ -209,7 +209,7 @@ pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
     }
 }
 
-fn report(ended: Result<(), ShipError>, ports: &ShipPorts) {
+fn report_disconnect(ended: Result<(), ShipError>, ports: &ShipPorts) {
     ports.metrics.failures.add(1);
     let status = match ended {
         Err(ShipError::Diverged(divergence)) => {
@@ -229,13 +229,13 @@ fn report(ended: Result<(), ShipError>, ports: &ShipPorts) {
 
 /// The window of unacknowledged batches.
 struct InFlightBatches {
-    room: Semaphore,
+    permits: Semaphore,
     /// The last sequence number of each unacknowledged batch.
     sent: Mutex<VecDeque<u64>>,
 }
 
 /// Ships records over one connection, until it ends.
-async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
+async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
     let channel = (ports.route.connect)().map_err(ShipError::Connection)?;
     let mut client = IngestServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -246,25 +246,25 @@ async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
         .await
         .map_err(|_| ShipError::Connection("the lake did not respond in time".to_owned()))??
         .into_inner();
-    let from = match settle(spool, source, &reply) {
+    let from = match find_resume_point(spool, source, &reply) {
         // The spool switched to a new stream in the meantime, so the reply does not apply.
         Err(_) if spool.source() != source => return Ok(()),
         settled => settled?,
     };
-    spool.note_lake_takes(u8::try_from(reply.record_version).unwrap_or(u8::MAX));
+    spool.set_lake_format_version(u8::try_from(reply.record_version).unwrap_or(u8::MAX));
     ports.metrics.connections.add(1);
     ports.status.send_replace(ShipStatus::Shipping);
 
     let (send, batches) = mpsc::channel(1);
     let room = Semaphore::new(BATCHES_IN_FLIGHT_MAX);
-    let flight = InFlightBatches { room, sent: Mutex::new(VecDeque::new()) };
+    let flight = InFlightBatches { permits: room, sent: Mutex::new(VecDeque::new()) };
     // The lake may answer only after the first batch: both run at once.
     tokio::select! {
-        ended = feed(spool, ports, from, &send, &flight) => ended,
+        ended = send_batches(spool, ports, from, &send, &flight) => ended,
         ended = async {
             let mut acks = client.ship(ReceiverStream::new(batches)).await?.into_inner();
             while let Some(v1::ShipAck { seq }) = acks.next().await.transpose()? {
-                acknowledged(spool, ports, seq, &flight)?;
+                handle_ack(spool, ports, seq, &flight)?;
             }
             Ok(())
         } => ended,
@@ -273,7 +273,11 @@ async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
 
 /// Compares the lake's chain for `source` with the spool's. Returns the sequence number after which
 /// to resume.
-fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, ShipError> {
+fn find_resume_point(
+    spool: &Spool,
+    source: &str,
+    reply: &v1::ResumeReply,
+) -> Result<u64, ShipError> {
     let v1::ResumeReply { seq, chain, record_version: _ } = reply;
     let lake = match ChainHash::from_slice(chain) {
         Some(chain) => ChainState { seq: *seq, chain },
@@ -304,19 +308,19 @@ fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, S
 }
 
 /// Sends the records after `from` as they become durable, until the stream ends.
-async fn feed(
+async fn send_batches(
     spool: &Spool,
     ports: &ShipPorts,
     from: u64,
     send: &mpsc::Sender<v1::ShipBatch>,
     flight: &InFlightBatches,
 ) -> Result<(), ShipError> {
-    let mut durable = spool.durable();
+    let mut durable = spool.watch_durable();
     let mut sent = from;
     loop {
-        let up_to = next_durable(spool, sent, &mut durable).await;
+        let up_to = wait_for_durable(spool, sent, &mut durable).await;
         while sent < up_to {
-            let Ok(permit) = flight.room.acquire().await else { return Ok(()) };
+            let Ok(permit) = flight.permits.acquire().await else { return Ok(()) };
             permit.forget(); // given back by the acknowledgement
             let limits =
                 ReadLimits { up_to, bytes_max: BATCH_BYTES_MAX, records_max: BATCH_RECORDS_MAX };
@@ -324,7 +328,7 @@ async fn feed(
             let Some(last) = records.last() else { break };
             sent = last.seq;
             flight.sent.lock().push_back(sent);
-            if send.send(batch(spool.source(), records, &ports.metrics)).await.is_err() {
+            if send.send(build_batch(spool.source(), records, &ports.metrics)).await.is_err() {
                 return Err(ShipError::Connection("the lake ended the stream".to_owned()));
             }
         }
@@ -333,9 +337,9 @@ async fn feed(
 
 /// Waits until records after `sent` are durable, and returns the last durable sequence number.
 /// Never returns if the spool has stopped syncing and all durable records were sent.
-async fn next_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u64>) -> u64 {
+async fn wait_for_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u64>) -> u64 {
     if *durable.borrow() <= sent {
-        let wanted = spool.appended_after(sent).await;
+        let wanted = spool.wait_for_append(sent).await;
         tokio::time::sleep(LINGER).await;
         spool.request_sync();
         let _ = durable.wait_for(|seq| *seq >= wanted).await;
@@ -347,7 +351,7 @@ async fn next_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u6
     std::future::pending().await
 }
 
-fn batch(source: &str, records: Vec<ChainedRecord>, metrics: &ShipMetrics) -> v1::ShipBatch {
+fn build_batch(source: &str, records: Vec<ChainedRecord>, metrics: &ShipMetrics) -> v1::ShipBatch {
     metrics.batches.add(1);
     metrics.records.add(records.len() as u64);
     metrics.bytes.add(records.iter().map(|record| record.bytes.len() as u64).sum());
@@ -359,7 +363,7 @@ fn batch(source: &str, records: Vec<ChainedRecord>, metrics: &ShipMetrics) -> v1
     v1::ShipBatch { source: source.to_owned(), records: records.into_iter().map(framed).collect() }
 }
 
-fn acknowledged(
+fn handle_ack(
     spool: &Spool,
     ports: &ShipPorts,
     acked: u64,
@@ -373,7 +377,7 @@ fn acknowledged(
     let done = sent.partition_point(|last| *last <= acked);
     sent.drain(..done);
     drop(sent);
-    flight.room.add_permits(done);
+    flight.permits.add_permits(done);
     ports.metrics.acknowledged.add(done as u64);
     spool.acknowledge(acked);
     Ok(())

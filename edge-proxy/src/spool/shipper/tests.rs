@@ -192,14 +192,14 @@ impl Rig {
     }
 
     /// Waits until the lake has acknowledged every record.
-    async fn shipped(&self) {
+    async fn wait_shipped(&self) {
         let done = || self.spool.stats().records_unshipped == 0;
-        until("shipping", done).await;
+        wait_until("shipping", done).await;
         let lake = *self.lake.state.lock();
         assert_eq!(lake, self.spool.acknowledged(), "the same chain on both sides");
     }
 
-    async fn diverged(&mut self) -> ChainDivergence {
+    async fn wait_diverged(&mut self) -> ChainDivergence {
         let found = |status: &ShipStatus| matches!(status, ShipStatus::Diverged(_));
         let waited = tokio::time::timeout(DEADLINE, self.status.wait_for(found)).await;
         match waited.expect("in time").expect("running").clone() {
@@ -208,7 +208,7 @@ impl Rig {
         }
     }
 
-    async fn shipping(&mut self) {
+    async fn wait_shipping(&mut self) {
         let found = |status: &ShipStatus| *status == ShipStatus::Shipping;
         tokio::time::timeout(DEADLINE, self.status.wait_for(found))
             .await
@@ -217,7 +217,7 @@ impl Rig {
     }
 }
 
-async fn until(what: &str, mut done: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let waiting = async {
         while !done() {
             tokio::task::yield_now().await;
@@ -231,17 +231,17 @@ async fn records_are_shipped_in_order_and_freed() {
     let (dir, spool) = new_spool();
     append(&spool, 10_000, 300);
     let rig = Rig::start(spool, Arc::default(), Some(dir)).await;
-    rig.shipped().await;
+    rig.wait_shipped().await;
     append(&rig.spool, 5, 300);
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(rig.lake.state.lock().seq, 10_005);
     assert_eq!(FakeLake::count(&rig.lake.duplicates), 0);
-    until("freeing", || rig.spool.stats().bytes_used <= 2 * 1024 * 1024).await;
+    wait_until("freeing", || rig.spool.stats().bytes_used <= 2 * 1024 * 1024).await;
     let batches = rig.lake.batches.lock().clone();
     assert!(batches.iter().all(|(n, bytes)| *n <= BATCH_RECORDS_MAX && *bytes <= BATCH_BYTES_MAX));
     assert_eq!(rig.metrics.records.get(), 10_005);
     rig.shutdown.cancel();
-    until("the end", || rig.shipper.is_finished()).await;
+    wait_until("the end", || rig.shipper.is_finished()).await;
 }
 
 #[tokio::test]
@@ -251,7 +251,7 @@ async fn a_record_larger_than_a_batch_is_shipped_by_itself() {
     let spool = Spool::open(config).expect("open").0;
     append(&spool, 3, 2 * BATCH_BYTES_MAX - 1_000);
     let rig = Rig::start(spool, Arc::default(), Some(dir)).await;
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(rig.lake.batches.lock().iter().map(|(n, _)| *n).collect::<Vec<_>>(), [1, 1, 1]);
 }
 
@@ -263,8 +263,8 @@ async fn several_batches_are_in_flight_without_an_acknowledgement() {
     lake.acks_after.store(BATCHES_IN_FLIGHT_MAX, Ordering::SeqCst);
     let rig = Rig::start(spool, lake, Some(dir)).await;
     // The fake acknowledges nothing before it has as many batches as may be in flight.
-    until("batches", || rig.lake.batches.lock().len() >= BATCHES_IN_FLIGHT_MAX).await;
-    rig.shipped().await;
+    wait_until("batches", || rig.lake.batches.lock().len() >= BATCHES_IN_FLIGHT_MAX).await;
+    rig.wait_shipped().await;
 }
 
 #[tokio::test]
@@ -274,9 +274,9 @@ async fn a_lost_acknowledgement_does_not_make_a_duplicate() {
     let lake = Arc::new(FakeLake::default());
     lake.loses_an_ack.store(true, Ordering::SeqCst);
     let rig = Rig::start(spool, lake, Some(dir)).await;
-    rig.shipped().await;
+    rig.wait_shipped().await;
     append(&rig.spool, 100, 300);
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(rig.lake.state.lock().seq, 200);
     assert_eq!(FakeLake::count(&rig.lake.duplicates), 0, "L1");
     assert!(rig.metrics.failures.get() >= 1, "the stream did end");
@@ -290,19 +290,19 @@ async fn control_a_lake_that_forgets_what_it_has_gets_duplicates() {
     lake.loses_an_ack.store(true, Ordering::SeqCst);
     lake.forgets.store(true, Ordering::SeqCst);
     let rig = Rig::start(spool, lake, Some(dir)).await;
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert!(FakeLake::count(&rig.lake.duplicates) > 0, "the count can see a duplicate");
 }
 
 #[tokio::test]
-async fn an_empty_spool_goes_on_after_the_lake() {
+async fn empty_spool_resumes_after_the_lakes_last_record() {
     let (dir, spool) = new_spool();
     let lake = Arc::new(FakeLake::default());
     *lake.state.lock() = ChainState { seq: 700, chain: ChainHash([3; 32]) };
     let mut rig = Rig::start(spool, lake, Some(dir)).await;
-    rig.shipping().await;
+    rig.wait_shipping().await;
     append(&rig.spool, 3, 300);
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(rig.lake.state.lock().seq, 703);
 }
 
@@ -311,16 +311,16 @@ async fn shipped_spool(count: u64) -> (TempDir, Spool, Arc<FakeLake>) {
     let (dir, spool) = new_spool();
     append(&spool, count, 300);
     let rig = Rig::start(spool.clone(), Arc::default(), None).await;
-    rig.shipped().await;
+    rig.wait_shipped().await;
     let lake = Arc::clone(&rig.lake);
     (dir, spool, lake)
 }
 
-async fn diverges(spool: Spool, lake: Arc<FakeLake>, dir: TempDir) -> ChainDivergence {
+async fn expect_divergence(spool: Spool, lake: Arc<FakeLake>, dir: TempDir) -> ChainDivergence {
     let batches = lake.batches.lock().len();
     let mut rig = Rig::start(spool, Arc::clone(&lake), Some(dir)).await;
     append(&rig.spool, 1, 300);
-    let divergence = rig.diverged().await;
+    let divergence = rig.wait_diverged().await;
     assert!(rig.metrics.divergences.get() >= 1);
     assert_eq!(rig.metrics.batches.get(), 0);
     assert_eq!(lake.batches.lock().len(), batches, "nothing is shipped over a disagreement");
@@ -331,7 +331,7 @@ async fn diverges(spool: Spool, lake: Arc<FakeLake>, dir: TempDir) -> ChainDiver
 async fn a_lake_that_lost_what_it_acknowledged_is_not_shipped_to() {
     let (dir, spool, lake) = shipped_spool(20).await;
     *lake.state.lock() = ChainState::default();
-    let divergence = diverges(spool, lake, dir).await;
+    let divergence = expect_divergence(spool, lake, dir).await;
     assert_eq!(divergence, ChainDivergence::LakeBehind { lake: 0, acked: 20 });
 }
 
@@ -339,7 +339,7 @@ async fn a_lake_that_lost_what_it_acknowledged_is_not_shipped_to() {
 async fn a_lake_with_records_that_the_spool_never_wrote_is_not_shipped_to() {
     let (dir, spool, lake) = shipped_spool(20).await;
     lake.state.lock().seq = 1_000;
-    let divergence = diverges(spool, lake, dir).await;
+    let divergence = expect_divergence(spool, lake, dir).await;
     assert!(matches!(divergence, ChainDivergence::LakeAhead { lake: 1_000, .. }), "{divergence}");
 }
 
@@ -347,7 +347,7 @@ async fn a_lake_with_records_that_the_spool_never_wrote_is_not_shipped_to() {
 async fn a_lake_with_another_chain_is_not_shipped_to() {
     let (dir, spool, lake) = shipped_spool(20).await;
     lake.state.lock().chain = ChainHash([9; 32]);
-    assert_eq!(diverges(spool, lake, dir).await, ChainDivergence::Forked { seq: 20 });
+    assert_eq!(expect_divergence(spool, lake, dir).await, ChainDivergence::Forked { seq: 20 });
 }
 
 /// Blocks every sync while `holds` is true.
@@ -378,15 +378,15 @@ async fn only_durable_records_are_shipped() {
     });
     let spool = Spool::open_with(config(&dir), port.clone()).expect("open").0;
     let mut rig = Rig::start(spool, Arc::default(), Some(dir)).await;
-    rig.shipping().await;
+    rig.wait_shipping().await;
     *port.holds.lock() = true;
     let entered = port.entered.load(Ordering::SeqCst);
     append(&rig.spool, 10, 300);
-    until("a sync", || port.entered.load(Ordering::SeqCst) > entered).await;
+    wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered).await;
     assert_eq!(rig.metrics.batches.get(), 0, "not on this disk yet");
     *port.holds.lock() = false;
     port.released.notify_all();
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(rig.lake.state.lock().seq, 10);
 }
 
@@ -395,43 +395,44 @@ async fn shipping_waits_for_a_lake_that_cannot_be_reached_yet() {
     let (dir, spool) = new_spool();
     append(&spool, 10, 300);
     let rig = Rig::start_unreachable(spool, Arc::default(), Some(dir), 3).await;
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(rig.metrics.failures.get(), 3);
 }
 
 #[tokio::test]
-async fn what_records_the_lake_takes_is_remembered() {
+async fn lake_format_version_is_persisted_across_restarts() {
     let (dir, spool) = new_spool();
-    assert_eq!(spool.lake_takes(), 0, "a lake of before it said so");
+    assert_eq!(spool.lake_format_version(), 0, "a lake of before it said so");
     let lake = Arc::new(FakeLake::default());
     lake.takes.store(2, Ordering::SeqCst);
     let mut rig = Rig::start(spool.clone(), Arc::clone(&lake), None).await;
-    rig.shipping().await;
-    assert_eq!(spool.lake_takes(), 2);
+    rig.wait_shipping().await;
+    assert_eq!(spool.lake_format_version(), 2);
     drop(rig);
-    until("the shipper's end", || spool.close().is_ok()).await;
+    wait_until("the shipper's end", || spool.close().is_ok()).await;
     drop(spool);
     let opened = || Spool::open(config(&dir));
-    until("its lock", || opened().is_ok_and(|(spool, _)| spool.lake_takes() == 2)).await;
+    wait_until("its lock", || opened().is_ok_and(|(spool, _)| spool.lake_format_version() == 2))
+        .await;
 }
 
 #[tokio::test]
-async fn a_connection_to_a_lake_that_may_be_out_ends() {
+async fn shipper_reconnects_when_the_enrolled_lakes_change() {
     let (dir, spool) = new_spool();
     let mut rig = Rig::start(spool, Arc::default(), Some(dir)).await;
-    rig.shipping().await;
+    rig.wait_shipping().await;
     let connections = |rig: &Rig| rig.metrics.connections.get();
     let other = EdgeConfig { epoch: writ_model::Epoch(2), ..EdgeConfig::default() };
     rig.config.send_replace(Arc::new(other.clone()));
     append(&rig.spool, 5, 300);
-    rig.shipped().await;
+    rig.wait_shipped().await;
     assert_eq!(connections(&rig), 1, "control: something else changed");
     rig.config.send_replace(Arc::new(EdgeConfig { names_lakes: true, ..other }));
-    until("another connection", || connections(&rig) == 2).await;
+    wait_until("another connection", || connections(&rig) == 2).await;
 }
 
 #[test]
-fn records_go_to_enrolled_lakes() {
+fn lake_must_be_enrolled_with_its_key_if_the_config_lists_lakes() {
     let lake = |name: &str| PeerIdentity { role: PeerRole::Lake, name: name.to_owned() };
     let mut config = EdgeConfig::default();
     assert!(is_enrolled(&config, &lake("l"), &[1; 32]), "an earlier control plane names none");

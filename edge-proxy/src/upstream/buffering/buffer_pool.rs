@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// Replaces `buffer` with a pooled or new one if it has no capacity.
-pub(crate) fn lend(buffer: &mut BytesMut) {
+pub(crate) fn acquire_buffer(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
         let spare = SPARES.with_borrow_mut(Vec::pop);
         *buffer = spare.unwrap_or_else(|| BytesMut::with_capacity(SPARE_BYTES));
@@ -26,7 +26,7 @@ pub(crate) fn lend(buffer: &mut BytesMut) {
 }
 
 /// Returns `buffer` to the pool if it is empty and small.
-pub(crate) fn take_back(buffer: &mut BytesMut) {
+pub(crate) fn release_buffer(buffer: &mut BytesMut) {
     let room = buffer.capacity();
     if !buffer.is_empty() || room == 0 || room > KEPT_BYTES_MIN {
         return;
@@ -47,42 +47,42 @@ mod tests {
 
     use super::*;
 
-    fn kept() -> usize {
+    fn pooled_count() -> usize {
         SPARES.with_borrow(Vec::len)
     }
 
     #[test]
-    fn room_that_one_gives_back_the_next_one_takes() {
+    fn released_empty_buffer_is_reused() {
         let mut buffer = BytesMut::new();
-        lend(&mut buffer);
-        assert_eq!((buffer.capacity(), kept()), (SPARE_BYTES, 0));
+        acquire_buffer(&mut buffer);
+        assert_eq!((buffer.capacity(), pooled_count()), (SPARE_BYTES, 0));
         let room = buffer.as_ptr();
         buffer.extend_from_slice(b"secret of one");
-        take_back(&mut buffer);
-        assert_eq!((kept(), buffer.len()), (0, 13), "it is not empty");
+        release_buffer(&mut buffer);
+        assert_eq!((pooled_count(), buffer.len()), (0, 13), "it is not empty");
         buffer.advance(13);
-        take_back(&mut buffer);
-        assert_eq!((kept(), buffer.capacity()), (1, 0));
+        release_buffer(&mut buffer);
+        assert_eq!((pooled_count(), buffer.capacity()), (1, 0));
         let mut next = BytesMut::new();
-        lend(&mut next);
+        acquire_buffer(&mut next);
         assert_eq!((next.as_ptr(), next.len(), next.capacity()), (room, 0, SPARE_BYTES));
-        lend(&mut next);
-        assert_eq!(kept(), 0, "it has room");
+        acquire_buffer(&mut next);
+        assert_eq!(pooled_count(), 0, "it has room");
     }
 
     #[test]
-    fn neither_large_nor_shared_nor_too_many_are_kept() {
+    fn pool_rejects_large_shared_and_excess_buffers() {
         let mut large = BytesMut::with_capacity(KEPT_BYTES_MIN + 1);
-        take_back(&mut large);
-        assert!(large.capacity() > KEPT_BYTES_MIN && kept() == 0);
+        release_buffer(&mut large);
+        assert!(large.capacity() > KEPT_BYTES_MIN && pooled_count() == 0);
         let mut shared = BytesMut::with_capacity(SPARE_BYTES);
         shared.extend_from_slice(b"held elsewhere");
         let held = shared.split();
-        take_back(&mut shared);
-        assert_eq!((kept(), &held[..]), (0, &b"held elsewhere"[..]));
+        release_buffer(&mut shared);
+        assert_eq!((pooled_count(), &held[..]), (0, &b"held elsewhere"[..]));
         for _ in 0..SPARES_MAX + 1 {
-            take_back(&mut BytesMut::with_capacity(SPARE_BYTES));
+            release_buffer(&mut BytesMut::with_capacity(SPARE_BYTES));
         }
-        assert_eq!(kept(), SPARES_MAX);
+        assert_eq!(pooled_count(), SPARES_MAX);
     }
 }

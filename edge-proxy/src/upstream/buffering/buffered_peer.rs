@@ -10,7 +10,7 @@ use writ_edge_postgres::Outbox;
 
 use crate::stream::ClientStream;
 use crate::upstream::UpstreamStream;
-use crate::upstream::buffering::buffer_pool::{SPARE_BYTES, lend, take_back};
+use crate::upstream::buffering::buffer_pool::{SPARE_BYTES, acquire_buffer, release_buffer};
 use crate::upstream::buffering::read_batching::ReadBatching;
 
 /// Backpressure limit: one side is not read while this many bytes are queued for the other.
@@ -31,7 +31,7 @@ pub struct BufferedPeer<S> {
     /// True if the last write has not been flushed. TLS buffers its output.
     pub(crate) unflushed: bool,
     /// The read batching state, while a large result is being received.
-    bulk: Option<Box<ReadBatching>>,
+    batching: Option<Box<ReadBatching>>,
 }
 
 /// The side whose connection failed.
@@ -55,7 +55,7 @@ pub(crate) fn poll_io(
     }
     if let Some(upstream) = &mut upstream {
         if !outbox.to_upstream().is_empty() {
-            upstream.end_bulk();
+            upstream.stop_batching();
         }
         if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.to_upstream(), cx) {
             return Poll::Ready(Err(FailedPeer::Upstream));
@@ -63,7 +63,7 @@ pub(crate) fn poll_io(
     }
     let mut read = false;
     if !client.eof
-        && client.inbox.len() < client.room()
+        && client.inbox.len() < client.inbox_limit()
         && outbox.to_upstream().len() < BACKLOG_BYTES_MAX
     {
         match client.poll_receive(cx) {
@@ -80,52 +80,52 @@ pub(crate) fn poll_io(
         match upstream.poll_receive(cx) {
             Poll::Ready(Ok(())) => {
                 read = true;
-                upstream.note_bulk(upstream.inbox.len() - before);
+                upstream.update_batching(upstream.inbox.len() - before);
             }
             Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Upstream)),
-            Poll::Pending => upstream.poll_lull(cx),
+            Poll::Pending => upstream.poll_batch_timeout(cx),
         }
     }
     if read {
         return Poll::Ready(Ok(()));
     }
     // Sessions are idle most of the time, so return empty buffers to the pool.
-    take_back(&mut client.inbox);
+    release_buffer(&mut client.inbox);
     if let Some(upstream) = upstream {
-        take_back(&mut upstream.inbox);
+        release_buffer(&mut upstream.inbox);
     }
-    take_back(&mut outbox.to_client);
-    take_back(outbox.to_upstream());
+    release_buffer(&mut outbox.to_client);
+    release_buffer(outbox.to_upstream());
     Poll::Pending
 }
 
 impl BufferedPeer<UpstreamStream> {
     /// Stops read batching, because the next bytes belong to another request or session.
-    pub(crate) fn end_bulk(&mut self) {
-        if let Some(mut bulk) = self.bulk.take()
+    pub(crate) fn stop_batching(&mut self) {
+        if let Some(mut bulk) = self.batching.take()
             && let Some(tcp) = self.stream.tcp()
         {
-            bulk.end(tcp);
+            bulk.stop(tcp);
         }
     }
 
-    fn note_bulk(&mut self, count: usize) {
+    fn update_batching(&mut self, count: usize) {
         // The read size grows only for large results.
-        if self.bulk.is_none() && self.read_bytes > READ_BYTES_MIN {
-            self.bulk = Some(Box::default());
+        if self.batching.is_none() && self.read_bytes > READ_BYTES_MIN {
+            self.batching = Some(Box::default());
         }
-        if let Some(bulk) = &mut self.bulk
+        if let Some(bulk) = &mut self.batching
             && let Some(tcp) = self.stream.tcp()
         {
-            bulk.received(tcp, count);
+            bulk.on_received(tcp, count);
         }
     }
 
-    fn poll_lull(&mut self, cx: &mut Context<'_>) {
-        if let Some(bulk) = &mut self.bulk
+    fn poll_batch_timeout(&mut self, cx: &mut Context<'_>) {
+        if let Some(bulk) = &mut self.batching
             && let Some(tcp) = self.stream.tcp()
         {
-            bulk.poll_lull(tcp, cx);
+            bulk.poll_timeout(tcp, cx);
         }
     }
 }
@@ -134,12 +134,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
     /// Wraps a stream. `inbox` holds the bytes that were already read from it.
     #[must_use]
     pub fn new(stream: S, inbox: BytesMut) -> Self {
-        Self { stream, inbox, read_bytes: READ_BYTES_MIN, eof: false, unflushed: false, bulk: None }
+        Self {
+            stream,
+            inbox,
+            read_bytes: READ_BYTES_MIN,
+            eof: false,
+            unflushed: false,
+            batching: None,
+        }
     }
 
     /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
     /// be inspected whole.
-    fn room(&self) -> usize {
+    fn inbox_limit(&self) -> usize {
         match writ_edge_postgres::wire::frame::scan(&self.inbox) {
             writ_edge_postgres::wire::frame::FrameScan::Frame(header)
                 if header.total <= writ_edge_postgres::client_message_bytes_max(header.tag) =>
@@ -176,7 +183,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
     }
 
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        lend(&mut self.inbox);
+        acquire_buffer(&mut self.inbox);
         let room = self.read_bytes as usize;
         self.inbox.reserve(room);
         let spare = self.inbox.spare_capacity_mut();
@@ -189,7 +196,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
             Poll::Ready(Ok(())) => {
                 let count = buffer.filled().len();
                 self.eof = count == 0;
-                self.grow_by(count);
+                self.extend_inbox(count);
                 if count == room {
                     self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
                 } else if count < room / 4 {
@@ -202,7 +209,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
 
     /// Extends the receive buffer by `count` bytes that were read into its spare capacity.
     #[allow(unsafe_code)]
-    fn grow_by(&mut self, count: usize) {
+    fn extend_inbox(&mut self, count: usize) {
         let length = self.inbox.len() + count;
         // SAFETY: the preceding read initialized the first `count` bytes of the spare capacity, as
         // its `ReadBuf` reports, so the new length is within the capacity.

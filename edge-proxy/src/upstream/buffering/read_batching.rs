@@ -29,18 +29,18 @@ const LULL: Duration = Duration::from_millis(1);
 pub(crate) struct ReadBatching {
     bytes: usize,
     /// The timer that detects a pause. It is `Some` while batching is on.
-    lull: Option<Pin<Box<Sleep>>>,
+    pause_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl ReadBatching {
     /// Records that `count` bytes arrived, and starts batching if the result is large enough.
-    pub(crate) fn received(&mut self, tcp: &TcpStream, count: usize) {
+    pub(crate) fn on_received(&mut self, tcp: &TcpStream, count: usize) {
         self.bytes = self.bytes.saturating_add(count);
-        match &mut self.lull {
+        match &mut self.pause_timer {
             Some(lull) => lull.as_mut().reset(Instant::now() + LULL),
             None if self.bytes < BULK_BYTES_MIN => {}
-            None => match wake_at(tcp, PIECE_BYTES) {
-                Ok(()) => self.lull = Some(Box::pin(sleep(LULL))),
+            None => match set_low_watermark(tcp, PIECE_BYTES) {
+                Ok(()) => self.pause_timer = Some(Box::pin(sleep(LULL))),
                 // Continue without batching.
                 Err(_) => self.bytes = 0,
             },
@@ -48,21 +48,21 @@ impl ReadBatching {
     }
 
     /// Stops batching, so that the next byte wakes the session.
-    pub(crate) fn end(&mut self, tcp: &TcpStream) {
+    pub(crate) fn stop(&mut self, tcp: &TcpStream) {
         self.bytes = 0;
-        if self.lull.take().is_some() {
+        if self.pause_timer.take().is_some() {
             // The kernel wakes the session if data is already buffered. It accepted the larger
             // value, so it accepts this one.
-            let _ = wake_at(tcp, 1);
+            let _ = set_low_watermark(tcp, 1);
         }
     }
 
     /// Stops batching if the stream has paused.
-    pub(crate) fn poll_lull(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) {
-        if let Some(lull) = &mut self.lull
+    pub(crate) fn poll_timeout(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) {
+        if let Some(lull) = &mut self.pause_timer
             && let Poll::Ready(()) = lull.as_mut().poll(cx)
         {
-            self.end(tcp);
+            self.stop(tcp);
             self.bytes = BULK_BYTES_MIN - MORE_BYTES_MIN;
         }
     }
@@ -71,7 +71,7 @@ impl ReadBatching {
 /// Sets `SO_RCVLOWAT`, so that the socket becomes readable only at `bytes` buffered bytes or at end
 /// of stream.
 #[allow(unsafe_code)]
-fn wake_at(tcp: &TcpStream, bytes: usize) -> io::Result<()> {
+fn set_low_watermark(tcp: &TcpStream, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
     // SAFETY: the descriptor stays open while `tcp` is borrowed, and the value is an int of the
     // given size.
@@ -112,21 +112,21 @@ mod tests {
             let count = std::future::poll_fn(|cx| {
                 let polled = std::pin::pin!(tcp.read(&mut room)).poll(cx);
                 if polled.is_pending() {
-                    bulk.poll_lull(tcp, cx);
+                    bulk.poll_timeout(tcp, cx);
                 }
                 polled
             });
             let count = timeout(SOON, count).await.expect("it comes").expect("open");
             assert!(count > 0, "the server is there");
-            bulk.received(tcp, count);
+            bulk.on_received(tcp, count);
             read += count;
-            waited |= bulk.lull.is_some();
+            waited |= bulk.pause_timer.is_some();
         }
         waited
     }
 
     #[tokio::test]
-    async fn bulk_data_comes_in_pieces_and_its_end_comes_too() {
+    async fn only_large_results_are_batched_and_their_tail_still_arrives() {
         let (mut server, mut tcp) = pair().await;
         let mut bulk = ReadBatching::default();
         let small = vec![1; 8 * 1024];
@@ -141,28 +141,28 @@ mod tests {
             server
         });
         assert!(read(&mut bulk, &mut tcp, 2 * BULK_BYTES_MIN + 3).await, "pieces were waited for");
-        bulk.end(&tcp);
+        bulk.stop(&tcp);
         let mut server = sends.await.expect("no panic");
         server.write_all(b"next").await.expect("sent");
         assert!(!read(&mut bulk, &mut tcp, 4).await, "nor is the next one");
     }
 
     #[tokio::test]
-    async fn less_than_a_piece_wakes_only_who_waits_for_no_piece() {
+    async fn low_watermark_delays_short_reads_but_not_eof() {
         let (mut server, mut tcp) = pair().await;
         let mut room = [0; 16];
         // The first read of a connection is tried without waiting for the kernel.
         server.write_all(b"hello").await.expect("sent");
         assert_eq!(tcp.read(&mut room).await.expect("open"), 5);
-        wake_at(&tcp, PIECE_BYTES).expect("set");
+        set_low_watermark(&tcp, PIECE_BYTES).expect("set");
         server.write_all(b"less").await.expect("sent");
         let early = timeout(LULL * 50, tcp.read(&mut room)).await;
         assert!(early.is_err(), "control: the kernel waits for more");
-        wake_at(&tcp, 1).expect("set");
+        set_low_watermark(&tcp, 1).expect("set");
         let count = timeout(SOON, tcp.read(&mut room)).await.expect("woken at once");
         assert_eq!(count.expect("open"), 4);
         // The end of the connection is told whatever is waited for.
-        wake_at(&tcp, PIECE_BYTES).expect("set");
+        set_low_watermark(&tcp, PIECE_BYTES).expect("set");
         drop(server);
         let count = timeout(SOON, tcp.read(&mut room)).await.expect("woken").expect("closed");
         assert_eq!(count, 0);

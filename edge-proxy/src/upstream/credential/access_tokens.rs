@@ -11,7 +11,9 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, client, variable};
+use super::store::{
+    self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, build_http_client, non_empty_env,
+};
 
 /// The scope that allows a database login and nothing else.
 const CLOUD_SQL_SCOPE: &str = "https://www.googleapis.com/auth/sqlservice.login";
@@ -19,12 +21,12 @@ const AZURE_RESOURCE: &str = "https://ossrdbms-aad.database.windows.net";
 const AZURE_GOVERNMENT_RESOURCE: &str = "https://ossrdbms-aad.database.usgovcloudapi.net";
 const AZURE_CHINA_RESOURCE: &str = "https://ossrdbms-aad.database.chinacloudapi.cn";
 
-async fn token(request: RequestBuilder) -> StoreAnswer {
-    let (status, answer) = store::send(request).await?;
+async fn request_token(request: RequestBuilder) -> StoreAnswer {
+    let (status, answer) = store::fetch_json(request).await?;
     let token = answer["access_token"]
         .as_str()
         .filter(|it| status.is_success() && !it.is_empty())
-        .ok_or_else(|| store::failure(status, &answer["error"]))?;
+        .ok_or_else(|| store::provider_error(status, &answer["error"]))?;
     // Azure's managed identities send numbers as strings.
     let number = |name: &str| answer[name].as_i64().or_else(|| answer[name].as_str()?.parse().ok());
     let left = number("expires_on")
@@ -35,14 +37,14 @@ async fn token(request: RequestBuilder) -> StoreAnswer {
     Ok((StoredLogin::new(None, token), SecretLifetime::Expires(lifetime)))
 }
 
-async fn read(file: &str) -> Result<String, StoreError> {
+async fn read_credential_file(file: &str) -> Result<String, StoreError> {
     tokio::fs::read_to_string(file).await.map_err(|error| {
         StoreError::Unavailable(format!("cannot be queried: {file} cannot be read ({error})"))
     })
 }
 
 /// Returns the token endpoint in a service account's key file, and a signed assertion for it (RFC 7523).
-fn assertion(key_file: &str) -> Option<(String, String)> {
+fn sign_jwt_assertion(key_file: &str) -> Option<(String, String)> {
     let (file, now): (Value, _) =
         (serde_json::from_str(key_file).ok()?, OffsetDateTime::now_utc().unix_timestamp());
     let key = PrivatePkcs8KeyDer::from_pem_slice(file["private_key"].as_str()?.as_bytes()).ok()?;
@@ -64,24 +66,25 @@ fn assertion(key_file: &str) -> Option<(String, String)> {
 }
 
 /// Gets a token with a service account's key file, or else from the metadata server.
-pub(super) async fn cloud_sql() -> StoreAnswer {
-    if let Some(file) = variable("GOOGLE_APPLICATION_CREDENTIALS") {
-        let (url, signed) = assertion(&read(&file).await?).ok_or_else(|| {
-            StoreError::Unavailable(format!(
-                "cannot be queried: {file} is not a service account's key"
-            ))
-        })?;
-        return token(client(&url)?.post(url).form(&[
+pub(super) async fn fetch_cloud_sql_token() -> StoreAnswer {
+    if let Some(file) = non_empty_env("GOOGLE_APPLICATION_CREDENTIALS") {
+        let (url, signed) =
+            sign_jwt_assertion(&read_credential_file(&file).await?).ok_or_else(|| {
+                StoreError::Unavailable(format!(
+                    "cannot be queried: {file} is not a service account's key"
+                ))
+            })?;
+        return request_token(build_http_client(&url)?.post(url).form(&[
             ("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"),
             ("assertion", &signed),
         ]))
         .await;
     }
     let host =
-        variable("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
+        non_empty_env("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
     let url = format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
-    token(
-        client(&url)?
+    request_token(
+        build_http_client(&url)?
             .get(url)
             .header("Metadata-Flavor", "Google")
             .query(&[("scopes", CLOUD_SQL_SCOPE)]),
@@ -90,8 +93,8 @@ pub(super) async fn cloud_sql() -> StoreAnswer {
 }
 
 /// Gets a token with a workload identity or a client secret, or else with the machine's managed identity.
-pub(super) async fn azure() -> StoreAnswer {
-    let authority = variable("AZURE_AUTHORITY_HOST")
+pub(super) async fn fetch_azure_token() -> StoreAnswer {
+    let authority = non_empty_env("AZURE_AUTHORITY_HOST")
         .unwrap_or_else(|| "https://login.microsoftonline.com".to_owned());
     let authority = authority.trim_end_matches('/');
     let resource = match authority.rsplit('.').next() {
@@ -99,10 +102,10 @@ pub(super) async fn azure() -> StoreAnswer {
         Some("cn") => AZURE_CHINA_RESOURCE,
         _ => AZURE_RESOURCE,
     };
-    let mut fields = Vec::from_iter(variable("AZURE_CLIENT_ID").map(|it| ("client_id", it)));
-    match (variable("AZURE_FEDERATED_TOKEN_FILE"), variable("AZURE_CLIENT_SECRET")) {
+    let mut fields = Vec::from_iter(non_empty_env("AZURE_CLIENT_ID").map(|it| ("client_id", it)));
+    match (non_empty_env("AZURE_FEDERATED_TOKEN_FILE"), non_empty_env("AZURE_CLIENT_SECRET")) {
         (Some(file), _) => fields.extend([
-            ("client_assertion", read(&file).await?.trim().to_owned()),
+            ("client_assertion", read_credential_file(&file).await?.trim().to_owned()),
             (
                 "client_assertion_type",
                 "urn:ietf:params:oauth:client-assertion-type:jwt-bearer".to_owned(),
@@ -110,11 +113,13 @@ pub(super) async fn azure() -> StoreAnswer {
         ]),
         (None, Some(secret)) => fields.push(("client_secret", secret)),
         (None, None) => {
-            return token(managed_identity()?.query(&fields).query(&[("resource", resource)]))
-                .await;
+            return request_token(
+                managed_identity_request()?.query(&fields).query(&[("resource", resource)]),
+            )
+            .await;
         }
     }
-    let tenant = variable("AZURE_TENANT_ID").ok_or_else(|| {
+    let tenant = non_empty_env("AZURE_TENANT_ID").ok_or_else(|| {
         StoreError::Refused("needs AZURE_TENANT_ID in the edge's environment".to_owned())
     })?;
     fields.extend([
@@ -122,19 +127,24 @@ pub(super) async fn azure() -> StoreAnswer {
         ("scope", format!("{resource}/.default")),
     ]);
     let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
-    token(client(&url)?.post(url).form(&fields)).await
+    request_token(build_http_client(&url)?.post(url).form(&fields)).await
 }
 
 /// Starts a request to the identity endpoint of App Service and Container Apps, or else to that of a virtual machine.
-fn managed_identity() -> Result<RequestBuilder, StoreError> {
-    if let Some((url, secret)) = variable("IDENTITY_ENDPOINT").zip(variable("IDENTITY_HEADER")) {
-        return Ok(client(&url)?
+fn managed_identity_request() -> Result<RequestBuilder, StoreError> {
+    if let Some((url, secret)) =
+        non_empty_env("IDENTITY_ENDPOINT").zip(non_empty_env("IDENTITY_HEADER"))
+    {
+        return Ok(build_http_client(&url)?
             .get(url)
             .header("X-IDENTITY-HEADER", secret)
             .query(&[("api-version", "2019-08-01")]));
     }
-    let origin = variable("AZURE_POD_IDENTITY_AUTHORITY_HOST")
+    let origin = non_empty_env("AZURE_POD_IDENTITY_AUTHORITY_HOST")
         .unwrap_or_else(|| "http://169.254.169.254".to_owned());
     let url = format!("{}/metadata/identity/oauth2/token", origin.trim_end_matches('/'));
-    Ok(client(&url)?.get(url).header("Metadata", "true").query(&[("api-version", "2018-02-01")]))
+    Ok(build_http_client(&url)?
+        .get(url)
+        .header("Metadata", "true")
+        .query(&[("api-version", "2018-02-01")]))
 }

@@ -56,7 +56,7 @@ impl CredentialAllowList {
     }
 
     /// Checks a database's credential and all of its servers.
-    pub(super) fn check(&self, database: &Database) -> Result<(), String> {
+    pub(super) fn check_database(&self, database: &Database) -> Result<(), String> {
         let is_listed = |name: &str| {
             self.sources.iter().any(|it| {
                 it.strip_suffix('*').map_or(it == name, |prefix| name.starts_with(prefix))
@@ -126,8 +126,8 @@ mod tests {
                 credential: source.parse().expect(source),
                 ..crate::upstream::error::tests::database()
             };
-            assert_eq!(list.check(&database).is_ok(), is_allowed, "{source} to {host}");
-            assert!(CredentialAllowList::default().check(&database).is_err());
+            assert_eq!(list.check_database(&database).is_ok(), is_allowed, "{source} to {host}");
+            assert!(CredentialAllowList::default().check_database(&database).is_err());
         }
     }
 }

@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use writ_model::config::Database;
 use writ_model::credential::is_aws_region;
 
-use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, variable};
+use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, non_empty_env};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -36,7 +36,7 @@ impl<'a> RequestSigner<'a> {
         Self { keys, time, scope: format!("{day}/{region}/{service}/aws4_request") }
     }
 
-    fn credential(&self) -> String {
+    fn scoped_credential(&self) -> String {
         format!("{}/{}", self.keys.key_id, self.scope)
     }
 
@@ -64,7 +64,7 @@ impl<'a> RequestSigner<'a> {
     }
 
     fn rds_token(&self, address: &str, user: &str) -> String {
-        let credential = self.credential();
+        let credential = self.scoped_credential();
         let mut query = BTreeMap::from([
             ("Action", "connect"),
             ("DBUser", user),
@@ -83,11 +83,11 @@ impl<'a> RequestSigner<'a> {
     }
 }
 
-fn region(named: Option<&str>) -> Result<String, String> {
+fn resolve_region(named: Option<&str>) -> Result<String, String> {
     let region = named
         .map(str::to_owned)
-        .or_else(|| variable("AWS_REGION"))
-        .or_else(|| variable("AWS_DEFAULT_REGION"));
+        .or_else(|| non_empty_env("AWS_REGION"))
+        .or_else(|| non_empty_env("AWS_DEFAULT_REGION"));
     region
         .filter(|it| is_aws_region(it))
         .ok_or_else(|| "has no valid region; set AWS_REGION for the edge".to_owned())
@@ -98,7 +98,7 @@ fn region(named: Option<&str>) -> Result<String, String> {
 pub(super) struct AwsIdentity(OnceLock<Result<AwsCredentialProvider, String>>);
 
 impl AwsIdentity {
-    async fn keys(&self) -> Result<Arc<AwsCredential>, String> {
+    async fn load_access_keys(&self) -> Result<Arc<AwsCredential>, String> {
         let provider = self.0.get_or_init(|| {
             // Only the client's chain of credential providers is used.
             let client = AmazonS3Builder::from_env().with_bucket_name("unused").build();
@@ -121,10 +121,10 @@ impl AwsIdentity {
         named: Option<&str>,
     ) -> Result<StoredLogin, String> {
         let host = database.host.to_ascii_lowercase();
-        let region = region(named.or_else(|| {
+        let region = resolve_region(named.or_else(|| {
             host.rsplit('.').find(|it| is_aws_region(it)).filter(|_| host.contains(".amazonaws."))
         }))?;
-        let keys = self.keys().await?;
+        let keys = self.load_access_keys().await?;
         let signer = RequestSigner::new(&keys, &region, "rds-db", OffsetDateTime::now_utc());
         Ok(StoredLogin::new(
             None,
@@ -133,16 +133,16 @@ impl AwsIdentity {
     }
 
     /// Reads a version of a secret. `id` is a name or an ARN.
-    pub(super) async fn secret(&self, id: &str, stage: &str) -> StoreAnswer {
-        let region = region(id.split(':').nth(3)).map_err(StoreError::Refused)?;
+    pub(super) async fn fetch_secret(&self, id: &str, stage: &str) -> StoreAnswer {
+        let region = resolve_region(id.split(':').nth(3)).map_err(StoreError::Refused)?;
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-        let endpoint =
-            variable("AWS_ENDPOINT_URL_SECRETS_MANAGER").or_else(|| variable("AWS_ENDPOINT_URL"));
+        let endpoint = non_empty_env("AWS_ENDPOINT_URL_SECRETS_MANAGER")
+            .or_else(|| non_empty_env("AWS_ENDPOINT_URL"));
         let url: reqwest::Url = endpoint
             .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"))
             .parse()
             .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))?;
-        let keys = self.keys().await.map_err(StoreError::Unavailable)?;
+        let keys = self.load_access_keys().await.map_err(StoreError::Unavailable)?;
         let signer =
             RequestSigner::new(&keys, &region, "secretsmanager", OffsetDateTime::now_utc());
         let mut headers = BTreeMap::from([
@@ -156,19 +156,19 @@ impl AwsIdentity {
         let (names, signature) = signer.sign("POST", "", &headers, &body);
         let authorization = format!(
             "{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}",
-            signer.credential()
+            signer.scoped_credential()
         );
-        let request = store::client(url.as_str())?
+        let request = store::build_http_client(url.as_str())?
             .post(url.clone())
             .header("authorization", authorization)
             .body(body);
         let request =
             headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-        let (status, answer) = store::send(request).await?;
+        let (status, answer) = store::fetch_json(request).await?;
         let text = answer["SecretString"]
             .as_str()
             .filter(|_| status.is_success())
-            .ok_or_else(|| store::failure(status, &answer["__type"]))?;
+            .ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
         if !text.is_empty() && !text.trim_start().starts_with('{') {
             return Ok((StoredLogin::new(None, text), SecretLifetime::Unlimited));
         }

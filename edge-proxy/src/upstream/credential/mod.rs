@@ -50,10 +50,10 @@ pub struct CredentialSources {
     /// The Vault client, if one is configured.
     pub vault: Option<VaultClient>,
     /// The counts of connections opened with these credentials.
-    pub opened: ConnectionCounters,
+    pub connection_counts: ConnectionCounters,
     allowed: CredentialAllowList,
     aws: aws::AwsIdentity,
-    cloud: SecretCache,
+    cloud_cache: SecretCache,
 }
 
 impl CredentialSources {
@@ -69,7 +69,7 @@ impl CredentialSources {
         })
     }
 
-    async fn cloud_login(
+    async fn fetch_cloud_login(
         &self,
         source: &CloudCredential,
         database: &Database,
@@ -81,18 +81,26 @@ impl CredentialSources {
                 self.aws.rds_login(database, region.as_deref()).await
             }
             CloudCredential::AwsSecret(id) => {
-                self.cloud.get(&name, again, self.aws.secret(id, aws::CURRENT)).await
+                self.cloud_cache
+                    .get_or_fetch(&name, again, self.aws.fetch_secret(id, aws::CURRENT))
+                    .await
             }
             CloudCredential::CloudSql => {
-                self.cloud.get(&name, again, access_tokens::cloud_sql()).await
+                self.cloud_cache
+                    .get_or_fetch(&name, again, access_tokens::fetch_cloud_sql_token())
+                    .await
             }
-            CloudCredential::Azure => self.cloud.get(&name, again, access_tokens::azure()).await,
+            CloudCredential::Azure => {
+                self.cloud_cache
+                    .get_or_fetch(&name, again, access_tokens::fetch_azure_token())
+                    .await
+            }
         }
     }
 
     /// Reads a file inside the credentials directory. A relative name is resolved against that
     /// directory. The error is a phrase that starts with a verb, to follow the file's name.
-    pub(super) async fn read(&self, name: &str) -> Result<Vec<u8>, String> {
+    pub(super) async fn read_credential_file(&self, name: &str) -> Result<Vec<u8>, String> {
         let dir = &self.dir;
         let outside = || {
             format!(
@@ -152,12 +160,12 @@ pub(super) struct UsedCredentials {
 }
 
 fn check_allowed(target: ConnectTarget<'_>) -> Result<(), ConnectError> {
-    target.credentials.allowed.check(target.database).map_err(ConnectError::NotAllowed)
+    target.credentials.allowed.check_database(target.database).map_err(ConnectError::NotAllowed)
 }
 
 impl UsedCredentials {
     /// Prepares an attempt on one server. Returns the user that the secret names, if it is not the configured one.
-    pub(super) async fn prepare(
+    pub(super) async fn prepare_attempt(
         &mut self,
         target: ConnectTarget<'_>,
     ) -> Result<Option<String>, ConnectError> {
@@ -191,15 +199,17 @@ impl UsedCredentials {
     }
 
     /// Rereads the credentials after a rejection. Returns true if there are others for the next attempt.
-    pub(super) async fn renew(&mut self, target: ConnectTarget<'_>) -> bool {
+    pub(super) async fn reload_after_rejection(&mut self, target: ConnectTarget<'_>) -> bool {
         if let Some(used) = self.login.take() {
             self.rejected.push(used);
             self.login = self.untried_login(target).await;
         }
         match (&self.login, &self.certificate, &target.database.client_certificate) {
-            (None, Some(used), Some(files)) => {
-                target.credentials.read(&files.certificate_file).await.is_ok_and(|now| now != *used)
-            }
+            (None, Some(used), Some(files)) => target
+                .credentials
+                .read_credential_file(&files.certificate_file)
+                .await
+                .is_ok_and(|now| now != *used),
             (login, ..) => login.is_some(),
         }
     }
@@ -221,10 +231,10 @@ impl UsedCredentials {
             if let (None, CredentialRef::Cloud(CloudCredential::AwsSecret(id))) =
                 (&found, credential)
             {
-                let pending = credentials.aws.secret(id, aws::PENDING).boxed();
+                let pending = credentials.aws.fetch_secret(id, aws::PENDING).boxed();
                 found = credentials
-                    .cloud
-                    .get(&format!("{id} (pending)"), true, pending)
+                    .cloud_cache
+                    .get_or_fetch(&format!("{id} (pending)"), true, pending)
                     .await
                     .ok()
                     .filter(is_new);
@@ -252,7 +262,7 @@ async fn read_login(target: ConnectTarget<'_>, again: bool) -> Result<StoredLogi
         CredentialRef::File(name) => {
             let text =
                 |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
-            let read = credentials.read(name).await.and_then(text);
+            let read = credentials.read_credential_file(name).await.and_then(text);
             (format!("file {name}"), read.map(|text| StoredLogin::new(None, text.trim())))
         }
         CredentialRef::Variable(name) => {
@@ -264,7 +274,7 @@ async fn read_login(target: ConnectTarget<'_>, again: bool) -> Result<StoredLogi
         }
         CredentialRef::Vault(reference) => {
             let read = match &credentials.vault {
-                Some(vault) => vault.secret(reference, again).boxed().await,
+                Some(vault) => vault.read_secret(reference, again).boxed().await,
                 None => {
                     Err("cannot be queried: the edge's configuration has no vault_address".into())
                 }
@@ -273,7 +283,7 @@ async fn read_login(target: ConnectTarget<'_>, again: bool) -> Result<StoredLogi
         }
         CredentialRef::Cloud(source) => (
             format!("the source {source}"),
-            credentials.cloud_login(source, database, again).boxed().await,
+            credentials.fetch_cloud_login(source, database, again).boxed().await,
         ),
         CredentialRef::None => {
             ("the server asks for one and".to_owned(), Err("the credential is `none`".to_owned()))

@@ -73,7 +73,7 @@ pub(in crate::upstream) struct SecretCache(
 
 impl SecretCache {
     /// Returns a secret. Runs `read` if the cached copy is stale or `again` is true. Concurrent callers share one read.
-    pub(in crate::upstream) async fn get(
+    pub(in crate::upstream) async fn get_or_fetch(
         &self,
         name: &str,
         again: bool,
@@ -129,18 +129,18 @@ impl SecretCache {
 }
 
 /// Returns an environment variable, unless it is empty.
-pub(super) fn variable(name: &str) -> Option<String> {
+pub(super) fn non_empty_env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.is_empty())
 }
 
-pub(super) fn client(url: &str) -> Result<Client, StoreError> {
+pub(super) fn build_http_client(url: &str) -> Result<Client, StoreError> {
     http_client::builder(url, None, ProxyUse::ForHttps)
         .and_then(|it| it.build().map_err(http_client::describe))
         .map_err(StoreError::Unavailable)
 }
 
 /// Returns a response's status and body. A body that is not JSON is null.
-pub(in crate::upstream) async fn send(
+pub(in crate::upstream) async fn fetch_json(
     request: RequestBuilder,
 ) -> Result<(StatusCode, Value), StoreError> {
     let unreachable = |why: String| StoreError::Unavailable(format!("cannot be reached ({why})"));
@@ -151,7 +151,7 @@ pub(in crate::upstream) async fn send(
 }
 
 /// Returns the error for a cloud provider's response without a secret. `code` is the provider's name for the error.
-pub(super) fn failure(status: StatusCode, code: &Value) -> StoreError {
+pub(super) fn provider_error(status: StatusCode, code: &Value) -> StoreError {
     let code =
         code.as_str().filter(|it| it.len() <= 100 && it.bytes().all(|it| it.is_ascii_graphic()));
     let reason =

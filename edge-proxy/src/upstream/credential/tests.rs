@@ -3,7 +3,7 @@
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use writ_model::credential::ClientCertificate;
 
-use crate::upstream::testing::{CERTIFIED, PASSWORD, Postgres, one};
+use crate::upstream::testing::{CERTIFIED, PASSWORD, Postgres, query_one};
 use crate::upstream::vault::tests::FakeVault;
 use crate::upstream::{
     ConnectError, ConnectLimits, ConnectTarget, CredentialSources, UpstreamConnection, connect,
@@ -11,22 +11,24 @@ use crate::upstream::{
 
 const WHO: &str = "SELECT current_user";
 
-async fn enter(target: impl Into<ConnectTarget<'_>>) -> Result<UpstreamConnection, ConnectError> {
+async fn try_connect(
+    target: impl Into<ConnectTarget<'_>>,
+) -> Result<UpstreamConnection, ConnectError> {
     connect(target, &[], &ConnectLimits::default()).await
 }
 
 /// Returns the number of failed password authentications in the server's log.
-fn failures(server: &Postgres) -> usize {
+fn failed_logins(server: &Postgres) -> usize {
     server.log().matches("password authentication failed").count()
 }
 
-async fn app(server: &Postgres, password: &str) {
+async fn create_app_role(server: &Postgres, password: &str) {
     let mut admin = server.connect().await;
     let role = format!("CREATE ROLE app LOGIN PASSWORD '{password}'");
     admin.query(&role).await.expect("a role");
 }
 
-async fn change(server: &Postgres, password: &str) {
+async fn change_password(server: &Postgres, password: &str) {
     let mut admin = server.connect().await;
     let role = format!("ALTER ROLE app PASSWORD '{password}'");
     admin.query(&role).await.expect("changed");
@@ -36,8 +38,8 @@ async fn change(server: &Postgres, password: &str) {
 async fn a_password_that_changed_in_the_vault_is_read_again() {
     let server = Postgres::start();
     let fake = FakeVault::start().await;
-    app(&server, "one").await;
-    fake.holds("one", 0);
+    create_app_role(&server, "one").await;
+    fake.set_secret("one", 0);
     let credentials = CredentialSources {
         dir: "/".into(),
         vault: Some(fake.vault()),
@@ -55,46 +57,47 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
         ..server.database()
     };
     let target = ConnectTarget { database: &database, credentials: &credentials };
-    let mut old = enter(target).await.expect("the first password");
-    change(&server, "two").await;
-    fake.holds("two", 0);
+    let mut old = try_connect(target).await.expect("the first password");
+    change_password(&server, "two").await;
+    fake.set_secret("two", 0);
     // The vault's value is kept for a while: this login fails, and a second one is made with what is read again.
-    enter(target).await.expect("the second password");
-    assert_eq!((failures(&server), fake.asked()), (1, 2));
-    assert_eq!(one(&mut old, WHO).await, "app", "an open connection goes on");
+    try_connect(target).await.expect("the second password");
+    assert_eq!((failed_logins(&server), fake.request_count()), (1, 2));
+    assert_eq!(query_one(&mut old, WHO).await, "app", "an open connection goes on");
     // Nothing else to try: one failure, and no second try with the same.
-    change(&server, "three").await;
-    let error = enter(target).await.expect_err("an old password");
+    change_password(&server, "three").await;
+    let error = try_connect(target).await.expect_err("an old password");
     assert!(error.to_string().contains("28P01"), "{error}");
-    assert_eq!((failures(&server), fake.asked()), (2, 3));
-    let error = enter(&database).await.expect_err("not listed");
+    assert_eq!((failed_logins(&server), fake.request_count()), (2, 3));
+    let error = try_connect(&database).await.expect_err("not listed");
     assert!(error.to_string().contains("credential_sources"), "{error}");
     let credentials = &CredentialSources { vault: None, ..credentials };
-    let error =
-        enter(ConnectTarget { database: &database, credentials }).await.expect_err("no vault");
+    let error = try_connect(ConnectTarget { database: &database, credentials })
+        .await
+        .expect_err("no vault");
     assert!(error.to_string().contains("vault_address"), "{error}");
 }
 
 #[tokio::test]
 async fn a_password_file_that_changed_is_read_again() {
     let server = Postgres::start();
-    app(&server, PASSWORD).await;
+    create_app_role(&server, PASSWORD).await;
     let file = tempfile::NamedTempFile::new().expect("a file");
     let write = |text: &str| std::fs::write(file.path(), text).expect("written");
     write(PASSWORD);
     let credential = CredentialRef::File(file.path().display().to_string());
     let database = Database { username: "app".into(), credential, ..server.database() };
-    let mut old = enter(&database).await.expect("the first password");
-    change(&server, "another").await;
-    enter(&database).await.expect_err("control: the file still has the first one");
+    let mut old = try_connect(&database).await.expect("the first password");
+    change_password(&server, "another").await;
+    try_connect(&database).await.expect_err("control: the file still has the first one");
     write("another");
-    enter(&database).await.expect("the second password");
-    assert_eq!(failures(&server), 1, "and no second try with what is known to be wrong");
-    assert_eq!(one(&mut old, WHO).await, "app", "an open connection goes on");
+    try_connect(&database).await.expect("the second password");
+    assert_eq!(failed_logins(&server), 1, "and no second try with what is known to be wrong");
+    assert_eq!(query_one(&mut old, WHO).await, "app", "an open connection goes on");
 }
 
 #[tokio::test]
-async fn a_certificate_lets_in_whom_it_names() {
+async fn client_certificate_logs_in_only_as_the_role_it_names() {
     let server = Postgres::start();
     let mut admin = server.connect().await;
     admin.query("CREATE ROLE certified LOGIN").await.expect("a role");
@@ -112,20 +115,20 @@ async fn a_certificate_lets_in_whom_it_names() {
         ..server.database()
     };
     database.tags.insert("tls_ca_file".into(), server.ca_file());
-    let mut upstream = enter(&database).await.expect("certified");
-    assert_eq!(one(&mut upstream, WHO).await, "certified");
+    let mut upstream = try_connect(&database).await.expect("certified");
+    assert_eq!(query_one(&mut upstream, WHO).await, "certified");
     let shown = "SELECT client_dn FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
-    assert_eq!(one(&mut upstream, shown).await, "/CN=certified");
+    assert_eq!(query_one(&mut upstream, shown).await, "/CN=certified");
 
     let none = Database { client_certificate: None, ..database.clone() };
-    let error = enter(&none).await.expect_err("control: no certificate");
+    let error = try_connect(&none).await.expect_err("control: no certificate");
     assert!(error.to_string().contains("28000"), "{error}");
     let other = Database { client_certificate: Some(files(stranger)), ..database.clone() };
-    let error = enter(&other).await.expect_err("another's certificate");
+    let error = try_connect(&other).await.expect_err("another's certificate");
     assert!(error.to_string().contains("28000"), "{error}");
     let mixed = ClientCertificate { key_file: server.file("stranger.key"), ..files(own) };
     let mixed = Database { client_certificate: Some(mixed), ..database.clone() };
-    let error = enter(&mixed).await.expect_err("another's key");
+    let error = try_connect(&mixed).await.expect_err("another's key");
     assert!(error.to_string().contains("not a matching certificate and key"), "{error}");
     // A renewed pair is used for the next connection.
     for kind in ["crt", "key"] {
@@ -135,12 +138,12 @@ async fn a_certificate_lets_in_whom_it_names() {
         )
         .expect("copied");
     }
-    enter(&database).await.expect_err("read again");
-    assert_eq!(one(&mut upstream, WHO).await, "certified", "an open connection goes on");
+    try_connect(&database).await.expect_err("read again");
+    assert_eq!(query_one(&mut upstream, WHO).await, "certified", "an open connection goes on");
 }
 
 #[tokio::test]
-async fn credentials_are_read_below_their_directory_alone() {
+async fn credential_files_outside_the_credentials_directory_are_refused() {
     let machine = tempfile::tempdir().expect("a directory");
     let (dir, outside) = (machine.path().join("credentials"), machine.path().join("identity.pb"));
     std::fs::create_dir_all(dir.join("..data")).expect("made");
@@ -156,20 +159,20 @@ async fn credentials_are_read_below_their_directory_alone() {
     let credentials = CredentialSources { dir: dir.clone(), vault: None, ..Default::default() };
     let absolute = dir.join("shop").display().to_string();
     for name in ["shop", &absolute] {
-        assert_eq!(credentials.read(name).await.expect("below"), b"hers", "{name}");
+        assert_eq!(credentials.read_credential_file(name).await.expect("below"), b"hers", "{name}");
     }
     let outside = outside.display().to_string();
     for name in [&outside, "../identity.pb", "leaving", "up/identity.pb", "/nonexistent"] {
-        let reason = credentials.read(name).await.expect_err(name);
+        let reason = credentials.read_credential_file(name).await.expect_err(name);
         assert!(reason.contains("credentials_dir"), "{name}: {reason}");
         assert!(reason.contains(&dir.display().to_string()), "{name}: {reason}");
     }
-    let reason = credentials.read("absent").await.expect_err("absent");
+    let reason = credentials.read_credential_file("absent").await.expect_err("absent");
     assert!(reason.starts_with("cannot be read"), "{reason}");
 }
 
 #[tokio::test]
-async fn what_else_the_edge_has_is_sent_to_no_server() {
+async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
     let server = Postgres::start();
     let dir = tempfile::tempdir().expect("a directory");
     let credentials =
@@ -179,7 +182,7 @@ async fn what_else_the_edge_has_is_sent_to_no_server() {
     for (credential, said) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {
         let database = Database { credential, ..server.database() };
         let target = ConnectTarget { database: &database, credentials: &credentials };
-        let error = enter(target).await.expect_err("not there").to_string();
+        let error = try_connect(target).await.expect_err("not there").to_string();
         assert!(error.contains(said), "{error}");
     }
     // The same restriction applies to client certificates.
@@ -195,9 +198,9 @@ async fn what_else_the_edge_has_is_sent_to_no_server() {
         client_certificate: Some(shown),
         ..server.database()
     };
-    let error = enter(&database).await.expect_err("control: no such role").to_string();
+    let error = try_connect(&database).await.expect_err("control: no such role").to_string();
     assert!(error.contains("28000"), "{error}");
     let target = ConnectTarget { database: &database, credentials: &credentials };
-    let error = enter(target).await.expect_err("not there").to_string();
+    let error = try_connect(target).await.expect_err("not there").to_string();
     assert!(error.contains("credentials_dir"), "{error}");
 }

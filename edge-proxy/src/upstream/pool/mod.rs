@@ -45,21 +45,22 @@ pub struct PoolKey(Arc<PoolKeyData>);
 struct PoolKeyData {
     /// The precomputed hash of `all`. A key is looked up for every transaction.
     hash: u64,
-    all: Vec<(String, String)>,
+    parameters: Vec<(String, String)>,
     /// The principal's permit count, shared by all of its keys.
-    held: Arc<PermitCount>,
+    permits: Arc<PermitCount>,
 }
 
 impl fmt::Debug for PoolKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Values may be secrets.
-        f.debug_list().entries(self.0.all.iter().map(|(name, _)| name)).finish()
+        f.debug_list().entries(self.0.parameters.iter().map(|(name, _)| name)).finish()
     }
 }
 
 impl PartialEq for PoolKey {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || (self.0.hash == other.0.hash && self.0.all == other.0.all)
+        Arc::ptr_eq(&self.0, &other.0)
+            || (self.0.hash == other.0.hash && self.0.parameters == other.0.parameters)
     }
 }
 
@@ -93,14 +94,14 @@ impl Hasher for PrecomputedHasher {
 type PoolKeyMap<T> = HashMap<PoolKey, T, BuildHasherDefault<PrecomputedHasher>>;
 
 impl PoolKey {
-    fn held(&self) -> &Arc<PermitCount> {
-        &self.0.held
+    fn permits(&self) -> &Arc<PermitCount> {
+        &self.0.permits
     }
 
     /// Returns the startup parameters.
     #[must_use]
     pub fn parameters(&self) -> &[(String, String)] {
-        &self.0.all
+        &self.0.parameters
     }
 }
 
@@ -116,7 +117,7 @@ pub struct ServerGreeting {
 /// A pooled server connection.
 pub struct PooledConnection {
     /// The connection.
-    pub side: BufferedPeer<UpstreamStream>,
+    pub peer: BufferedPeer<UpstreamStream>,
     /// The server's cancel key.
     pub cancel_key: CancelKey,
     /// The connection's startup values.
@@ -126,7 +127,7 @@ pub struct PooledConnection {
     /// Read-locked by each cancel request in flight. The connection is not reused until all have
     /// finished.
     cancelling: Arc<RwLock<CancelTracking>>,
-    since: Instant,
+    opened_at: Instant,
     slot: ConnectionSlot,
 }
 
@@ -143,7 +144,7 @@ pub struct CancelInFlight(OwnedRwLockReadGuard<CancelTracking>);
 impl CancelInFlight {
     /// Marks the cancel request's outcome as unknown. The connection is then closed instead of
     /// reused, so that a late request cannot cancel another session's statement.
-    pub fn lost(&self) {
+    pub fn mark_outcome_unknown(&self) {
         self.0.lost.store(true, Ordering::Relaxed);
     }
 }
@@ -165,21 +166,21 @@ pub enum AcquireError<E> {
 
 struct IdleConnection {
     pooled: Box<PooledConnection>,
-    since: Instant,
+    idle_since: Instant,
 }
 
 struct ConnectionPoolState {
-    line: PermitQueue,
+    queue: PermitQueue,
     idle: PoolKeyMap<Vec<IdleConnection>>,
     greetings: PoolKeyMap<ServerGreeting>,
-    held: HashMap<PrincipalId, Arc<PermitCount>>,
+    permits: HashMap<PrincipalId, Arc<PermitCount>>,
 }
 
 /// The connection pool of one database.
 pub struct ConnectionPool {
     connections_max: usize,
     wait_max: Duration,
-    shelf: Mutex<ConnectionPoolState>,
+    state: Mutex<ConnectionPoolState>,
     hasher: RandomState,
     /// Number of waiting sessions. It changes only while `shelf` is locked.
     waiting: AtomicUsize,
@@ -194,11 +195,11 @@ pub struct ConnectionPool {
 struct ConnectionSlot {
     pool: Weak<ConnectionPool>,
     metrics: Arc<EdgeMetrics>,
-    held: Arc<PermitCount>,
+    permits: Arc<PermitCount>,
     /// True while a session has the connection.
-    lent: bool,
+    is_leased: bool,
     /// The number of the thread whose event loop owns the socket.
-    home: usize,
+    owner_thread: usize,
 }
 
 impl Drop for ConnectionSlot {
@@ -206,8 +207,8 @@ impl Drop for ConnectionSlot {
         self.metrics.pool_connections.add(-1);
         if let Some(pool) = self.pool.upgrade() {
             pool.open.fetch_sub(1, Ordering::Relaxed);
-            if self.lent {
-                pool.give_back(pool.shelf.lock(), &self.held, self.home);
+            if self.is_leased {
+                pool.release_permit(pool.state.lock(), &self.permits, self.owner_thread);
             }
         }
     }
@@ -219,8 +220,8 @@ struct PoolPermit<'a>(&'a ConnectionPool, &'a PermitCount);
 
 impl PoolPermit<'_> {
     /// Transfers the permit to the connection.
-    fn lend(self, mut pooled: Box<PooledConnection>) -> LeasedConnection {
-        pooled.slot.lent = true;
+    fn into_lease(self, mut pooled: Box<PooledConnection>) -> LeasedConnection {
+        pooled.slot.is_leased = true;
         #[expect(clippy::mem_forget, reason = "the connection releases the permit from now on")]
         std::mem::forget(self);
         LeasedConnection { pooled }
@@ -229,7 +230,7 @@ impl PoolPermit<'_> {
 
 impl Drop for PoolPermit<'_> {
     fn drop(&mut self) {
-        self.0.give_back(self.0.shelf.lock(), self.1, thread_number::number());
+        self.0.release_permit(self.0.state.lock(), self.1, thread_number::current());
     }
 }
 
@@ -254,7 +255,7 @@ impl ConnectionPool {
         Self {
             connections_max,
             wait_max,
-            shelf: Mutex::new(ConnectionPoolState { line, idle, greetings, held }),
+            state: Mutex::new(ConnectionPoolState { queue: line, idle, greetings, permits: held }),
             hasher: RandomState::new(),
             waiting: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
@@ -266,18 +267,18 @@ impl ConnectionPool {
     /// Returns the key for these startup parameters. Known keys are interned, so that lookups
     /// compare pointers instead of parameters.
     #[must_use]
-    pub fn key(&self, principal: &PrincipalId, all: Vec<(String, String)>) -> PoolKey {
+    pub fn intern_key(&self, principal: &PrincipalId, all: Vec<(String, String)>) -> PoolKey {
         let hash = self.hasher.hash_one(&all);
-        let mut shelf = self.shelf.lock();
-        let held = Arc::clone(shelf.held.entry(principal.clone()).or_default());
-        let key = PoolKey(Arc::new(PoolKeyData { hash, all, held }));
+        let mut shelf = self.state.lock();
+        let held = Arc::clone(shelf.permits.entry(principal.clone()).or_default());
+        let key = PoolKey(Arc::new(PoolKeyData { hash, parameters: all, permits: held }));
         shelf.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
     }
 
     /// Returns the cached greeting of an earlier connection with this key.
     #[must_use]
-    pub fn greeting(&self, key: &PoolKey) -> Option<ServerGreeting> {
-        self.shelf.lock().greetings.get(key).cloned()
+    pub fn cached_greeting(&self, key: &PoolKey) -> Option<ServerGreeting> {
+        self.state.lock().greetings.get(key).cloned()
     }
 
     /// Returns true if any session is waiting for a connection.
@@ -286,8 +287,8 @@ impl ConnectionPool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    fn note_waiting(&self, shelf: &ConnectionPoolState) {
-        let (before, now) = (self.waiting.load(Ordering::Relaxed), shelf.line.len());
+    fn update_waiting_count(&self, shelf: &ConnectionPoolState) {
+        let (before, now) = (self.waiting.load(Ordering::Relaxed), shelf.queue.len());
         if before != now {
             self.waiting.store(now, Ordering::Relaxed);
             let more = i64::try_from(now).unwrap_or(i64::MAX);
@@ -296,14 +297,14 @@ impl ConnectionPool {
     }
 
     /// Returns a permit and wakes the waiter that receives it, preferring one on thread `home`.
-    fn give_back(
+    fn release_permit(
         &self,
         mut shelf: MutexGuard<'_, ConnectionPoolState>,
         held: &PermitCount,
         home: usize,
     ) {
-        let next = shelf.line.give_back(held, home);
-        self.note_waiting(&shelf);
+        let next = shelf.queue.release(held, home);
+        self.update_waiting_count(&shelf);
         drop(shelf);
         if let Some(next) = next {
             next.wake();
@@ -311,16 +312,17 @@ impl ConnectionPool {
     }
 
     /// Returns an idle connection of the current thread, if one is available without waiting.
-    pub fn take(self: &Arc<Self>, key: &PoolKey) -> Option<LeasedConnection> {
+    pub fn try_acquire(self: &Arc<Self>, key: &PoolKey) -> Option<LeasedConnection> {
         loop {
-            let mut shelf = self.shelf.lock();
-            let is_free = shelf.line.is_free(key.held());
-            let idle = is_free.then(|| shelf.take_near(key, thread_number::number()))??;
-            shelf.line.take(key.held());
+            let mut shelf = self.state.lock();
+            let is_free = shelf.queue.can_acquire(key.permits());
+            let idle =
+                is_free.then(|| shelf.take_idle_on_thread(key, thread_number::current()))??;
+            shelf.queue.try_acquire(key.permits());
             drop(shelf);
-            let right = PoolPermit(self, key.held());
-            if let Some(pooled) = idle.into_fresh() {
-                return Some(right.lend(pooled));
+            let right = PoolPermit(self, key.permits());
+            if let Some(pooled) = idle.into_usable() {
+                return Some(right.into_lease(pooled));
             }
         }
     }
@@ -333,59 +335,59 @@ impl ConnectionPool {
         connect: impl Fn() -> F,
     ) -> Result<LeasedConnection, AcquireError<E>> {
         let began = Instant::now();
-        let served = self.wait_in_line(key.held()).await;
+        let served = self.wait_for_permit(key.permits()).await;
         self.metrics.pool_wait.observe_since(began);
         if !served {
             self.metrics.pool_timeouts.add(1);
             return Err(AcquireError::Busy);
         }
-        let right = PoolPermit(self, key.held());
+        let right = PoolPermit(self, key.permits());
         loop {
-            match self.next(key) {
+            match self.next_acquire_step(key) {
                 AcquireStep::Take(idle) => {
-                    if let Some(pooled) = idle.into_fresh() {
-                        return Ok(right.lend(pooled));
+                    if let Some(pooled) = idle.into_usable() {
+                        return Ok(right.into_lease(pooled));
                     }
                 }
                 AcquireStep::Connect(slot, evicted) => {
-                    self.part(evicted);
+                    self.close_in_background(evicted);
                     let (upstream, names) = connect().await.map_err(AcquireError::Connect)?;
-                    return Ok(right.lend(self.welcome(key, upstream, names, slot)));
+                    return Ok(right.into_lease(self.adopt_connection(key, upstream, names, slot)));
                 }
             }
         }
     }
 
-    fn next(self: &Arc<Self>, key: &PoolKey) -> AcquireStep {
-        let mut shelf = self.shelf.lock();
-        if let Some(idle) = shelf.take_near(key, thread_number::number()) {
+    fn next_acquire_step(self: &Arc<Self>, key: &PoolKey) -> AcquireStep {
+        let mut shelf = self.state.lock();
+        if let Some(idle) = shelf.take_idle_on_thread(key, thread_number::current()) {
             return AcquireStep::Take(idle);
         }
         if self.open.load(Ordering::Relaxed) < self.connections_max {
-            return AcquireStep::Connect(self.slot(key), None);
+            return AcquireStep::Connect(self.reserve_slot(key), None);
         }
-        if let Some(idle) = shelf.take_any(key) {
+        if let Some(idle) = shelf.take_any_idle(key) {
             return AcquireStep::Take(idle);
         }
         // A permit guarantees a connection, so evict an idle connection of another key.
-        let evicted = shelf.take_oldest();
-        AcquireStep::Connect(self.slot(key), evicted)
+        let evicted = shelf.take_oldest_idle();
+        AcquireStep::Connect(self.reserve_slot(key), evicted)
     }
 
-    fn slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
+    fn reserve_slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.metrics.pool_connections.add(1);
         let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
         ConnectionSlot {
             pool,
             metrics,
-            held: Arc::clone(key.held()),
-            lent: false,
-            home: thread_number::number(),
+            permits: Arc::clone(key.permits()),
+            is_leased: false,
+            owner_thread: thread_number::current(),
         }
     }
 
-    fn welcome(
+    fn adopt_connection(
         &self,
         key: &PoolKey,
         upstream: UpstreamConnection,
@@ -393,7 +395,7 @@ impl ConnectionPool {
         slot: ConnectionSlot,
     ) -> Box<PooledConnection> {
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
-        let mut shelf = self.shelf.lock();
+        let mut shelf = self.state.lock();
         let known = shelf.greetings.get(key);
         let same = known.filter(|g| *g.names == names && *g.parameters == parameters).cloned();
         let greeting = same.unwrap_or_else(|| ServerGreeting {
@@ -401,26 +403,26 @@ impl ConnectionPool {
             names: Arc::new(names),
         });
         shelf.greetings.insert(key.clone(), greeting.clone());
-        shelf.forget_keys();
+        shelf.evict_unused_keys();
         Box::new(PooledConnection {
-            side: BufferedPeer::new(stream, leftover),
+            peer: BufferedPeer::new(stream, leftover),
             cancel_key,
             greeting,
             backend: BackendStatements::default(),
             cancelling: Arc::default(),
-            since: Instant::now(),
+            opened_at: Instant::now(),
             slot,
         })
     }
 
     /// Returns a connection to the pool. It must have no open transaction or unread data.
-    pub fn put(self: &Arc<Self>, key: &PoolKey, leased: LeasedConnection) {
+    pub fn release(self: &Arc<Self>, key: &PoolKey, leased: LeasedConnection) {
         let mut pooled = leased.pooled;
         // Each cancel request in flight holds a clone of this `Arc`.
         match Arc::get_mut(&mut pooled.cancelling) {
             Some(cancels) => {
                 let lost = *cancels.get_mut().lost.get_mut();
-                self.shelve(key, pooled, lost);
+                self.store_idle_or_close(key, pooled, lost);
             }
             None => {
                 let (pool, key) = (Arc::clone(self), key.clone());
@@ -428,48 +430,48 @@ impl ConnectionPool {
                     let cancels = Arc::clone(&pooled.cancelling).write_owned().await;
                     let lost = cancels.lost.load(Ordering::Relaxed);
                     drop(cancels);
-                    pool.shelve(&key, pooled, lost);
+                    pool.store_idle_or_close(&key, pooled, lost);
                 });
             }
         }
     }
 
-    fn shelve(&self, key: &PoolKey, mut pooled: Box<PooledConnection>, lost: bool) {
+    fn store_idle_or_close(&self, key: &PoolKey, mut pooled: Box<PooledConnection>, lost: bool) {
         let now = Instant::now();
         let age = |since| now.saturating_duration_since(since);
-        pooled.slot.lent = false;
-        let home = pooled.slot.home;
-        let worn = lost || pooled.backend.is_worn() || age(pooled.since) > AGE_MAX;
-        let idle = IdleConnection { pooled, since: now };
-        let mut shelf = self.shelf.lock();
+        pooled.slot.is_leased = false;
+        let home = pooled.slot.owner_thread;
+        let worn = lost || pooled.backend.is_worn() || age(pooled.opened_at) > AGE_MAX;
+        let idle = IdleConnection { pooled, idle_since: now };
+        let mut shelf = self.state.lock();
         if worn {
-            self.give_back(shelf, key.held(), home);
-            return self.part(Some(idle));
+            self.release_permit(shelf, key.permits(), home);
+            return self.close_in_background(Some(idle));
         }
         let of_key = match shelf.idle.get_mut(key) {
             Some(of_key) => of_key,
             None => shelf.idle.entry(key.clone()).or_default(),
         };
         of_key.push(idle);
-        self.give_back(shelf, key.held(), home);
+        self.release_permit(shelf, key.permits(), home);
     }
 
     /// Starts a task that closes the connections which have been idle for `idle_max`. The task ends
     /// with the pool.
-    pub fn close_idle_connections(self: &Arc<Self>, idle_max: Duration) {
+    pub fn spawn_idle_reaper(self: &Arc<Self>, idle_max: Duration) {
         let pool = Arc::downgrade(self);
         self.background.spawn(async move {
             loop {
                 tokio::time::sleep(idle_max / 10).await;
                 let Some(pool) = pool.upgrade() else { return };
-                let stale = pool.shelf.lock().take_idle_for(idle_max);
-                stale.into_iter().for_each(|idle| pool.part(Some(idle)));
+                let stale = pool.state.lock().take_expired_idle(idle_max);
+                stale.into_iter().for_each(|idle| pool.close_in_background(Some(idle)));
             }
         });
     }
 
     /// Closes an idle connection in the background.
-    fn part(&self, idle: Option<IdleConnection>) {
+    fn close_in_background(&self, idle: Option<IdleConnection>) {
         if let Some(idle) = idle {
             self.background.spawn(async move { idle.pooled.close().await });
         }
@@ -478,8 +480,8 @@ impl ConnectionPool {
 
 impl ConnectionPoolState {
     /// Evicts unused keys once there are more than `KEYS_MAX`.
-    fn forget_keys(&mut self) {
-        let Self { idle, greetings, held, .. } = self;
+    fn evict_unused_keys(&mut self) {
+        let Self { idle, greetings, permits: held, .. } = self;
         if greetings.len() > KEYS_MAX {
             idle.retain(|_, of_key| !of_key.is_empty());
             greetings.retain(|key, _| idle.contains_key(key));
@@ -487,7 +489,7 @@ impl ConnectionPoolState {
         }
     }
 
-    fn take_where(
+    fn take_idle_where(
         &mut self,
         key: &PoolKey,
         wanted: impl Fn(&IdleConnection) -> bool,
@@ -499,21 +501,21 @@ impl ConnectionPoolState {
 
     /// Takes an idle connection whose socket belongs to thread `here`. Using another thread's
     /// socket would wake both threads.
-    fn take_near(&mut self, key: &PoolKey, here: usize) -> Option<IdleConnection> {
-        self.take_where(key, |idle| idle.pooled.slot.home == here)
+    fn take_idle_on_thread(&mut self, key: &PoolKey, here: usize) -> Option<IdleConnection> {
+        self.take_idle_where(key, |idle| idle.pooled.slot.owner_thread == here)
     }
 
-    fn take_any(&mut self, key: &PoolKey) -> Option<IdleConnection> {
-        self.take_where(key, |_| true)
+    fn take_any_idle(&mut self, key: &PoolKey) -> Option<IdleConnection> {
+        self.take_idle_where(key, |_| true)
     }
 
-    fn take_idle_for(&mut self, idle_max: Duration) -> Vec<IdleConnection> {
-        let is_stale = |idle: &mut IdleConnection| idle.since.elapsed() > idle_max;
+    fn take_expired_idle(&mut self, idle_max: Duration) -> Vec<IdleConnection> {
+        let is_stale = |idle: &mut IdleConnection| idle.idle_since.elapsed() > idle_max;
         self.idle.values_mut().flat_map(|of_key| of_key.extract_if(.., is_stale)).collect()
     }
 
-    fn take_oldest(&mut self) -> Option<IdleConnection> {
-        let since = |idle: &Vec<IdleConnection>| idle.first().map(|first| first.since);
+    fn take_oldest_idle(&mut self) -> Option<IdleConnection> {
+        let since = |idle: &Vec<IdleConnection>| idle.first().map(|first| first.idle_since);
         let (_, oldest) = self
             .idle
             .iter_mut()
@@ -526,11 +528,11 @@ impl ConnectionPoolState {
 impl IdleConnection {
     /// Returns the connection if the server sent nothing while it was idle. An unsolicited message
     /// means that the connection is closing or has changed.
-    fn into_fresh(mut self) -> Option<Box<PooledConnection>> {
+    fn into_usable(mut self) -> Option<Box<PooledConnection>> {
         let mut byte = [std::mem::MaybeUninit::uninit(); 1];
         let mut buffer = ReadBuf::uninit(&mut byte);
         let mut cx = Context::from_waker(Waker::noop());
-        match std::pin::Pin::new(&mut self.pooled.side.stream).poll_read(&mut cx, &mut buffer) {
+        match std::pin::Pin::new(&mut self.pooled.peer.stream).poll_read(&mut cx, &mut buffer) {
             Poll::Pending => Some(self.pooled),
             Poll::Ready(_) => None,
         }
@@ -540,7 +542,7 @@ impl IdleConnection {
 impl PooledConnection {
     /// Sends Terminate and closes the connection.
     pub async fn close(self) {
-        let PooledConnection { side, cancel_key, .. } = self;
+        let PooledConnection { peer: side, cancel_key, .. } = self;
         let upstream = UpstreamConnection {
             stream: side.stream,
             leftover: BytesMut::new(),
@@ -553,7 +555,7 @@ impl PooledConnection {
     /// Reserves the connection for a cancel request. Returns `None` if it is already being handed
     /// to another session.
     #[must_use]
-    pub fn hold(&self) -> Option<CancelInFlight> {
+    pub fn reserve_for_cancel(&self) -> Option<CancelInFlight> {
         Arc::clone(&self.cancelling).try_read_owned().ok().map(CancelInFlight)
     }
 }

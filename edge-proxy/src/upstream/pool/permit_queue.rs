@@ -43,24 +43,24 @@ impl PermitCount {
 
 /// A session that waits for a permit.
 pub(super) struct PoolWaiter {
-    held: Arc<PermitCount>,
+    permits: Arc<PermitCount>,
     /// `WAITS`, `SERVED` or `LATE`. It changes only while the pool is locked.
-    turn: AtomicU8,
-    until: Instant,
+    status: AtomicU8,
+    deadline: Instant,
     /// The number of the waiter's thread.
     thread: usize,
-    /// The value that `PermitQueue::left` has when this waiter's turn comes in strict FIFO order.
-    before: u64,
+    /// The value that `PermitQueue::departed` has when this waiter's turn comes in strict FIFO order.
+    fifo_position: u64,
     waker: AtomicWaker,
 }
 
 impl PoolWaiter {
-    fn turn(&self) -> u8 {
-        self.turn.load(Ordering::Acquire)
+    fn status(&self) -> u8 {
+        self.status.load(Ordering::Acquire)
     }
 
-    fn end(&self, turn: u8) {
-        self.turn.store(turn, Ordering::Release);
+    fn set_status(&self, turn: u8) {
+        self.status.store(turn, Ordering::Release);
     }
 
     /// Wakes the waiter. Do not call this while the pool is locked.
@@ -74,28 +74,34 @@ impl PoolWaiter {
 pub(super) struct PermitQueue {
     free: usize,
     /// Maximum number of permits that one principal can hold.
-    held_max: usize,
+    per_principal_max: usize,
     /// The waiters. While a permit is free, they all belong to principals that are at their limit.
     waiting: VecDeque<Arc<PoolWaiter>>,
     /// Number of waiters that have left the queue so far.
-    left: u64,
+    departed: u64,
     /// True while a task is enforcing the deadlines.
-    watched: bool,
+    has_deadline_task: bool,
 }
 
 impl PermitQueue {
     pub(super) fn new(connections_max: usize) -> Self {
         let held_max = connections_max - usize::from(connections_max >= RESERVE_FROM);
-        Self { free: connections_max, held_max, waiting: VecDeque::new(), left: 0, watched: false }
+        Self {
+            free: connections_max,
+            per_principal_max: held_max,
+            waiting: VecDeque::new(),
+            departed: 0,
+            has_deadline_task: false,
+        }
     }
 
-    pub(super) fn is_free(&self, held: &PermitCount) -> bool {
-        self.free > 0 && held.get() < self.held_max
+    pub(super) fn can_acquire(&self, held: &PermitCount) -> bool {
+        self.free > 0 && held.get() < self.per_principal_max
     }
 
     /// Takes a permit if the principal can have one. Returns true on success.
-    pub(super) fn take(&mut self, held: &PermitCount) -> bool {
-        let any = self.is_free(held);
+    pub(super) fn try_acquire(&mut self, held: &PermitCount) -> bool {
+        let any = self.can_acquire(held);
         self.free -= usize::from(any);
         held.set(held.get() + usize::from(any));
         any
@@ -104,36 +110,48 @@ impl PermitQueue {
     /// Returns a permit whose connection belongs to thread `home`, and gives it to a waiter on that
     /// thread. The first eligible waiter gets it instead if there is none on that thread, or if it
     /// was skipped too often. The caller must wake the returned waiter.
-    pub(super) fn give_back(&mut self, held: &PermitCount, home: usize) -> Option<Arc<PoolWaiter>> {
+    pub(super) fn release(&mut self, held: &PermitCount, home: usize) -> Option<Arc<PoolWaiter>> {
         self.free += 1;
         held.set(held.get().saturating_sub(1));
-        let first = self.waiting.iter().position(|place| self.is_free(&place.held))?;
-        let skips = self.left.saturating_sub(self.waiting.get(first)?.before);
-        let near = |place: &Arc<PoolWaiter>| place.thread == home && self.is_free(&place.held);
+        let first = self.waiting.iter().position(|place| self.can_acquire(&place.permits))?;
+        let skips = self.departed.saturating_sub(self.waiting.get(first)?.fifo_position);
+        let near =
+            |place: &Arc<PoolWaiter>| place.thread == home && self.can_acquire(&place.permits);
         let near = self.waiting.iter().take(LOOKED_AT_MAX).position(near);
         let at = near.filter(|_| skips < SKIPS_MAX).unwrap_or(first);
         let next = self.waiting.remove(at)?;
-        self.take(&next.held);
-        self.left += 1;
-        next.end(SERVED);
+        self.try_acquire(&next.permits);
+        self.departed += 1;
+        next.set_status(SERVED);
         Some(next)
     }
 
     /// Adds a waiter at the end of the queue.
-    fn join(&mut self, held: &Arc<PermitCount>, until: Instant, thread: usize) -> Arc<PoolWaiter> {
-        let before = self.left.saturating_add(self.waiting.len() as u64);
+    fn enqueue(
+        &mut self,
+        held: &Arc<PermitCount>,
+        until: Instant,
+        thread: usize,
+    ) -> Arc<PoolWaiter> {
+        let before = self.departed.saturating_add(self.waiting.len() as u64);
         let (turn, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
-        let place =
-            Arc::new(PoolWaiter { held: Arc::clone(held), turn, until, thread, before, waker });
+        let place = Arc::new(PoolWaiter {
+            permits: Arc::clone(held),
+            status: turn,
+            deadline: until,
+            thread,
+            fifo_position: before,
+            waker,
+        });
         self.waiting.push_back(Arc::clone(&place));
         place
     }
 
     /// Removes a waiter that has stopped waiting.
-    fn leave(&mut self, place: &Arc<PoolWaiter>) {
+    fn remove_waiter(&mut self, place: &Arc<PoolWaiter>) {
         let before = self.waiting.len();
         self.waiting.retain(|other| !Arc::ptr_eq(other, place));
-        self.left += (before - self.waiting.len()) as u64;
+        self.departed += (before - self.waiting.len()) as u64;
     }
 
     pub(super) fn len(&self) -> usize {
@@ -142,11 +160,11 @@ impl PermitQueue {
 
     /// Removes and returns the waiters whose deadline has passed. All have the same timeout, so
     /// these are at the front.
-    fn late(&mut self, now: Instant) -> Vec<Arc<PoolWaiter>> {
-        let late = self.waiting.partition_point(|place| place.until <= now);
+    fn take_expired(&mut self, now: Instant) -> Vec<Arc<PoolWaiter>> {
+        let late = self.waiting.partition_point(|place| place.deadline <= now);
         let late: Vec<_> = self.waiting.drain(..late).collect();
-        self.left += late.len() as u64;
-        late.iter().for_each(|place| place.end(LATE));
+        self.departed += late.len() as u64;
+        late.iter().for_each(|place| place.set_status(LATE));
         late
     }
 }
@@ -154,69 +172,72 @@ impl PermitQueue {
 /// A guard for a waiter. Dropping it removes the waiter from the queue.
 struct PoolWaiterGuard<'a> {
     pool: &'a ConnectionPool,
-    place: Arc<PoolWaiter>,
-    over: bool,
+    waiter: Arc<PoolWaiter>,
+    is_done: bool,
 }
 
 impl PoolWaiterGuard<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        self.place.waker.register(cx.waker());
-        let turn = self.place.turn();
-        self.over = turn != WAITS;
-        if self.over { Poll::Ready(turn == SERVED) } else { Poll::Pending }
+        self.waiter.waker.register(cx.waker());
+        let turn = self.waiter.status();
+        self.is_done = turn != WAITS;
+        if self.is_done { Poll::Ready(turn == SERVED) } else { Poll::Pending }
     }
 }
 
 impl Drop for PoolWaiterGuard<'_> {
     fn drop(&mut self) {
-        let Self { pool, place, over } = self;
+        let Self { pool, waiter: place, is_done: over } = self;
         if *over {
             return;
         }
-        let mut shelf = pool.shelf.lock();
-        if place.turn() == SERVED {
+        let mut shelf = pool.state.lock();
+        if place.status() == SERVED {
             // The waiter got a permit but never used it. Pass the permit on.
-            pool.give_back(shelf, &place.held, place.thread);
+            pool.release_permit(shelf, &place.permits, place.thread);
         } else {
-            shelf.line.leave(place);
-            pool.note_waiting(&shelf);
+            shelf.queue.remove_waiter(place);
+            pool.update_waiting_count(&shelf);
         }
     }
 }
 
 impl ConnectionPool {
     /// Waits for a permit. Returns false on timeout.
-    pub(super) async fn wait_in_line(self: &Arc<Self>, held: &Arc<PermitCount>) -> bool {
-        let Some(mut waits) = self.stand_in_line(held) else { return true };
+    pub(super) async fn wait_for_permit(self: &Arc<Self>, held: &Arc<PermitCount>) -> bool {
+        let Some(mut waits) = self.acquire_or_enqueue(held) else { return true };
         std::future::poll_fn(|cx| waits.poll(cx)).await
     }
 
     /// Joins the queue, or takes a free permit and returns `None`.
-    fn stand_in_line(self: &Arc<Self>, held: &Arc<PermitCount>) -> Option<PoolWaiterGuard<'_>> {
-        let mut shelf = self.shelf.lock();
-        if shelf.line.take(held) {
+    fn acquire_or_enqueue(
+        self: &Arc<Self>,
+        held: &Arc<PermitCount>,
+    ) -> Option<PoolWaiterGuard<'_>> {
+        let mut shelf = self.state.lock();
+        if shelf.queue.try_acquire(held) {
             return None;
         }
         // Read the clock under the lock, so that the queue is sorted by deadline.
         let until = Instant::now() + self.wait_max;
-        let place = shelf.line.join(held, until, thread_number::number());
-        self.note_waiting(&shelf);
-        let watched = std::mem::replace(&mut shelf.line.watched, true);
+        let place = shelf.queue.enqueue(held, until, thread_number::current());
+        self.update_waiting_count(&shelf);
+        let watched = std::mem::replace(&mut shelf.queue.has_deadline_task, true);
         drop(shelf);
         if !watched {
-            self.background.spawn(watch(Arc::downgrade(self)));
+            self.background.spawn(enforce_deadlines(Arc::downgrade(self)));
         }
-        Some(PoolWaiterGuard { pool: self, place, over: false })
+        Some(PoolWaiterGuard { pool: self, waiter: place, is_done: false })
     }
 
     /// Times out the overdue waiters. Returns the next deadline, or `None` if the queue is empty.
-    fn end_late_waits(&self) -> Option<Instant> {
+    fn expire_waiters(&self) -> Option<Instant> {
         let (late, next) = {
-            let mut shelf = self.shelf.lock();
-            let late = shelf.line.late(Instant::now());
-            self.note_waiting(&shelf);
-            let next = shelf.line.waiting.front().map(|first| first.until);
-            shelf.line.watched = next.is_some();
+            let mut shelf = self.state.lock();
+            let late = shelf.queue.take_expired(Instant::now());
+            self.update_waiting_count(&shelf);
+            let next = shelf.queue.waiting.front().map(|first| first.deadline);
+            shelf.queue.has_deadline_task = next.is_some();
             (late, next)
         };
         late.iter().for_each(|place| place.wake());
@@ -225,8 +246,8 @@ impl ConnectionPool {
 }
 
 /// Enforces the deadlines of all waiters with one timer, until the queue is empty.
-async fn watch(pool: Weak<ConnectionPool>) {
-    while let Some(next) = pool.upgrade().and_then(|pool| pool.end_late_waits()) {
+async fn enforce_deadlines(pool: Weak<ConnectionPool>) {
+    while let Some(next) = pool.upgrade().and_then(|pool| pool.expire_waiters()) {
         tokio::time::sleep_until(next).await;
     }
 }
@@ -236,34 +257,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_on_a_connections_thread_may_go_first_but_not_for_ever() {
+    fn waiters_on_the_connections_thread_overtake_up_to_the_skip_limit() {
         let (here, there, until) = (1, 2, Instant::now());
         let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
-        assert!(line.take(&held));
-        let far = line.join(&held, until, there);
-        let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.join(&held, until, here)).collect();
+        assert!(line.try_acquire(&held));
+        let far = line.enqueue(&held, until, there);
+        let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.enqueue(&held, until, here)).collect();
         let is = |served: Option<Arc<PoolWaiter>>, place| Arc::ptr_eq(&served.expect("one"), place);
         let (last, first) = near.split_last().expect("some");
         for place in first {
-            assert!(is(line.give_back(&held, here), place), "in the order of one thread");
-            assert_eq!((far.turn(), place.turn()), (WAITS, SERVED));
+            assert!(is(line.release(&held, here), place), "in the order of one thread");
+            assert_eq!((far.status(), place.status()), (WAITS, SERVED));
         }
-        assert!(is(line.give_back(&held, here), &far), "the waiter reached its skip limit");
-        assert!(is(line.give_back(&held, there), last), "nobody else waits");
-        assert!(line.give_back(&held, here).is_none() && line.is_free(&held));
+        assert!(is(line.release(&held, here), &far), "the waiter reached its skip limit");
+        assert!(is(line.release(&held, there), last), "nobody else waits");
+        assert!(line.release(&held, here).is_none() && line.can_acquire(&held));
     }
 
     #[test]
-    fn who_leaves_the_line_lets_nobody_overtake_more_often() {
+    fn departing_waiter_does_not_raise_the_skip_limit() {
         let (here, there, until) = (1, 2, Instant::now());
         let (mut line, held) = (PermitQueue::new(1), Arc::<PermitCount>::default());
-        assert!(line.take(&held));
-        let gone = line.join(&held, until, here);
-        let far = line.join(&held, until, there);
-        let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.join(&held, until, here)).collect();
-        line.leave(&gone);
+        assert!(line.try_acquire(&held));
+        let gone = line.enqueue(&held, until, here);
+        let far = line.enqueue(&held, until, there);
+        let near: Vec<_> = (0..=SKIPS_MAX).map(|_| line.enqueue(&held, until, here)).collect();
+        line.remove_waiter(&gone);
         let mut skips = 0;
-        while !Arc::ptr_eq(&line.give_back(&held, here).expect("one"), &far) {
+        while !Arc::ptr_eq(&line.release(&held, here).expect("one"), &far) {
             skips += 1;
         }
         assert_eq!((skips, line.len()), (SKIPS_MAX, near.len() - SKIPS_MAX as usize));
@@ -273,13 +294,13 @@ mod tests {
     fn one_principal_cannot_take_the_last_connection() {
         let (mut line, until) = (PermitQueue::new(4), Instant::now());
         let (app, dba) = (Arc::<PermitCount>::default(), Arc::<PermitCount>::default());
-        assert_eq!((0..4).filter(|_| line.take(&app)).count(), 3);
-        let fourth = line.join(&app, until, 0);
-        assert!(line.take(&dba));
-        let second = line.join(&dba, until, 0);
-        assert!(line.give_back(&dba, 0).is_some_and(|next| Arc::ptr_eq(&next, &second)));
-        assert!(line.give_back(&dba, 0).is_none(), "the free connection stays in reserve");
-        assert!(line.give_back(&app, 0).is_some_and(|next| Arc::ptr_eq(&next, &fourth)));
+        assert_eq!((0..4).filter(|_| line.try_acquire(&app)).count(), 3);
+        let fourth = line.enqueue(&app, until, 0);
+        assert!(line.try_acquire(&dba));
+        let second = line.enqueue(&dba, until, 0);
+        assert!(line.release(&dba, 0).is_some_and(|next| Arc::ptr_eq(&next, &second)));
+        assert!(line.release(&dba, 0).is_none(), "the free connection stays in reserve");
+        assert!(line.release(&app, 0).is_some_and(|next| Arc::ptr_eq(&next, &fourth)));
         assert_eq!((app.get(), dba.get(), line.free), (3, 0, 1));
     }
 }

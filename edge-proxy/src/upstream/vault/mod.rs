@@ -32,7 +32,7 @@ pub struct VaultConfig {
 pub struct VaultClient {
     config: VaultConfig,
     address: VaultAddress,
-    read: SecretCache,
+    cache: SecretCache,
 }
 
 struct VaultAddress {
@@ -51,43 +51,43 @@ impl VaultClient {
     /// Creates a client with an empty cache. The error describes the invalid setting.
     pub fn new(config: VaultConfig) -> Result<Self, String> {
         let address = VaultAddress::parse(&config.address)?;
-        Ok(Self { config, address, read: SecretCache::default() })
+        Ok(Self { config, address, cache: SecretCache::default() })
     }
 
     /// Returns the secret that `reference` names. Rereads it if the cached copy is stale or `again`
     /// is true. The error says what is wrong and what to do.
-    pub(super) async fn secret(
+    pub(super) async fn read_secret(
         &self,
         reference: &VaultRef,
         again: bool,
     ) -> Result<StoredLogin, String> {
         let read = async {
-            self.ask(reference).await.map_err(|error| match error {
+            self.request_secret(reference).await.map_err(|error| match error {
                 StoreError::Unavailable(why) => {
                     StoreError::Unavailable(format!("{why}; check vault_address and the network"))
                 }
                 refused @ StoreError::Refused(_) => refused,
             })
         };
-        self.read.get(&reference.to_string(), again, read).await
+        self.cache.get_or_fetch(&reference.to_string(), again, read).await
     }
 
-    async fn ask(&self, reference: &VaultRef) -> StoreAnswer {
+    async fn request_secret(&self, reference: &VaultRef) -> StoreAnswer {
         let url = self.address.url(reference);
-        let client = self.client(&url).await.map_err(StoreError::Unavailable)?;
+        let client = self.build_http_client(&url).await.map_err(StoreError::Unavailable)?;
         let mut request = client
             .get(url)
             .header("X-Vault-Request", "true")
-            .header("X-Vault-Token", self.token().await?);
+            .header("X-Vault-Token", self.read_token().await?);
         if let Some(namespace) = &self.config.namespace {
             request = request.header("X-Vault-Namespace", namespace);
         }
-        let (status, answer) = store::send(request).await?;
-        login(reference, status, &answer)
+        let (status, answer) = store::fetch_json(request).await?;
+        login_from_response(reference, status, &answer)
     }
 
     /// Builds a client for one request, so that replacing the CA file needs no restart.
-    async fn client(&self, url: &str) -> Result<reqwest::Client, String> {
+    async fn build_http_client(&self, url: &str) -> Result<reqwest::Client, String> {
         let unusable =
             |why: &dyn fmt::Display| format!("cannot be verified ({why}); check vault_ca_file");
         let ca_pem = match &self.config.ca_file {
@@ -99,7 +99,7 @@ impl VaultClient {
             .map_err(|why| unusable(&why))
     }
 
-    async fn token(&self) -> Result<HeaderValue, StoreError> {
+    async fn read_token(&self) -> Result<HeaderValue, StoreError> {
         let file = &self.config.token_file;
         let token = tokio::fs::read_to_string(file).await.map_err(|error| {
             let file = file.display();
@@ -112,7 +112,11 @@ impl VaultClient {
     }
 }
 
-fn login(reference: &VaultRef, status: StatusCode, answer: &serde_json::Value) -> StoreAnswer {
+fn login_from_response(
+    reference: &VaultRef,
+    status: StatusCode,
+    answer: &serde_json::Value,
+) -> StoreAnswer {
     let refused = |why: String| Err(StoreError::Refused(why));
     match status {
         StatusCode::OK => {}

@@ -53,13 +53,13 @@ impl FakeVault {
         Self { address, answer, asked, count, task, dir }
     }
 
-    pub(in crate::upstream) fn says(&self, status: u16, body: &str) {
+    pub(in crate::upstream) fn set_response(&self, status: u16, body: &str) {
         *self.answer.lock() = (status, body.to_owned());
     }
 
-    pub(in crate::upstream) fn holds(&self, password: &str, lease: u64) {
+    pub(in crate::upstream) fn set_secret(&self, password: &str, lease: u64) {
         let metadata = r#"{"version":1,"deletion_time":"","destroyed":false}"#;
-        self.says(
+        self.set_response(
             200,
             &format!(
                 r#"{{"request_id":"r","lease_id":"","renewable":false,"lease_duration":{lease},
@@ -68,7 +68,7 @@ impl FakeVault {
         );
     }
 
-    pub(in crate::upstream) fn asked(&self) -> usize {
+    pub(in crate::upstream) fn request_count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
@@ -88,14 +88,14 @@ fn reference(text: &str) -> VaultRef {
 }
 
 async fn get(vault: &VaultClient, again: bool) -> Result<String, String> {
-    let secret = vault.secret(&reference("secret/data/shop#password"), again).await;
+    let secret = vault.read_secret(&reference("secret/data/shop#password"), again).await;
     secret.map(|secret| secret.password.expose().clone())
 }
 
 #[tokio::test]
-async fn a_secret_is_read_with_the_token_and_kept_for_a_while() {
+async fn secret_is_read_with_the_token_and_cached() {
     let fake = FakeVault::start().await;
-    fake.holds("one", 0);
+    fake.set_secret("one", 0);
     let vault = fake.vault();
     assert_eq!(get(&vault, false).await.as_deref(), Ok("one"));
     let request = fake.asked.lock()[0].to_ascii_lowercase();
@@ -107,9 +107,13 @@ async fn a_secret_is_read_with_the_token_and_kept_for_a_while() {
     ] {
         assert!(request.contains(header), "{header} in {request}");
     }
-    fake.holds("two", 0);
-    assert_eq!((get(&vault, false).await.as_deref(), fake.asked()), (Ok("one"), 1), "kept");
-    assert_eq!((get(&vault, true).await.as_deref(), fake.asked()), (Ok("two"), 2), "asked again");
+    fake.set_secret("two", 0);
+    assert_eq!((get(&vault, false).await.as_deref(), fake.request_count()), (Ok("one"), 1), "kept");
+    assert_eq!(
+        (get(&vault, true).await.as_deref(), fake.request_count()),
+        (Ok("two"), 2),
+        "asked again"
+    );
     // The token's file is read each time: whoever renews it only writes it.
     std::fs::write(fake.dir.path().join("token"), "another").expect("written");
     get(&vault, true).await.expect("read");
@@ -119,11 +123,11 @@ async fn a_secret_is_read_with_the_token_and_kept_for_a_while() {
 #[tokio::test]
 async fn a_lease_bounds_how_long_a_secret_is_used() {
     let fake = FakeVault::start().await;
-    fake.holds("leased", 1);
+    fake.set_secret("leased", 1);
     let vault = fake.vault();
     let read = Instant::now();
     assert_eq!(get(&vault, false).await.as_deref(), Ok("leased"));
-    fake.says(503, "sealed");
+    fake.set_response(503, "sealed");
     // Within the lease the last one is used where the Vault does not answer; after it, none is.
     loop {
         let (got, since) = (get(&vault, true).await, read.elapsed());
@@ -138,11 +142,11 @@ async fn a_lease_bounds_how_long_a_secret_is_used() {
         assert!(since < Duration::from_secs(30), "used for longer than its lease");
     }
     // A secret without a lease stays in use.
-    fake.holds("unleased", 0);
+    fake.set_secret("unleased", 0);
     assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
-    fake.says(503, "sealed");
+    fake.set_response(503, "sealed");
     assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
-    fake.says(200, "not json");
+    fake.set_response(200, "not json");
     assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
     assert!(
         get(&fake.vault(), true).await.expect_err("nothing is cached").contains("KV version 2")
@@ -150,7 +154,7 @@ async fn a_lease_bounds_how_long_a_secret_is_used() {
 }
 
 #[tokio::test]
-async fn what_the_vault_refuses_is_not_used_any_more() {
+async fn cached_secret_is_dropped_when_vault_refuses_it() {
     for (status, body, said) in [
         (403, "{}", "token"),
         (404, r#"{"errors":[]}"#, "no such secret"),
@@ -162,10 +166,10 @@ async fn what_the_vault_refuses_is_not_used_any_more() {
         (200, r#"{"data":{"data":{"password":""}}}"#, "field password"),
     ] {
         let fake = FakeVault::start().await;
-        fake.holds("one", 0);
+        fake.set_secret("one", 0);
         let vault = fake.vault();
         assert_eq!(get(&vault, false).await.as_deref(), Ok("one"), "control");
-        fake.says(status, body);
+        fake.set_response(status, body);
         let why = get(&vault, true).await.expect_err("no secret");
         assert!(why.contains(said), "{status} {body}: {why}");
         assert!(!why.contains(TOKEN) && !why.contains("one"), "{why}");
@@ -175,7 +179,7 @@ async fn what_the_vault_refuses_is_not_used_any_more() {
 }
 
 #[tokio::test]
-async fn a_vault_that_is_not_there_is_said_so() {
+async fn unreachable_vault_and_invalid_token_file_give_clear_errors() {
     let fake = FakeVault::start().await;
     let vault = fake.vault();
     fake.task.abort();
@@ -192,7 +196,7 @@ async fn a_vault_that_is_not_there_is_said_so() {
 }
 
 #[test]
-fn addresses_that_would_show_the_token_are_refused() {
+fn vault_address_must_be_https_or_loopback() {
     for (text, expected) in [
         ("https://vault.corp:8200", Some((true, "vault.corp", 8200))),
         ("https://vault.corp/", Some((true, "vault.corp", 443))),
