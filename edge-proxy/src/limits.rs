@@ -232,7 +232,7 @@ impl ResourceLimiter {
     /// Returns false if `address` recently sent too many invalid cancel requests.
     #[must_use]
     pub fn accepts_cancel(&self, address: IpAddr, now: Timestamp) -> bool {
-        self.invalid_cancels.lock().get(&address).is_none_or(|rate| rate.has_room(now))
+        self.invalid_cancels.lock().get(&address).is_none_or(|rate| rate.has_token(now))
     }
 
     /// Records a cancel request from `address` that had an unknown process id or a wrong key.

@@ -26,7 +26,7 @@ impl ApproverView {
     /// Returns a refusal if the view is too long to show. It is never truncated, because the
     /// important part may be at the end.
     #[must_use]
-    pub fn refusal(&self) -> Option<DiagnosticMessage> {
+    pub fn too_long_refusal(&self) -> Option<DiagnosticMessage> {
         let (what, bytes) = match (self.statement.len(), self.values.len()) {
             (text, _) if text > SHOWN_TEXT_BYTES_MAX => ("text", text),
             (_, values) if values > SHOWN_TEXT_BYTES_MAX => ("list of bind values", values),
@@ -93,7 +93,7 @@ pub struct ApprovalSubmission {
     pub binding: GrantBinding,
     /// The SQL that would be forwarded, with masks applied. Row estimates use this and never the
     /// client's SQL (E3). Empty for a change that runs later.
-    pub sent: Vec<u8>,
+    pub forwarded_text: Vec<u8>,
     /// The binding's digest.
     pub digest: BindingDigest,
     /// The terms that policy set.
@@ -107,7 +107,7 @@ pub struct ApprovalSubmission {
     /// The names of the objects that it changes, other than through `touched`.
     pub objects: Vec<String>,
     /// The full content shown to approvers.
-    pub shown: ApproverView,
+    pub approver_view: ApproverView,
     /// The epoch under which the request is made.
     pub epoch: Epoch,
     /// The purpose of the request.
@@ -154,5 +154,5 @@ pub struct ChangeSubmission {
     /// The other objects that they change.
     pub objects: Vec<String>,
     /// The full content shown to approvers.
-    pub shown: ApproverView,
+    pub approver_view: ApproverView,
 }

@@ -83,7 +83,7 @@ impl StatementDecision {
     }
 
     /// Returns the decision to record if `rule` overrides that of policy: a template allows, and a budget denies.
-    pub(crate) fn overridden(&self, rule: &str, verdict: Verdict) -> Option<Self> {
+    pub(crate) fn overridden_by(&self, rule: &str, verdict: Verdict) -> Option<Self> {
         let mut policy = Decision { verdict, ..Decision::clone(&self.policy) };
         policy.rules.push(rule.parse().ok()?);
         let profile =

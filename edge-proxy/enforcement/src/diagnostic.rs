@@ -47,7 +47,7 @@ impl DiagnosticMessage {
 
     /// Adds the rules and the epoch of a decision, and its approval request.
     #[must_use]
-    pub fn about(self, decision: &StatementDecision, request: Option<&ApprovalId>) -> Self {
+    pub fn with_decision(self, decision: &StatementDecision, request: Option<&ApprovalId>) -> Self {
         Self { detail: decision.detail(request), ..self }
     }
 }

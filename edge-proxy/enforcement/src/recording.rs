@@ -25,9 +25,9 @@ pub struct JournalFull;
 pub trait Journal {
     /// Writes an intent and returns its sequence number. First writes the facts that it references,
     /// unless they are already written.
-    fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull>;
+    fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull>;
     /// Writes an outcome. This cannot fail, because every intent reserves space for its outcome.
-    fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>);
+    fn write_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>);
 }
 
 /// The bind values of one execution, in an engine's wire format.
@@ -143,7 +143,7 @@ pub struct StatementRecorder {
     encoded: EncodedSession,
     statement_count: u64,
     /// The sequence number up to which the journal is durable.
-    durable: u64,
+    durable_seq: u64,
     id: StatementIdBuffer,
     /// The encoded bind values. The buffer is reused for every record.
     values: Vec<u8>,
@@ -157,7 +157,7 @@ impl StatementRecorder {
             encoded: EncodedSession::from(&profile),
             profile: Box::new(profile),
             statement_count: 0,
-            durable: 0,
+            durable_seq: 0,
             id,
             values: Vec::new(),
         }
@@ -178,12 +178,12 @@ impl StatementRecorder {
     /// Returns true if the record `seq` is known to be durable.
     #[must_use]
     pub fn is_durable(&self, seq: u64) -> bool {
-        seq <= self.durable
+        seq <= self.durable_seq
     }
 
     /// Reports that the journal is durable up to `seq`.
     pub fn on_durable(&mut self, seq: u64) {
-        self.durable = self.durable.max(seq);
+        self.durable_seq = self.durable_seq.max(seq);
     }
 
     /// Makes later records name `role` as their database role, or the session's own if it is `None`.
@@ -246,7 +246,7 @@ impl StatementRecorder {
             binds,
             inputs: decision.inputs.as_deref(),
         };
-        journal.intent(now, &intent)
+        journal.write_intent(now, &intent)
     }
 
     #[inline]
@@ -261,7 +261,7 @@ impl StatementRecorder {
         if run.recorded {
             let (statement, duration_us) =
                 (self.id.format(run.number), elapsed_us(run.started, now));
-            journal.outcome(
+            journal.write_outcome(
                 now,
                 &OutcomeRef {
                     statement,
@@ -293,7 +293,7 @@ impl StatementRecorder {
             cancelled: rows.is_none(),
             command_tag: "ROLLBACK",
         };
-        journal.outcome(now, &outcome);
+        journal.write_outcome(now, &outcome);
     }
 }
 

@@ -31,9 +31,9 @@ pub enum SessionState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActivitySnapshot {
     /// The session's state.
-    pub doing: SessionState,
+    pub state: SessionState,
     /// The number of statements decided in the session.
-    pub statements: u64,
+    pub statement_count: u64,
     /// The start of the running or waiting SQL, as recorded and without bind values. Empty if there
     /// is no such statement or its SQL is redacted.
     pub text: String,
@@ -48,7 +48,7 @@ pub struct StopRequest {
     /// The process id that the session's client was given.
     pub process_id: i32,
     /// True to terminate the session, and false to cancel only its statement.
-    pub ends: bool,
+    pub terminates: bool,
 }
 
 /// A request to cancel a session's statement. The key alone authorizes it.

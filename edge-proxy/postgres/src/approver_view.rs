@@ -111,18 +111,24 @@ mod tests {
     #[test]
     fn what_cannot_be_shown_whole_is_refused() {
         let just = vec![b' '; SHOWN_TEXT_BYTES_MAX];
-        assert_eq!(approver_view(&just, &[], BindParameters::default(), false).refusal(), None);
+        assert_eq!(
+            approver_view(&just, &[], BindParameters::default(), false).too_long_refusal(),
+            None
+        );
         let over = [just.as_slice(), b"x"].concat();
-        let refused =
-            approver_view(&over, &[], BindParameters::default(), false).refusal().expect("refused");
+        let refused = approver_view(&over, &[], BindParameters::default(), false)
+            .too_long_refusal()
+            .expect("refused");
         assert!(refused.message.contains("65537 bytes"), "{}", refused.message);
         assert!(
             approver_view(b"EXECUTE p", &[&just], BindParameters::default(), false)
-                .refusal()
+                .too_long_refusal()
                 .is_some()
         );
         assert!(
-            approver_view(b"DELETE", &[], bound(&bind(false, &[&just])), false).refusal().is_some()
+            approver_view(b"DELETE", &[], bound(&bind(false, &[&just])), false)
+                .too_long_refusal()
+                .is_some()
         );
     }
 }

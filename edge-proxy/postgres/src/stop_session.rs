@@ -28,11 +28,11 @@ pub(crate) fn read(text: &str) -> Option<StopRequest> {
         _ => return None,
     };
     let process_id = number.trim().parse().ok().filter(|id| *id >= FIRST_PROCESS_ID)?;
-    Some(StopRequest { process_id, ends })
+    Some(StopRequest { process_id, terminates: ends })
 }
 
 fn function(stop: StopRequest) -> &'static str {
-    if stop.ends { "pg_terminate_backend" } else { "pg_cancel_backend" }
+    if stop.terminates { "pg_terminate_backend" } else { "pg_cancel_backend" }
 }
 
 /// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn only_the_call_alone_is_one() {
-        let stop = |process_id, ends| Some(StopRequest { process_id, ends });
+        let stop = |process_id, ends| Some(StopRequest { process_id, terminates: ends });
         for (text, expected) in [
             ("SELECT pg_cancel_backend(7000000)", stop(7_000_000, false)),
             ("select\n pg_catalog.pg_terminate_backend( 7000000 );\n", stop(7_000_000, true)),

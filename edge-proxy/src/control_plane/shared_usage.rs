@@ -71,7 +71,7 @@ impl SharedUsage {
         let now = (self.clock)();
         let mut known = self.sync_state.lock();
         if known.table.add(report, now) {
-            self.ledger.set_elsewhere(known.table.elsewhere(&self.process), now);
+            self.ledger.set_remote_usage(known.table.elsewhere(&self.process), now);
         }
     }
 
@@ -79,7 +79,7 @@ impl SharedUsage {
     /// Returns `None` if there are none.
     pub(crate) fn save_and_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
-        let counts = self.ledger.counted(now).into_iter().flat_map(|(principal, of, steps)| {
+        let counts = self.ledger.local_usage(now).into_iter().flat_map(|(principal, of, steps)| {
             let wire = |step| wire_count(&self.process, &principal, &of, step);
             steps.into_iter().map(wire).collect::<Vec<_>>()
         });
@@ -126,7 +126,7 @@ mod tests {
         };
         let told = |ledger: &UsageLedger| {
             let account = ledger.account(&who, NOW);
-            (account.bits(NOW), account.of_budget(&budget, NOW).rows)
+            (account.leaked_bits(NOW), account.budget_usage(&budget, NOW).rows)
         };
         let (shared, ledger) = open(dir.path(), "one");
         assert_eq!(shared.save_and_report(), None);

@@ -190,7 +190,7 @@ impl Gateway for EdgeGateway {
 
     fn usage(&self, caller: &Caller) -> DelegationUsage {
         let (ledger, now) = (self.acceptor.login.databases.ledger(), self.now());
-        ledger.account(&caller.agent, now).of_delegation(&caller.delegation.id, now)
+        ledger.account(&caller.agent, now).delegation_usage(&caller.delegation.id, now)
     }
 
     fn databases(&self, caller: &Caller) -> Vec<String> {

@@ -88,7 +88,7 @@ fn to_live_session(
         ..v1::LiveSession::default()
     };
     let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
-    let ActivitySnapshot { doing, statements, text } = activity;
+    let ActivitySnapshot { state: doing, statement_count: statements, text } = activity;
     let (state, since, request) = match doing {
         SessionState::Idle => (v1::SessionState::Idle, None, None),
         SessionState::InTransaction => (v1::SessionState::InTransaction, None, None),
@@ -134,7 +134,8 @@ mod tests {
     fn report_activity(event: Option<SessionEvent>, doing: SessionState, text: &str) {
         let Some(SessionEvent::Describe(tell)) = event else { panic!("{event:?}") };
         let session: SessionId = text.parse().expect("an id");
-        let activity = ActivitySnapshot { doing, statements: 3, text: format!("text of {text}") };
+        let activity =
+            ActivitySnapshot { state: doing, statement_count: 3, text: format!("text of {text}") };
         tell.send(ActivityReport { session, activity, held_since: Some(Timestamp(8)) })
             .expect("awaited");
     }

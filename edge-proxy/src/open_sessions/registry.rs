@@ -230,7 +230,7 @@ impl SessionRegistry {
         else {
             return false;
         };
-        if stop.ends {
+        if stop.terminates {
             let (by, reason) = (principal.to_string(), "pg_terminate_backend".to_owned());
             let next_step = "connect again";
             let killed = TerminationNotice { by, reason, event: None, next_step };
@@ -500,7 +500,7 @@ mod tests {
         let mut stops = |who: &str, process_id, ends| {
             let who: PrincipalId = who.parse().expect("an id");
             (
-                sessions.stop_own_session(&who, StopRequest { process_id, ends }, NOW),
+                sessions.stop_own_session(&who, StopRequest { process_id, terminates: ends }, NOW),
                 incoming.try_recv(),
             )
         };

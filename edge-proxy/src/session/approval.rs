@@ -41,7 +41,7 @@ impl SessionTask {
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login();
         let (path, principal) = (ask.binding.search_path.clone(), ask.binding.principal.clone());
-        let text = String::from_utf8_lossy(&ask.sent).into_owned();
+        let text = String::from_utf8_lossy(&ask.forwarded_text).into_owned();
         let bind = ask.binding.bind.clone();
         let runs_now = ask.purpose == ApprovalPurpose::Waits;
         let rows = async move {

@@ -130,7 +130,7 @@ mod tests {
             binds: BindValuesRef::None,
             inputs: Some(inputs),
         };
-        journal.intent(Timestamp(at), &intent).expect("room");
+        journal.write_intent(Timestamp(at), &intent).expect("room");
     }
 
     /// Returns a summary of each facts record and intent record in the spool.

@@ -326,7 +326,7 @@ impl JournalState {
 }
 
 impl Journal for SpoolJournal {
-    fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+    fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         self.common.write_gap_record(at);
         let reserve = self.common.reserve_bytes();
         let counts = SpoolQuotas::are_enforced(&self.common.spool);
@@ -352,7 +352,7 @@ impl Journal for SpoolJournal {
         }
     }
 
-    fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
+    fn write_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.statement_metrics.statement.observe_us(outcome.duration_us);
         if let Some(trace) = &mut self.trace {
             trace.record_outcome(at, outcome);

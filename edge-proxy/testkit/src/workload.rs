@@ -34,7 +34,7 @@ impl Encoding {
 }
 
 impl Journal for Encoding {
-    fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+    fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         let header = self.header(at);
         if self.seal.is_none() {
             self.seal = SaltedDigest::for_intent(intent, [7; 16]);
@@ -43,7 +43,7 @@ impl Journal for Encoding {
         Ok(self.seq)
     }
 
-    fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
+    fn write_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
         let header = self.header(at);
         encode_outcome(header, outcome, &mut self.bytes);
     }

@@ -12,7 +12,7 @@ use crate::admission::engine::{AdmissionEvent, AdmissionKind, Engine, EngineCont
 use crate::admission::permit::{Permit, UsedGrant};
 use crate::decision::{EngineDecision, StatementDecision};
 use crate::diagnostic::DiagnosticMessage;
-use crate::metering::cutoff::exhausted_budget;
+use crate::metering::cutoff::check_budgets;
 use crate::recording::{IntentParts, RunningStatement};
 use crate::usage::Budgets;
 
@@ -78,7 +78,7 @@ pub fn abandon<E: Engine>(engine: &mut E, reason: &'static str) -> Option<Diagno
                 values: None::<E::Values>,
                 is_masked: held.decision.is_masked(),
             };
-            let error = messages::approval_ended(&held.decision, approval, reason);
+            let error = messages::approval_ended_error(&held.decision, approval, reason);
             if cx
                 .enforcer
                 .recorder
@@ -124,7 +124,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let (number, decision) = (self.next_number(), self.decision);
         let exhausted = self.engine.check_leak_budget(decision).or_else(|| {
             let cx = self.engine.context();
-            exhausted_budget(decision, cx.budgets, cx.now)
+            check_budgets(decision, cx.budgets, cx.now)
         });
         match (&decision.policy.verdict, exhausted) {
             (Verdict::Deny(denial), _) => self.deny(number, denial),
@@ -192,14 +192,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
         };
         // A refusal without a next step imitates the server's own error, so it names no rule.
-        let error = if error.hint.is_empty() { error } else { error.about(self.decision, None) };
+        let error =
+            if error.hint.is_empty() { error } else { error.with_decision(self.decision, None) };
         self.refuse(number, None, error)
     }
 
     #[cold]
     fn deny_by_budget(&mut self, number: u64, error: DiagnosticMessage) -> Outcome<E> {
         let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
-        let denied = self.decision.overridden(EXHAUSTED_RULE, Verdict::Deny(denial));
+        let denied = self.decision.overridden_by(EXHAUSTED_RULE, Verdict::Deny(denial));
         AdmissionOutcome::Refuse(self.record_refusal(
             number,
             denied.as_ref().unwrap_or(self.decision),
@@ -246,5 +247,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 /// Refuses a statement whose intent did not fit in the spool. It gets no outcome record, because no
 /// space was reserved for one.
 fn refuse_unrecorded<D>(run: RunningStatement<D>) -> RunningStatement<D> {
-    RunningStatement { refusal: Some(Box::new(messages::spool_full())), recorded: false, ..run }
+    RunningStatement {
+        refusal: Some(Box::new(messages::spool_full_error())),
+        recorded: false,
+        ..run
+    }
 }

@@ -71,8 +71,10 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
-        let output =
-            (self.usage.rows_of_cut(run.number).unwrap_or(run.rows), self.usage.take_bytes());
+        let output = (
+            self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows),
+            self.usage.take_bytes(),
+        );
         self.recorder.write_outcome(run, output, cancelled, journal, now);
         if self.usage.counting {
             self.usage.charge(budgets, now);

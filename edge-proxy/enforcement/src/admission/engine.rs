@@ -148,9 +148,9 @@ pub struct HoldPlan {
     /// The kind of approval.
     pub purpose: ApprovalPurpose,
     /// The content shown to approvers.
-    pub shown: ApproverView,
+    pub approver_view: ApproverView,
     /// The time for which the statement can wait, if that differs from policy's.
-    pub expires: Option<DurationMs>,
+    pub expires_after: Option<DurationMs>,
 }
 
 /// The grounds on which a statement is admitted.

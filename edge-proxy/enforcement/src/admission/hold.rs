@@ -6,7 +6,7 @@ use std::sync::Arc;
 use writ_model::{ApprovalId, BasisDigest, Verdict};
 
 use super::messages;
-use crate::admission::messages::{CHANGED, approval_ended};
+use crate::admission::messages::{CHANGED, approval_ended_error};
 use crate::approval::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate};
 use crate::decision::{DecisionVersion, EngineDecision, StatementDecision};
 use crate::diagnostic::DiagnosticMessage;
@@ -74,7 +74,7 @@ pub struct HeldStatement<D> {
     pub(super) kind: HoldKind,
     pub(super) stage: HoldStage,
     /// The number of earlier requests for this statement that became void.
-    pub(super) repeats: u32,
+    pub(super) voided_requests: u32,
     /// The basis on which approval was requested.
     pub(super) basis: BasisDigest,
     /// The version at which the basis was last verified.
@@ -82,7 +82,7 @@ pub struct HeldStatement<D> {
     /// The state of [`crate::Engine::recheck`].
     pub recheck: RecheckState,
     /// The request, while it waits for its dry run.
-    pub(super) unsent: Option<Box<ApprovalSubmission>>,
+    pub(super) unsent_request: Option<Box<ApprovalSubmission>>,
     /// The limit that an approval puts on the statement.
     pub(super) limit: Option<RowLimit>,
 }
@@ -103,11 +103,11 @@ impl<D: EngineDecision> HeldStatement<D> {
             decision,
             kind: HoldKind::from(&request.purpose),
             stage: HoldStage::Asked,
-            repeats: 0,
+            voided_requests: 0,
             basis: request.binding.basis,
             version,
             recheck: RecheckState::Open,
-            unsent: None,
+            unsent_request: None,
             limit,
         }
     }
@@ -193,10 +193,12 @@ impl<D: EngineDecision> HeldStatement<D> {
     /// Returns the error for the client if the statement does not run.
     pub(super) fn final_error(&self, decision: &StatementDecision) -> DiagnosticMessage {
         match (&self.stage, &self.id, self.kind) {
-            (HoldStage::Ended(reason), id, _) => approval_ended(decision, id.as_ref(), reason),
-            (_, Some(id), HoldKind::Change) => messages::change_requested(decision, id),
-            (_, Some(id), _) => messages::run_later(decision, id),
-            (_, None, _) => approval_ended(decision, None, CHANGED),
+            (HoldStage::Ended(reason), id, _) => {
+                approval_ended_error(decision, id.as_ref(), reason)
+            }
+            (_, Some(id), HoldKind::Change) => messages::change_requested_error(decision, id),
+            (_, Some(id), _) => messages::run_later_error(decision, id),
+            (_, None, _) => approval_ended_error(decision, None, CHANGED),
         }
     }
 }

@@ -26,10 +26,10 @@ pub(super) fn waiting_notice(
     };
     let hint = format!("to {command}: writ approvals {command} {id}; to give up: cancel (Ctrl-C)");
     DiagnosticMessage::notice(format!("waiting for {what}, for {seconds} s: {reason}"), hint)
-        .about(decision, Some(id))
+        .with_decision(decision, Some(id))
 }
 
-pub(super) fn approval_ended(
+pub(super) fn approval_ended_error(
     decision: &StatementDecision,
     id: Option<&ApprovalId>,
     reason: &str,
@@ -49,7 +49,7 @@ pub(super) fn approval_ended(
 }
 
 /// Returns the error for a statement that needs approval but could not be held.
-pub(super) fn run_later(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+pub(super) fn run_later_error(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
@@ -63,7 +63,10 @@ pub(super) fn run_later(decision: &StatementDecision, id: &ApprovalId) -> Diagno
 }
 
 /// Returns the response to a pre-approval request.
-pub(super) fn change_requested(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+pub(super) fn change_requested_error(
+    decision: &StatementDecision,
+    id: &ApprovalId,
+) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         format!("approval {id} was requested; nothing has run yet"),
@@ -75,7 +78,7 @@ pub(super) fn change_requested(decision: &StatementDecision, id: &ApprovalId) ->
 
 /// Returns the error for an approved statement that cannot be forwarded. Its grant is already
 /// consumed.
-pub(super) fn not_run(
+pub(super) fn not_run_error(
     decision: &StatementDecision,
     id: Option<&ApprovalId>,
     reason: &str,
@@ -89,7 +92,7 @@ pub(super) fn not_run(
     message
 }
 
-pub(super) fn spool_full() -> DiagnosticMessage {
+pub(super) fn spool_full_error() -> DiagnosticMessage {
     DiagnosticMessage::error(
         sqlstate::UNAVAILABLE,
         "the statement cannot be recorded: the edge's audit spool is full, or your quota of it is used up",

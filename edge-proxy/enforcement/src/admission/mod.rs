@@ -97,7 +97,7 @@ impl<D: EngineDecision> Admission<D> {
 
     /// Returns the statement that waits for its record, with the record's sequence number.
     #[must_use]
-    pub fn recorded(&self) -> Option<(u64, &RunningStatement<D>)> {
+    pub fn awaiting_durable(&self) -> Option<(u64, &RunningStatement<D>)> {
         let PendingAdmission::Recorded { seq, run } = self.pending.as_ref()? else { return None };
         Some((*seq, run))
     }

@@ -34,7 +34,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             HoldCheck::Refuse(error) => return self.refuse(number, None, error),
             HoldCheck::DropsNoData => {
                 if self.engine.context().enforcer.admission.deployment.is_some()
-                    && let Some(allowed) = decision.overridden(APPROVED_RULE, Verdict::Allow)
+                    && let Some(allowed) = decision.overridden_by(APPROVED_RULE, Verdict::Allow)
                 {
                     return self.record(number, &allowed, None, AdmissionKind::Covered);
                 }
@@ -42,15 +42,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             HoldCheck::Hold => {}
         }
         let plan = self.engine.plan_hold(decision, true);
-        if let Some(mut error) = plan.shown.refusal() {
+        if let Some(mut error) = plan.approver_view.too_long_refusal() {
             error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
-            return self.refuse(number, None, error.about(decision, None));
+            return self.refuse(number, None, error.with_decision(decision, None));
         }
-        self.request(number, terms, plan, 0, None)
+        self.request_approval(number, terms, plan, 0, None)
     }
 
     /// Holds the statement, and requests its approval as soon as its dry run is over. `measured` replaces the dry run.
-    fn request(
+    fn request_approval(
         &mut self,
         number: u64,
         terms: &HoldTerms,
@@ -62,17 +62,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let content = ChangeSubmission {
             purpose: plan.purpose,
             impact: None,
-            terms: HoldTerms { expires: plan.expires.unwrap_or(terms.expires), ..terms.clone() },
+            terms: HoldTerms {
+                expires: plan.expires_after.unwrap_or(terms.expires),
+                ..terms.clone()
+            },
             rules: decision.policy.rules.iter().map(ToString::to_string).collect(),
             kinds: decision.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
             touched: decision.touched.to_vec(),
             objects: decision.facts.changed_objects().collect(),
-            shown: plan.shown,
+            approver_view: plan.approver_view,
         };
-        let request = self.submission(number, content, decision.forwarded_text());
+        let request = self.build_submission(number, content, decision.forwarded_text());
         let mut held =
             HeldStatement::new(&request, Arc::clone(decision), self.engine.context().version);
-        (held.repeats, held.unsent) = (repeats, Some(request));
+        (held.voided_requests, held.unsent_request) = (repeats, Some(request));
         self.send_when_measured(&mut held, measured);
         self.keep_waiting(Box::new(held))
     }
@@ -88,7 +91,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return AdmissionOutcome::Wait;
         };
         let (number, plan) = (self.next_number(), self.engine.plan_hold(self.decision, may_reuse));
-        self.request(number, terms, plan, repeats, measured)
+        self.request_approval(number, terms, plan, repeats, measured)
     }
 
     /// Requests the approval of a change or a template that the statement only submits.
@@ -98,26 +101,34 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         change: ChangeSubmission,
         recorded: Arc<E::Decision>,
     ) -> Outcome<E> {
-        let request = self.submission(number, change, &[]);
+        let request = self.build_submission(number, change, &[]);
         let held = HeldStatement::new(&request, recorded, self.engine.context().version);
         self.engine.emit(AdmissionEvent::RequestApproval(request));
         self.keep_waiting(Box::new(HeldStatement { kind: HoldKind::Change, ..held }))
     }
 
-    fn submission(
+    fn build_submission(
         &mut self,
         number: u64,
         content: ChangeSubmission,
         sent: &[u8],
     ) -> Box<ApprovalSubmission> {
-        let ChangeSubmission { purpose, terms, rules, kinds, touched, objects, shown, impact } =
-            content;
-        let binding = self.binding(self.engine.basis(self.decision));
+        let ChangeSubmission {
+            purpose,
+            terms,
+            rules,
+            kinds,
+            touched,
+            objects,
+            approver_view: shown,
+            impact,
+        } = content;
+        let binding = self.grant_binding(self.engine.basis(self.decision));
         Box::new(ApprovalSubmission {
             number,
             statement_id: self.engine.context().enforcer.recorder.statement_id(number),
             digest: binding.digest(),
-            sent: sent.to_vec(),
+            forwarded_text: sent.to_vec(),
             epoch: self.decision.policy.epoch,
             binding,
             terms,
@@ -125,13 +136,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             kinds,
             touched,
             objects,
-            shown,
+            approver_view: shown,
             purpose,
             impact,
         })
     }
 
-    fn binding(&mut self, basis: BasisDigest) -> GrantBinding {
+    fn grant_binding(&mut self, basis: BasisDigest) -> GrantBinding {
         let cx = self.engine.context();
         let profile = cx.enforcer.recorder.profile();
         GrantBinding {
@@ -153,14 +164,14 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
     fn send_when_measured(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
-        let Some(mut request) = held.unsent.take() else { return };
+        let Some(mut request) = held.unsent_request.take() else { return };
         if held.kind != HoldKind::Approved {
             let (mut dry_run, mut limit) = (None, None);
             let digest = request.binding.digest_without_session();
             if request.terms.dry_run {
                 dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
                 if dry_run.is_none() {
-                    held.unsent = Some(request);
+                    held.unsent_request = Some(request);
                     return;
                 }
             }
@@ -171,7 +182,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     tables.raise_to(counts);
                 }
                 let margin = request.terms.row_margin.unwrap_or_default();
-                limit = Some(margin.limit_for(tables, &own_changes(&self.decision.facts, tables)));
+                limit =
+                    Some(margin.limit_for(tables, &mark_own_changes(&self.decision.facts, tables)));
                 held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
             approved.forget_excess();
@@ -192,7 +204,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             // No pre-approved change or template covers the statement, so it needs its own approval.
             if let (Some(template), HoldStage::Ended(reason)) = (held.template(), &held.stage) {
                 let text = format!("template {} does not apply: {reason}", template.terms.name);
-                self.notify(DiagnosticMessage::notice(text, "").about(&held.decision, None));
+                self.notify(
+                    DiagnosticMessage::notice(text, "").with_decision(&held.decision, None),
+                );
             }
             return self.request_again(false, 0, None);
         }
@@ -219,7 +233,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     return self.refuse(
                         held.number,
                         held.id(),
-                        messages::not_run(decision, held.id(), &reason),
+                        messages::not_run_error(decision, held.id(), &reason),
                     );
                 }
             },
@@ -250,17 +264,17 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // Do not wait for a new approval while holding locks that block other sessions.
         let can_repeat = matches!(self.decision.policy.verdict, Verdict::Hold(_))
             && held.recheck == RecheckState::Open
-            && held.repeats < REPEATS_MAX;
-        can_repeat.then(|| self.request_again(true, held.repeats + 1, None))
+            && held.voided_requests < REPEATS_MAX;
+        can_repeat.then(|| self.request_again(true, held.voided_requests + 1, None))
     }
 
     /// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval instead and returns the
     /// outcome of that.
     fn use_grant(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
-        let (id, binding) = (held.id.clone()?, self.binding(held.basis));
+        let (id, binding) = (held.id.clone()?, self.grant_binding(held.basis));
         // This check only spares the client an error. The run itself is checked before it commits.
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
-            && held.repeats < REPEATS_MAX
+            && held.voided_requests < REPEATS_MAX
         {
             let result =
                 self.engine.dry_run(self.decision, binding.digest_without_session(), true)?;
@@ -269,9 +283,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
                 self.notify(
                     DiagnosticMessage::notice(format!("{EFFECT_GREW}; asking again"), hint)
-                        .about(self.decision, Some(&id)),
+                        .with_decision(self.decision, Some(&id)),
                 );
-                return Some(self.request_again(false, held.repeats + 1, Some(result)));
+                return Some(self.request_again(false, held.voided_requests + 1, Some(result)));
             }
         }
         let (number, epoch) = (held.number, held.decision.policy.epoch);
@@ -284,7 +298,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     fn record_approved(&mut self, held: &Held<E>) -> Outcome<E> {
         let decision = self.decision;
         let rule = held.template().map(|it| format!("{RULE_PREFIX}{}", it.terms.name));
-        let allowed = rule.and_then(|rule| decision.overridden(&rule, Verdict::Allow));
+        let allowed = rule.and_then(|rule| decision.overridden_by(&rule, Verdict::Allow));
         let outcome = self.record(
             held.number,
             allowed.as_ref().unwrap_or(decision),
@@ -307,7 +321,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 }
 
 /// Marks the changes that a statement makes to its own tables, if its dry run changed nothing.
-fn own_changes(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
+fn mark_own_changes(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
     let has = |kind| u64::from(facts.kinds.contains(&kind));
     let changes = RowChanges {
         inserted: has(StatementKind::Insert),

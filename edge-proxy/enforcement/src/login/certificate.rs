@@ -37,7 +37,7 @@ pub enum CertificateNameError {
 impl CertificateSubjectNames {
     /// Returns true if a URI names a principal. Common names are then ignored.
     #[must_use]
-    pub fn has_id(&self) -> bool {
+    pub fn has_principal_uri(&self) -> bool {
         self.uris.iter().any(|uri| uri.starts_with(URI_PREFIX))
     }
 
@@ -56,14 +56,14 @@ impl CertificateSubjectNames {
             (Some(_), Some(_)) => Err(CertificateNameError::Several),
             _ => match (rule, self.common_names.as_slice()) {
                 (CertificateNames::Uri, _) | (_, []) => Err(CertificateNameError::Nobody),
-                (CertificateNames::UriOrCommonName, [name]) => by_name(name, config),
+                (CertificateNames::UriOrCommonName, [name]) => principal_by_name(name, config),
                 (CertificateNames::UriOrCommonName, _) => Err(CertificateNameError::Several),
             },
         }
     }
 }
 
-fn by_name(name: &str, config: &EdgeConfig) -> Result<PrincipalId, CertificateNameError> {
+fn principal_by_name(name: &str, config: &EdgeConfig) -> Result<PrincipalId, CertificateNameError> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
@@ -99,15 +99,15 @@ mod tests {
         EdgeConfig { principals: principals.into(), ..EdgeConfig::default() }
     }
 
-    fn named(uris: &[&str], common_names: &[&str]) -> CertificateSubjectNames {
+    fn subject_names(uris: &[&str], common_names: &[&str]) -> CertificateSubjectNames {
         let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
         CertificateSubjectNames { uris: owned(uris), common_names: owned(common_names) }
     }
 
     #[test]
-    fn a_uri_names_its_principal_whatever_the_subject_says() {
+    fn principal_uri_takes_precedence_over_the_common_name() {
         for rule in [CertificateNames::Uri, CertificateNames::UriOrCommonName] {
-            let who = |uris: &[&str]| named(uris, &["dana"]).principal(rule, &config());
+            let who = |uris: &[&str]| subject_names(uris, &["dana"]).principal(rule, &config());
             let batch = "service:batch".parse().expect("an id");
             assert_eq!(who(&["https://x", "writ://principal/service:batch"]), Ok(batch));
             let two = ["writ://principal/service:batch", "writ://principal/user:dana"];
@@ -121,9 +121,11 @@ mod tests {
     }
 
     #[test]
-    fn a_common_name_counts_where_the_environment_says_so() {
+    fn common_name_identifies_a_principal_only_if_enabled_and_unambiguous() {
         let who = |rule, names: &[&str]| {
-            named(&["writ://edge/e1"], names).principal(rule, &config()).map(|id| id.to_string())
+            subject_names(&["writ://edge/e1"], names)
+                .principal(rule, &config())
+                .map(|id| id.to_string())
         };
         let (uri, both) = (CertificateNames::Uri, CertificateNames::UriOrCommonName);
         assert_eq!(who(uri, &["dana"]), Err(CertificateNameError::Nobody));

@@ -52,10 +52,12 @@ impl CutoffReason {
                 format!("the statement returns more than {max} bytes, the limit set by policy"),
                 "ask for fewer rows or columns",
             ),
-            Self::Budget(unit, budget) => return used_up(unit, budget.as_ref(), decision),
+            Self::Budget(unit, budget) => {
+                return budget_exhausted_error(unit, budget.as_ref(), decision);
+            }
             Self::ChangedOfDelegation => {
                 let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
-                return delegation_limit(what.to_owned(), decision);
+                return delegation_limit_error(what.to_owned(), decision);
             }
             Self::Affected { max, along, asks_next } => (
                 match along {
@@ -77,18 +79,22 @@ impl CutoffReason {
                 "nothing was changed; execute it without a limit on rows",
             ),
         };
-        limit_reached(what, next, decision)
+        limit_reached_error(what, next, decision)
     }
 }
 
-fn limit_reached(what: String, next: &str, decision: &StatementDecision) -> DiagnosticMessage {
+fn limit_reached_error(
+    what: String,
+    next: &str,
+    decision: &StatementDecision,
+) -> DiagnosticMessage {
     let hint = format!("{next}, or ask a policy author about the named rules");
     let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
     message.detail = decision.detail(None);
     message
 }
 
-fn delegation_limit(what: String, decision: &StatementDecision) -> DiagnosticMessage {
+fn delegation_limit_error(what: String, decision: &StatementDecision) -> DiagnosticMessage {
     let hint = "ask the person you act for to start a delegation with a larger budget";
     let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
     message.detail = format!("rule=delegation.budget epoch={}", decision.policy.epoch);
@@ -96,28 +102,32 @@ fn delegation_limit(what: String, decision: &StatementDecision) -> DiagnosticMes
 }
 
 /// Returns the error for an exhausted budget of a delegation.
-fn delegation_used_up(unit: &str, decision: &StatementDecision) -> DiagnosticMessage {
-    delegation_limit(format!("the delegation's budget of {unit} is used up"), decision)
+fn delegation_budget_error(unit: &str, decision: &StatementDecision) -> DiagnosticMessage {
+    delegation_limit_error(format!("the delegation's budget of {unit} is used up"), decision)
 }
 
 /// Returns the error for an exhausted budget. It names the rule that set the budget.
-fn used_up(unit: &str, budget: Option<&Budget>, decision: &StatementDecision) -> DiagnosticMessage {
+fn budget_exhausted_error(
+    unit: &str,
+    budget: Option<&Budget>,
+    decision: &StatementDecision,
+) -> DiagnosticMessage {
     let Some(budget) = budget else {
-        return limit_reached(
+        return limit_reached_error(
             format!("a budget of {unit} is used up"),
             "try again later",
             decision,
         );
     };
     let (span, next) = match budget.span {
-        BudgetWindow::Delegation => return delegation_used_up(unit, decision),
+        BudgetWindow::Delegation => return delegation_budget_error(unit, decision),
         BudgetWindow::Hour => {
             ("an hour", "wait for the budget to refill every five minutes over the next hour")
         }
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
     let what = format!("this principal's budget of {unit} for {span} is used up");
-    let mut message = limit_reached(what, next, decision);
+    let mut message = limit_reached_error(what, next, decision);
     message.detail = format!("rule={} epoch={}", budget.rule, decision.policy.epoch);
     message
 }
@@ -126,7 +136,7 @@ fn used_up(unit: &str, budget: Option<&Budget>, decision: &StatementDecision) ->
 /// because its errors could leak data too. Statements that change rows are exempt from
 /// the budgets of rows and bytes.
 #[inline]
-pub(crate) fn exhausted_budget(
+pub(crate) fn check_budgets(
     decision: &StatementDecision,
     accounts: &impl Budgets,
     now: Timestamp,
@@ -136,7 +146,7 @@ pub(crate) fn exhausted_budget(
         return None;
     }
     if let Some(what) = accounts.exhausted_unit(&decision.facts, now) {
-        return Some(delegation_used_up(what, decision));
+        return Some(delegation_budget_error(what, decision));
     }
     if !returns_rows(&decision.facts) || changes_rows(&decision.facts) {
         return None;
@@ -144,7 +154,7 @@ pub(crate) fn exhausted_budget(
     let RemainingBudgets { rows, bytes } = accounts.remaining(budgets, now);
     let spent = |rest: Option<BudgetBalance>, what| {
         rest.filter(|rest| rest.left == 0)
-            .map(|rest| used_up(what, budgets.get(rest.position), decision))
+            .map(|rest| budget_exhausted_error(what, budgets.get(rest.position), decision))
     };
     spent(rows, "rows").or_else(|| spent(bytes, "bytes"))
 }

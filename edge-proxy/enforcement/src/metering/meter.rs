@@ -28,8 +28,8 @@ pub struct StatementMeter<S> {
     pub(super) rows_left: Option<u64>,
     pub(super) bytes_left: Option<u64>,
     /// The budget balances as of the last check.
-    pub(super) left: RemainingBudgets,
-    pub(super) affected: u64,
+    pub(super) balances: RemainingBudgets,
+    pub(super) rows_affected: u64,
     /// The cursors whose counts carry over to the next fetch.
     pub(super) cursors: Vec<Box<[u8]>>,
     pub(super) rows: u64,
@@ -54,10 +54,10 @@ impl<S> StatementMeter<S> {
         if self.bytes_left.is_some_and(|max| sum > max) {
             return Some(CutoffReason::Bytes(self.limits.bytes_max.unwrap_or(sum)));
         }
-        if let Some(position) = use_up(&mut self.left.rows, 1) {
+        if let Some(position) = debit_budget(&mut self.balances.rows, 1) {
             return Some(CutoffReason::Budget("rows", self.limits.budgets.get(position).cloned()));
         }
-        if let Some(position) = use_up(&mut self.left.bytes, bytes) {
+        if let Some(position) = debit_budget(&mut self.balances.bytes, bytes) {
             return Some(CutoffReason::Budget("bytes", self.limits.budgets.get(position).cloned()));
         }
         (self.rows, self.bytes) = (rows, sum);
@@ -66,7 +66,7 @@ impl<S> StatementMeter<S> {
 
     /// Counts the rows that a statement has changed, and those that it stored in a new table. `is_partial` means that the
     /// statement is suspended, so that its count is not final. Returns the limit that it exceeds, if any.
-    pub fn on_changed(
+    pub fn on_rows_changed(
         &mut self,
         facts: &StatementFacts,
         (changed, stored): (u64, u64),
@@ -75,22 +75,23 @@ impl<S> StatementMeter<S> {
         now: Timestamp,
     ) -> Option<CutoffReason> {
         let changed = changed.saturating_mul(u64::from(facts.along) + 1);
-        self.affected = self.affected.saturating_add(changed);
+        self.rows_affected = self.rows_affected.saturating_add(changed);
         // An export can report its rows in the same way as an import.
         let charged = stored.saturating_add(if changes_rows(facts) { changed } else { 0 });
         let charge =
             || (!budgets.charge_changed(charged, now)).then_some(CutoffReason::ChangedOfDelegation);
-        self.check_changed(facts, is_partial)
+        self.check_rows_changed(facts, is_partial)
             .or_else(charge)
             .inspect(|_| self.stage = MeterStage::Cut)
     }
 
-    fn check_changed(&self, facts: &StatementFacts, is_partial: bool) -> Option<CutoffReason> {
-        if let Some(check) = self.check.as_ref().filter(|check| check.is_within != Some(true)) {
+    fn check_rows_changed(&self, facts: &StatementFacts, is_partial: bool) -> Option<CutoffReason> {
+        if let Some(check) = self.check.as_ref().filter(|check| check.is_within_limit != Some(true))
+        {
             return Some(CutoffReason::Approved(check.statement.limit.clone()));
         }
         let max = self.limits.rows_affected_max?;
-        if self.affected > max {
+        if self.rows_affected > max {
             return Some(CutoffReason::Affected { max, along: facts.along, asks_next: false });
         }
         (is_partial && changes_rows(facts)).then_some(CutoffReason::Uncounted)
@@ -99,12 +100,12 @@ impl<S> StatementMeter<S> {
     /// Returns the number of rows changed so far, with their possible cascades.
     #[must_use]
     pub fn rows_changed(&self) -> u64 {
-        self.affected
+        self.rows_affected
     }
 }
 
 /// Subtracts `amount` from a budget. Returns the budget's position if the balance is too small.
-fn use_up(rest: &mut Option<BudgetBalance>, amount: u64) -> Option<usize> {
+fn debit_budget(rest: &mut Option<BudgetBalance>, amount: u64) -> Option<usize> {
     let rest = rest.as_mut()?;
     match rest.left.checked_sub(amount) {
         Some(left) => {

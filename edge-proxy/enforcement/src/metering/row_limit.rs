@@ -121,7 +121,7 @@ impl ApprovedLimits {
         let changed =
             after.zip(check.before.take()).map(|(after, before)| after.excess_over(&before));
         let is_within = check.statement.limit.allows(changed.as_ref(), reported);
-        check.is_within = Some(is_within);
+        check.is_within_limit = Some(is_within);
         if !is_within {
             self.exceeded =
                 Some(Box::new((Arc::clone(&check.statement), changed.unwrap_or_default())));
@@ -135,13 +135,13 @@ pub struct RowCheck {
     pub(super) statement: Arc<LimitedStatement>,
     /// The server's counts of changed rows before the statement.
     pub before: Option<RowCounts>,
-    pub(super) is_within: Option<bool>,
+    pub(super) is_within_limit: Option<bool>,
 }
 
 impl RowCheck {
     /// Returns true until [`ApprovedLimits::complete_check`] is called.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.is_within.is_none()
+        self.is_within_limit.is_none()
     }
 }

@@ -19,7 +19,7 @@ struct CursorMeter {
     limits: Limits,
     rows: u64,
     bytes: u64,
-    hold: bool,
+    with_hold: bool,
 }
 
 /// The usage counters of one session.
@@ -40,35 +40,35 @@ pub struct SessionUsage<S> {
     /// The bytes sent to the client.
     pub bytes_to_client: u64,
     /// The part of `bytes_to_client` that is already in earlier statements' records.
-    bytes_mark: u64,
+    bytes_recorded: u64,
 }
 
 impl<S: Default> SessionUsage<S> {
     /// Returns true if a metered statement or a cancel request must finish before anything else is
     /// forwarded.
     #[inline]
-    pub fn runs_alone(&self) -> bool {
+    pub fn must_run_alone(&self) -> bool {
         self.meter.is_some() || self.cancelling
     }
 
     /// Returns true if output must be charged as it is forwarded, because its budget is shared with
     /// other sessions.
     #[inline]
-    pub fn charges_running(&self) -> bool {
+    pub fn must_charge_eagerly(&self) -> bool {
         self.meter.as_ref().is_some_and(|meter| !meter.limits.budgets.is_empty())
     }
 
     /// Returns the bytes sent to the client since the previous statement ended.
     #[inline]
     pub(crate) fn take_bytes(&mut self) -> u64 {
-        let bytes = self.bytes_to_client.saturating_sub(self.bytes_mark);
-        self.bytes_mark = self.bytes_to_client;
+        let bytes = self.bytes_to_client.saturating_sub(self.bytes_recorded);
+        self.bytes_recorded = self.bytes_to_client;
         bytes
     }
 
     /// Returns the number of rows forwarded if statement `number` was ended for exceeding a limit.
     #[inline]
-    pub(crate) fn rows_of_cut(&self, number: u64) -> Option<u64> {
+    pub(crate) fn rows_before_cutoff(&self, number: u64) -> Option<u64> {
         let meter = self.meter.as_ref().filter(|meter| meter.number == number)?;
         (meter.stage != MeterStage::Counting).then_some(meter.rows)
     }
@@ -97,12 +97,12 @@ impl<S: Default> SessionUsage<S> {
         }
         let cursor = self.cursors.entry(name.into()).or_default();
         cursor.limits.tighten(limits);
-        cursor.hold |= hold;
+        cursor.with_hold |= hold;
     }
 
     /// Removes the cursors that a completed statement closed.
     #[inline]
-    pub fn note_cursors(&mut self, facts: &StatementFacts) {
+    pub fn remove_closed_cursors(&mut self, facts: &StatementFacts) {
         if self.cursors.is_empty() || facts.statements > 1 {
             return;
         }
@@ -130,7 +130,7 @@ impl<S: Default> SessionUsage<S> {
     #[inline]
     pub fn drop_cursors(&mut self) {
         if !self.cursors.is_empty() {
-            self.cursors.retain(|_, cursor| cursor.hold);
+            self.cursors.retain(|_, cursor| cursor.with_hold);
         }
     }
 
@@ -154,10 +154,10 @@ impl<S: Default> SessionUsage<S> {
     ) -> bool {
         (limits.counts_rows() && returns_rows(facts))
             || (limits.rows_affected_max.is_some() && changes_rows(facts))
-            || (!self.cursors.is_empty() && self.cursors_of(facts, portal).next().is_some())
+            || (!self.cursors.is_empty() && self.cursors_used_by(facts, portal).next().is_some())
     }
 
-    fn cursors_of<'a>(
+    fn cursors_used_by<'a>(
         &'a self,
         facts: &'a StatementFacts,
         portal: Option<&'a [u8]>,
@@ -183,19 +183,19 @@ impl<S: Default> SessionUsage<S> {
         let check = approved.filter(|_| changes_rows(facts)).map(|it| RowCheck {
             statement: Arc::clone(it),
             before: None,
-            is_within: None,
+            is_within_limit: None,
         });
         if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
-            limits.rows_max = least(limits.rows_max, Some(template.terms.rows_max));
+            limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
             portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));
         }
         let (mut rows_left, mut bytes_left) = (limits.rows_max, limits.bytes_max);
-        let names: Vec<Box<[u8]>> = self.cursors_of(facts, portal).map(Into::into).collect();
+        let names: Vec<Box<[u8]>> = self.cursors_used_by(facts, portal).map(Into::into).collect();
         for cursor in names.iter().filter_map(|name| self.cursors.get(name)) {
             limits.tighten(&cursor.limits);
             let rest = |max: Option<u64>, used: u64| max.map(|max| max.saturating_sub(used));
-            rows_left = least(rows_left, rest(cursor.limits.rows_max, cursor.rows));
-            bytes_left = least(bytes_left, rest(cursor.limits.bytes_max, cursor.bytes));
+            rows_left = tighter_limit(rows_left, rest(cursor.limits.rows_max, cursor.rows));
+            bytes_left = tighter_limit(bytes_left, rest(cursor.limits.bytes_max, cursor.bytes));
         }
         let left = accounts.remaining(&limits.budgets, now);
         self.meter = Some(Box::new(StatementMeter {
@@ -204,8 +204,8 @@ impl<S: Default> SessionUsage<S> {
             limits,
             rows_left,
             bytes_left,
-            left,
-            affected: 0,
+            balances: left,
+            rows_affected: 0,
             cursors: names,
             rows: 0,
             bytes: 0,
@@ -226,12 +226,12 @@ impl<S: Default> SessionUsage<S> {
             accounts.charge(now, (rows, bytes), budgets);
         }
         if let Some(meter) = self.meter.as_mut().filter(|m| !m.limits.budgets.is_empty()) {
-            meter.left = accounts.remaining(&meter.limits.budgets, now);
+            meter.balances = accounts.remaining(&meter.limits.budgets, now);
         }
     }
 }
 
-fn least(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+fn tighter_limit(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (one, other) => one.or(other),

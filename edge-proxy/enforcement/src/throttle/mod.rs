@@ -60,9 +60,9 @@ pub enum ThrottleOutcome {
 #[derive(Debug, Default)]
 pub struct StatementThrottle {
     rate: Option<Arc<TokenBucket>>,
-    front: ThrottleStage,
+    stage: ThrottleStage,
     /// The number of statements counted when they were prepared, whose execution is not counted again.
-    parsed: u32,
+    counted_at_parse: u32,
 }
 
 impl StatementThrottle {
@@ -79,26 +79,26 @@ impl StatementThrottle {
 
     /// Reports that the time of [`ThrottleOutcome::Wake`] has come.
     pub fn on_wake(&mut self) {
-        if let ThrottleStage::Waits { woken, .. } = &mut self.front {
+        if let ThrottleStage::Waits { woken, .. } = &mut self.stage {
             *woken = true;
         }
     }
 
     /// Applies the limit to the client's next request. Repeated calls count it once, until [`Self::end_request`].
     pub fn check(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleOutcome {
-        if self.front == ThrottleStage::New {
-            self.front = self.take_turn(kind, now);
+        if self.stage == ThrottleStage::New {
+            self.stage = self.take_token(kind, now);
         }
-        if let ThrottleStage::Waits { until, refused, ref mut woken } = self.front {
+        if let ThrottleStage::Waits { until, refused, ref mut woken } = self.stage {
             if now < until {
                 return match std::mem::take(woken) {
                     true => ThrottleOutcome::Wake { at: until, refused },
                     false => ThrottleOutcome::Wait,
                 };
             }
-            self.front = if refused { ThrottleStage::Refused } else { ThrottleStage::Due };
+            self.stage = if refused { ThrottleStage::Refused } else { ThrottleStage::Due };
         }
-        if self.front == ThrottleStage::Due {
+        if self.stage == ThrottleStage::Due {
             return ThrottleOutcome::Proceed;
         }
         let rate = self.rate.as_ref().map_or(0, |rate| rate.per_second());
@@ -112,19 +112,19 @@ impl StatementThrottle {
 
     /// Resets the state after the front message is consumed.
     pub fn end_request(&mut self) {
-        self.front = ThrottleStage::New;
+        self.stage = ThrottleStage::New;
     }
 
-    fn take_turn(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleStage {
+    fn take_token(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleStage {
         let Some(rate) = &self.rate else { return ThrottleStage::Due };
-        if kind == RequestKind::Execute && self.parsed > 0 {
-            self.parsed -= 1;
+        if kind == RequestKind::Execute && self.counted_at_parse > 0 {
+            self.counted_at_parse -= 1;
             return ThrottleStage::Due;
         }
         let waits = |until, refused| ThrottleStage::Waits { until, refused, woken: true };
         let turn = rate.take(now);
         if kind == RequestKind::Prepare && turn != RateLimitOutcome::TooLate {
-            self.parsed = self.parsed.saturating_add(1);
+            self.counted_at_parse = self.counted_at_parse.saturating_add(1);
         }
         match turn {
             RateLimitOutcome::Now => ThrottleStage::Due,

@@ -76,12 +76,12 @@ impl TokenBucket {
     /// Takes a token if one is available now. Never waits.
     pub fn take_now(&self, now: Timestamp) -> bool {
         // Two concurrent callers may both see the last token.
-        self.has_room(now) && self.take(now) == RateLimitOutcome::Now
+        self.has_token(now) && self.take(now) == RateLimitOutcome::Now
     }
 
     /// Returns true if a token is available.
     #[must_use]
-    pub fn has_room(&self, now: Timestamp) -> bool {
+    pub fn has_token(&self, now: Timestamp) -> bool {
         let each = NANOS_PER_SECOND / i64::from(self.per_second);
         let room = (BURST_SECONDS * NANOS_PER_SECOND - each).max(0);
         let full_at = self.full_at.load(Ordering::Relaxed);
@@ -107,7 +107,7 @@ mod tests {
         Timestamp(NOW.0 + us)
     }
 
-    fn taken(rate: &TokenBucket, at: Timestamp) -> (u32, u32) {
+    fn drain_bucket(rate: &TokenBucket, at: Timestamp) -> (u32, u32) {
         let (mut now, mut later) = (0, 0);
         loop {
             match rate.take(at) {
@@ -119,9 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn a_second_may_be_saved_up_and_no_more() {
+    fn burst_is_limited_to_one_second_of_tokens() {
         let rate = TokenBucket::new(10);
-        assert_eq!(taken(&rate, NOW), (10, 50), "a second's worth at once, and what 5 s bring");
+        assert_eq!(
+            drain_bucket(&rate, NOW),
+            (10, 50),
+            "a second's worth at once, and what 5 s bring"
+        );
         let rate = TokenBucket::new(10);
         for _ in 0..10 {
             assert_eq!(rate.take(NOW), RateLimitOutcome::Now);
@@ -129,11 +133,11 @@ mod tests {
         assert_eq!(rate.take(NOW), RateLimitOutcome::At(after(100_000)));
         assert_eq!(rate.take(NOW), RateLimitOutcome::At(after(200_000)), "each has its own place");
         // An hour later it is not more than full.
-        assert_eq!(taken(&rate, after(3_600_000_000)).0, 10);
+        assert_eq!(drain_bucket(&rate, after(3_600_000_000)).0, 10);
     }
 
     #[test]
-    fn what_waits_for_its_turn_gets_the_rate() {
+    fn waiting_caller_achieves_the_configured_rate() {
         let rate = TokenBucket::new(4);
         let (mut at, mut count) = (NOW, 0);
         while at < after(10_000_000) {
@@ -152,9 +156,9 @@ mod tests {
     }
 
     #[test]
-    fn one_a_second_and_the_highest_rate_are_kept() {
+    fn rate_is_clamped_and_enforced_at_its_minimum_and_maximum() {
         let slow = TokenBucket::new(1);
-        assert_eq!(taken(&slow, NOW), (1, 5));
+        assert_eq!(drain_bucket(&slow, NOW), (1, 5));
         assert_eq!(TokenBucket::new(0).per_second(), 1);
         let fast = TokenBucket::new(u32::MAX);
         assert_eq!(fast.per_second(), PER_SECOND_MAX);
@@ -170,7 +174,7 @@ mod tests {
         let threads: Vec<_> = (0..4)
             .map(|_| {
                 let rate = Arc::clone(&rate);
-                std::thread::spawn(move || taken(&rate, NOW))
+                std::thread::spawn(move || drain_bucket(&rate, NOW))
             })
             .collect();
         let all = threads.into_iter().map(|t| t.join().expect("counted"));

@@ -54,7 +54,7 @@ impl UsageAccounts {
     #[must_use]
     pub fn tags_read(&self, now: Timestamp) -> BTreeSet<Tag> {
         self.delegation()
-            .map(|(it, account)| account.of_delegation(&it.id, now).has_read)
+            .map(|(it, account)| account.delegation_usage(&it.id, now).has_read)
             .unwrap_or_default()
     }
 
@@ -65,7 +65,7 @@ impl UsageAccounts {
             account.try_charge((&delegation.id, DelegationMeter::Read(tag)), (1, 1), now)
         };
         if tags.into_iter().filter(is_new).count() > 0 {
-            self.ledger.share_now();
+            self.ledger.notify_urgent();
         }
     }
 }
@@ -75,7 +75,7 @@ impl Budgets for UsageAccounts {
         let mut left = RemainingBudgets::default();
         for (position, budget) in budgets.iter().enumerate() {
             let known = self.account(&budget.principal);
-            let used = known.map(|account| account.of_budget(budget, now)).unwrap_or_default();
+            let used = known.map(|account| account.budget_usage(budget, now)).unwrap_or_default();
             let rest = |max: Option<u64>, used: u64, before: Option<BudgetBalance>| {
                 let own = max.map(|max| BudgetBalance { left: max.saturating_sub(used), position });
                 own.into_iter().chain(before).min_by_key(|rest| rest.left)
@@ -104,7 +104,7 @@ impl Budgets for UsageAccounts {
             LeakBudgetBalance {
                 principal: id.clone(),
                 max,
-                left: max.saturating_sub(account.bits(now)),
+                left: max.saturating_sub(account.leaked_bits(now)),
             }
         };
         self.accounts.iter().map(of_account).min_by_key(|bits| bits.left)
@@ -112,7 +112,7 @@ impl Budgets for UsageAccounts {
 
     fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {
         self.delegation().and_then(|(delegation, account)| {
-            let used = account.of_delegation(&delegation.id, now).used;
+            let used = account.delegation_usage(&delegation.id, now).used;
             let (cost, left) = (statement_cost(facts), delegation.budget.remaining_after(used));
             // An error can carry data, so even a write needs some of the bytes.
             [(cost > left.statements, "statements"), (cost > 0 && left.bytes == 0, "bytes")]

@@ -36,7 +36,7 @@ impl UsageLedger {
         self.on_urgent.get_or_init(|| Box::new(notify));
     }
 
-    pub(crate) fn share_now(&self) {
+    pub(crate) fn notify_urgent(&self) {
         self.on_urgent.get().into_iter().for_each(|notify| notify());
     }
 
@@ -59,15 +59,17 @@ impl UsageLedger {
 
     /// Returns this edge's contribution to the counters that are shared across edges.
     #[must_use]
-    pub fn counted(&self, now: Timestamp) -> Vec<(PrincipalId, UsageCounter, UsageByStep)> {
+    pub fn local_usage(&self, now: Timestamp) -> Vec<(PrincipalId, UsageCounter, UsageByStep)> {
         let accounts = lock(&self.accounts);
         let mut all = Vec::new();
         for (principal, account) in accounts.iter() {
-            for (of, window) in lock(&account.counts).iter_mut() {
+            for (of, window) in lock(&account.shared_counters).iter_mut() {
                 window.slide(now);
                 if !window.steps.is_empty() {
-                    let steps =
-                        window.steps.iter().map(|(step, usage)| (step * window.minutes, *usage));
+                    let steps = window
+                        .steps
+                        .iter()
+                        .map(|(step, usage)| (step * window.step_minutes, *usage));
                     all.push((principal.clone(), of.clone(), steps.collect()));
                 }
             }
@@ -76,16 +78,16 @@ impl UsageLedger {
     }
 
     /// Replaces the usage reported by other edges.
-    pub fn set_elsewhere(
+    pub fn set_remote_usage(
         &self,
         mut told: BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageByStep>>,
         now: Timestamp,
     ) {
         for (principal, account) in lock(&self.accounts).iter() {
-            account.set_elsewhere(told.remove(principal).unwrap_or_default());
+            account.set_remote_counters(told.remove(principal).unwrap_or_default());
         }
         for (principal, counts) in told {
-            self.account(&principal, now).set_elsewhere(counts);
+            self.account(&principal, now).set_remote_counters(counts);
         }
     }
 }
@@ -94,31 +96,34 @@ impl UsageLedger {
 #[derive(Debug)]
 pub struct UsageAccount {
     /// Total usage on this edge in the last hour.
-    taken: Mutex<SlidingWindow>,
+    local_total: Mutex<SlidingWindow>,
     /// The counters that are shared across edges.
-    counts: Mutex<BTreeMap<UsageCounter, SlidingWindow>>,
+    shared_counters: Mutex<BTreeMap<UsageCounter, SlidingWindow>>,
 }
 
 impl Default for UsageAccount {
     fn default() -> Self {
-        Self { taken: Mutex::new(SlidingWindow::of(&UsageCounter::Bits)), counts: Mutex::default() }
+        Self {
+            local_total: Mutex::new(SlidingWindow::for_counter(&UsageCounter::Bits)),
+            shared_counters: Mutex::default(),
+        }
     }
 }
 
 impl UsageAccount {
     /// Adds rows and bytes to the principal's total usage.
     pub fn charge(&self, now: Timestamp, rows: u64, bytes: u64) {
-        lock(&self.taken).add(now, Usage { rows, bytes, bits: 0 });
+        lock(&self.local_total).add(now, Usage { rows, bytes, bits: 0 });
     }
 
     /// Charges rows and bytes to a rule's budget.
     pub fn charge_budget(&self, budget: &Budget, now: Timestamp, rows: u64, bytes: u64) {
-        self.count(of(budget), now, Usage { rows, bytes, bits: 0 });
+        self.charge_counter(budget_counter(budget), now, Usage { rows, bytes, bits: 0 });
     }
 
     /// Charges the bits of masked values that rolled-back changes could have leaked.
     pub fn charge_bits(&self, now: Timestamp, bits: u64) {
-        self.count(UsageCounter::Bits, now, Usage { bits, ..Usage::default() });
+        self.charge_counter(UsageCounter::Bits, now, Usage { bits, ..Usage::default() });
     }
 
     /// Adds `amount` to a delegation's counter, unless its total on all edges would exceed `max`.
@@ -129,21 +134,23 @@ impl UsageAccount {
         (amount, max): (u64, u64),
         now: Timestamp,
     ) -> bool {
-        let (of, mut counts) = (delegation.counter(meter), lock(&self.counts));
+        let (of, mut counts) = (delegation.counter(meter), lock(&self.shared_counters));
         let used = counts.get_mut(&of).map_or(0, |window| window.sum(now).rows);
         let fits = used.saturating_add(amount) <= max;
         if fits && amount > 0 {
-            Self::add(&mut counts, of, now, Usage { rows: amount, ..Usage::default() });
+            Self::add_to_counter(&mut counts, of, now, Usage { rows: amount, ..Usage::default() });
         }
         fits
     }
 
     /// Returns the totals of a delegation's counters on all edges.
     #[must_use]
-    pub fn of_delegation(&self, id: &DelegationId, now: Timestamp) -> DelegationUsage {
+    pub fn delegation_usage(&self, id: &DelegationId, now: Timestamp) -> DelegationUsage {
         let mut total = DelegationUsage::default();
         // The names of a delegation's counters start with its id, so they are adjacent.
-        for (of, window) in lock(&self.counts).range_mut(id.counter(DelegationMeter::Output)..) {
+        for (of, window) in
+            lock(&self.shared_counters).range_mut(id.counter(DelegationMeter::Output)..)
+        {
             if !total.add(id, of, window.sum(now)) {
                 break;
             }
@@ -151,11 +158,11 @@ impl UsageAccount {
         total
     }
 
-    fn count(&self, of: UsageCounter, now: Timestamp, more: Usage) {
-        Self::add(&mut lock(&self.counts), of, now, more);
+    fn charge_counter(&self, of: UsageCounter, now: Timestamp, more: Usage) {
+        Self::add_to_counter(&mut lock(&self.shared_counters), of, now, more);
     }
 
-    fn add(
+    fn add_to_counter(
         counts: &mut BTreeMap<UsageCounter, SlidingWindow>,
         of: UsageCounter,
         now: Timestamp,
@@ -165,88 +172,92 @@ impl UsageAccount {
             // Drop empty counters, whose rules may no longer exist.
             counts.retain(|_, window| !window.is_empty(now));
         }
-        counts.entry(of).or_insert_with_key(SlidingWindow::of).add(now, more);
+        counts.entry(of).or_insert_with_key(SlidingWindow::for_counter).add(now, more);
     }
 
     /// Returns the usage on this edge in the last hour.
     #[must_use]
     pub fn last_hour(&self, now: Timestamp) -> Usage {
-        lock(&self.taken).sum(now)
+        lock(&self.local_total).sum(now)
     }
 
     /// Returns the bits leaked by rolled-back changes in the last hour, on all edges.
     #[must_use]
-    pub fn bits(&self, now: Timestamp) -> u64 {
-        self.counted(&UsageCounter::Bits, now).bits
+    pub fn leaked_bits(&self, now: Timestamp) -> u64 {
+        self.counter_total(&UsageCounter::Bits, now).bits
     }
 
     /// Returns the usage charged to a budget on all edges.
     #[must_use]
-    pub fn of_budget(&self, budget: &Budget, now: Timestamp) -> Usage {
-        self.counted(&of(budget), now)
+    pub fn budget_usage(&self, budget: &Budget, now: Timestamp) -> Usage {
+        self.counter_total(&budget_counter(budget), now)
     }
 
-    fn counted(&self, of: &UsageCounter, now: Timestamp) -> Usage {
-        lock(&self.counts).get_mut(of).map(|window| window.sum(now)).unwrap_or_default()
+    fn counter_total(&self, of: &UsageCounter, now: Timestamp) -> Usage {
+        lock(&self.shared_counters).get_mut(of).map(|window| window.sum(now)).unwrap_or_default()
     }
 
-    fn set_elsewhere(&self, mut told: BTreeMap<UsageCounter, UsageByStep>) {
-        let mut counts = lock(&self.counts);
+    fn set_remote_counters(&self, mut told: BTreeMap<UsageCounter, UsageByStep>) {
+        let mut counts = lock(&self.shared_counters);
         for (of, window) in counts.iter_mut() {
-            window.elsewhere = told.remove(of).unwrap_or_default();
+            window.remote_steps = told.remove(of).unwrap_or_default();
         }
         for (of, elsewhere) in told {
-            counts.entry(of).or_insert_with_key(SlidingWindow::of).elsewhere = elsewhere;
+            counts.entry(of).or_insert_with_key(SlidingWindow::for_counter).remote_steps =
+                elsewhere;
         }
     }
 
     fn is_empty(&self, now: Timestamp) -> bool {
-        let nothing = lock(&self.taken).is_empty(now);
-        nothing && lock(&self.counts).values_mut().all(|window| window.is_empty(now))
+        let nothing = lock(&self.local_total).is_empty(now);
+        nothing && lock(&self.shared_counters).values_mut().all(|window| window.is_empty(now))
     }
 }
 
-fn of(budget: &Budget) -> UsageCounter {
+fn budget_counter(budget: &Budget) -> UsageCounter {
     UsageCounter::Budget { rule: budget.rule.clone(), span: budget.span }
 }
 
 #[derive(Debug)]
 struct SlidingWindow {
     /// The length of a step.
-    minutes: i64,
+    step_minutes: i64,
     /// The number of steps in the window, excluding the current one.
-    count: i64,
+    step_count: i64,
     /// The number and usage of each step, oldest first. Has at most `count` + 1 entries.
     steps: VecDeque<(i64, Usage)>,
-    here: Usage,
+    local_sum: Usage,
     /// Usage on other edges, or before a restart.
-    elsewhere: UsageByStep,
+    remote_steps: UsageByStep,
 }
 
 impl SlidingWindow {
-    fn of(of: &UsageCounter) -> Self {
+    fn for_counter(of: &UsageCounter) -> Self {
         Self {
-            minutes: of.step_minutes(),
-            count: of.step_count(),
+            step_minutes: of.step_minutes(),
+            step_count: of.step_count(),
             steps: VecDeque::new(),
-            here: Usage::default(),
-            elsewhere: UsageByStep::new(),
+            local_sum: Usage::default(),
+            remote_steps: UsageByStep::new(),
         }
     }
 
     fn add(&mut self, now: Timestamp, more: Usage) {
         let current = self.slide(now);
-        self.here = plus(self.here, more);
+        self.local_sum = add_usage(self.local_sum, more);
         match self.steps.back_mut() {
             // If the clock went backwards, charge the newest step.
-            Some((number, usage)) if *number >= current => *usage = plus(*usage, more),
+            Some((number, usage)) if *number >= current => *usage = add_usage(*usage, more),
             _ => self.steps.push_back((current, more)),
         }
     }
 
     fn sum(&mut self, now: Timestamp) -> Usage {
-        let oldest = self.slide(now).saturating_sub(self.count).saturating_mul(self.minutes);
-        self.elsewhere.range(oldest..).fold(self.here, |sum, (_, usage)| plus(sum, *usage))
+        let oldest =
+            self.slide(now).saturating_sub(self.step_count).saturating_mul(self.step_minutes);
+        self.remote_steps
+            .range(oldest..)
+            .fold(self.local_sum, |sum, (_, usage)| add_usage(sum, *usage))
     }
 
     fn is_empty(&mut self, now: Timestamp) -> bool {
@@ -255,21 +266,21 @@ impl SlidingWindow {
 
     /// Drops steps that are older than the window. Returns the number of the current step.
     fn slide(&mut self, now: Timestamp) -> i64 {
-        let current = now.seconds().div_euclid(60 * self.minutes);
+        let current = now.seconds().div_euclid(60 * self.step_minutes);
         while let Some((number, usage)) = self.steps.front().copied() {
-            if number >= current.saturating_sub(self.count) {
+            if number >= current.saturating_sub(self.step_count) {
                 break;
             }
-            self.here.rows = self.here.rows.saturating_sub(usage.rows);
-            self.here.bytes = self.here.bytes.saturating_sub(usage.bytes);
-            self.here.bits = self.here.bits.saturating_sub(usage.bits);
+            self.local_sum.rows = self.local_sum.rows.saturating_sub(usage.rows);
+            self.local_sum.bytes = self.local_sum.bytes.saturating_sub(usage.bytes);
+            self.local_sum.bits = self.local_sum.bits.saturating_sub(usage.bits);
             self.steps.pop_front();
         }
         current
     }
 }
 
-fn plus(a: Usage, b: Usage) -> Usage {
+fn add_usage(a: Usage, b: Usage) -> Usage {
     Usage {
         rows: a.rows.saturating_add(b.rows),
         bytes: a.bytes.saturating_add(b.bytes),
@@ -294,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_falls_out_after_an_hour() {
+    fn charged_usage_expires_after_an_hour() {
         let account = UsageAccount::default();
         account.charge(at(0), 5, 50);
         account.charge(at(1_800), 7, 70);
@@ -304,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_steps_back_loses_nothing() {
+    fn usage_is_not_lost_when_the_clock_goes_backwards() {
         let account = UsageAccount::default();
         account.charge(at(10_000), 5, 0);
         account.charge(at(0), 7, 0);
@@ -312,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn principals_have_accounts_of_their_own() {
+    fn each_principal_has_a_separate_usage_account() {
         let ledger = UsageLedger::default();
         let account = |name: &str| ledger.account(&name.parse().expect("id"), at(0));
         account("user:a").charge(at(0), 1, 1);
@@ -321,28 +332,28 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_elsewhere_counts_for_an_hour() {
+    fn usage_reported_by_other_edges_counts_for_an_hour() {
         let ledger = UsageLedger::default();
         let who: PrincipalId = "user:a".parse().expect("id");
         let told = |bits| Usage { bits, ..Usage::default() };
         ledger.account(&who, at(0)).charge_bits(at(0), 3);
         let own = (who.clone(), UsageCounter::Bits, UsageByStep::from([(0, told(3))]));
-        assert_eq!(ledger.counted(at(0)), [own]);
+        assert_eq!(ledger.local_usage(at(0)), [own]);
         let elsewhere = |minute| {
             let steps = UsageByStep::from([(minute, told(5))]);
             BTreeMap::from([(who.clone(), BTreeMap::from([(UsageCounter::Bits, steps)]))])
         };
-        ledger.set_elsewhere(elsewhere(1), at(60));
-        let bits = |seconds| ledger.account(&who, at(seconds)).bits(at(seconds));
+        ledger.set_remote_usage(elsewhere(1), at(60));
+        let bits = |seconds| ledger.account(&who, at(seconds)).leaked_bits(at(seconds));
         assert_eq!((bits(60), bits(3_660), bits(3_720)), (8, 5, 0));
-        assert_eq!(ledger.counted(at(3_660)), [], "what others counted is not this edge's own");
+        assert_eq!(ledger.local_usage(at(3_660)), [], "what others counted is not this edge's own");
         ledger.account(&who, at(60)).charge_bits(at(3_720), 2);
-        ledger.set_elsewhere(BTreeMap::new(), at(3_720));
+        ledger.set_remote_usage(BTreeMap::new(), at(3_720));
         assert_eq!(bits(3_720), 2, "control: told anew");
     }
 
     #[test]
-    fn each_rule_has_a_budget_of_its_own_which_comes_back() {
+    fn each_rule_has_a_separate_budget_that_refills_after_its_window() {
         let budget = |rule: &str, span| Budget {
             principal: "user:a".parse().expect("id"),
             rule: rule.parse().expect("id"),
@@ -354,7 +365,8 @@ mod tests {
         let account = UsageAccount::default();
         account.charge_budget(&day, at(0), 5, 50);
         account.charge_budget(&hour, at(0), 5, 50);
-        let rows = |budget: &Budget, hours: i64| account.of_budget(budget, at(hours * 3_600)).rows;
+        let rows =
+            |budget: &Budget, hours: i64| account.budget_usage(budget, at(hours * 3_600)).rows;
         assert_eq!((rows(&day, 0), rows(&budget("b", BudgetWindow::Day), 0)), (5, 0));
         assert_eq!((rows(&hour, 1), rows(&hour, 2)), (5, 0));
         assert_eq!((rows(&day, 24), rows(&day, 25)), (5, 0));
@@ -364,7 +376,7 @@ mod tests {
     proptest! {
         /// The count is at least the usage of the last 60 minutes and at most that of the last 61.
         #[test]
-        fn the_window_is_between_an_hour_and_a_minute_more(
+        fn hourly_usage_covers_the_last_60_to_61_minutes(
             steps in prop::collection::vec((0_i64..600, 0_u64..100), 1..200)
         ) {
             let account = UsageAccount::default();
@@ -378,7 +390,7 @@ mod tests {
                 };
                 let found = account.last_hour(at(now)).rows;
                 prop_assert!(found >= since(3_600) && found <= since(3_660 + 1));
-                prop_assert!(lock(&account.taken).steps.len() <= 61);
+                prop_assert!(lock(&account.local_total).steps.len() <= 61);
             }
         }
     }

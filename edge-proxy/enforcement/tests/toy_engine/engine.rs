@@ -110,7 +110,7 @@ impl<J: Journal> ToySession<'_, J> {
         usage.set_counting(true);
         let meter = usage.meter.as_mut()?;
         if changes_rows(facts) {
-            return meter.on_changed(facts, (run.rows, 0), false, budgets, self.now);
+            return meter.on_rows_changed(facts, (run.rows, 0), false, budgets, self.now);
         }
         (0..run.rows).find_map(|_| {
             let excess = meter.on_row(1);
@@ -153,7 +153,7 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     fn plan_hold(&mut self, decision: &ToyDecision, _: bool) -> HoldPlan {
         let statement = String::from_utf8_lossy(&decision.text).into_owned();
         let shown = ApproverView { statement, values: String::new() };
-        HoldPlan { purpose: ApprovalPurpose::Waits, shown, expires: None }
+        HoldPlan { purpose: ApprovalPurpose::Waits, approver_view: shown, expires_after: None }
     }
     fn basis(&self, decision: &ToyDecision) -> BasisDigest {
         BasisDigest([decision.policy.epoch.0.to_le_bytes()[0]; 32])

@@ -34,7 +34,7 @@ struct Records {
 }
 
 impl Journal for Records {
-    fn intent(&mut self, _: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+    fn write_intent(&mut self, _: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         if self.is_full {
             return Err(JournalFull);
         }
@@ -42,7 +42,7 @@ impl Journal for Records {
         self.lines.push(format!("{} {} {approval}", intent.decision_label, intent.effect.as_str()));
         Ok(self.lines.len() as u64)
     }
-    fn outcome(&mut self, _: Timestamp, outcome: &OutcomeRef<'_>) {
+    fn write_outcome(&mut self, _: Timestamp, outcome: &OutcomeRef<'_>) {
         self.lines.push(format!("{} {}", outcome.sqlstate.unwrap_or("ok"), outcome.rows));
     }
 }

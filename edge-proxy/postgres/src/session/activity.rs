@@ -17,7 +17,11 @@ impl<G: Gate> Session<G> {
         let (doing, decision) = doing(&self.protocol.replies, &self.lease, &self.enforcer);
         let shown = decision.and_then(recorded_text);
         let text = shown.map_or_else(String::new, |text| cut(text, text_bytes_max));
-        ActivitySnapshot { doing, statements: self.enforcer.recorder.statement_count(), text }
+        ActivitySnapshot {
+            state: doing,
+            statement_count: self.enforcer.recorder.statement_count(),
+            text,
+        }
     }
 }
 
@@ -29,7 +33,7 @@ fn doing<'s>(
     if let Some(held) = enforcer.admission.held() {
         return (SessionState::Held { request: held.id().cloned() }, Some(held.decision()));
     }
-    if let Some((_, run)) = enforcer.admission.recorded() {
+    if let Some((_, run)) = enforcer.admission.awaiting_durable() {
         return (SessionState::Recording, Some(&run.decision));
     }
     let running = replies.pending.iter().find_map(|pending| match pending {

@@ -200,8 +200,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let blocks_others = session.gate.deployment().is_some() && session.changes.locks;
         HoldPlan {
             purpose,
-            shown,
-            expires: blocks_others.then_some(deployment::EXPIRES_WITH_LOCKS),
+            approver_view: shown,
+            expires_after: blocks_others.then_some(deployment::EXPIRES_WITH_LOCKS),
         }
     }
 

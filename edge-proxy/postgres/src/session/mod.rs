@@ -184,7 +184,7 @@ impl<G: Gate> Session<G> {
     /// in a portal.
     #[must_use]
     pub fn runs_approved(&self, number: u64) -> bool {
-        self.enforcer.admission.recorded().is_some_and(|(_, run)| run.number == number)
+        self.enforcer.admission.awaiting_durable().is_some_and(|(_, run)| run.number == number)
             || self
                 .protocol
                 .replies
@@ -201,7 +201,7 @@ impl<G: Gate> Session<G> {
     /// server reply, which a caller that waited only for the journal would never read.
     #[must_use]
     pub fn awaits_durable(&self) -> Option<u64> {
-        match self.enforcer.admission.recorded() {
+        match self.enforcer.admission.awaiting_durable() {
             Some((seq, _)) => Some(seq).filter(|seq| !self.enforcer.recorder.is_durable(*seq)),
             None => self
                 .enforcer

@@ -170,7 +170,7 @@ impl AuthExchange<'_> {
         // Reset the failure count only here. Another principal's valid token must not reset it for
         // this user name.
         let now = (self.authenticator.clock)();
-        self.authenticator.throttle.lock().succeeded(self.user, self.address, now);
+        self.authenticator.throttle.lock().record_success(self.user, self.address, now);
         Ok(proven)
     }
 
@@ -252,7 +252,7 @@ impl AuthExchange<'_> {
     fn record_failure(&self, what: LoginFailureKind) {
         let now = (self.authenticator.clock)();
         self.authenticator.metrics.logins_failed.add(1);
-        self.authenticator.throttle.lock().failed(what, self.user, self.address, now);
+        self.authenticator.throttle.lock().record_failure(what, self.user, self.address, now);
     }
 
     fn user_matches(&self, principal: &PrincipalId) -> bool {

@@ -152,7 +152,9 @@ impl ClientCas {
         let Some((own, between)) = shown.split_first() else { return false };
         let is_named = match self.names {
             CertificateNames::UriOrCommonName => true,
-            CertificateNames::Uri => subject_names(own).is_some_and(|named| named.has_id()),
+            CertificateNames::Uri => {
+                subject_names(own).is_some_and(|named| named.has_principal_uri())
+            }
         };
         is_named && self.verify_chain(own, between, at).is_ok()
     }

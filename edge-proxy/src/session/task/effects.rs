@@ -74,7 +74,7 @@ impl SessionTask {
                 self.session.on_dry_run(number, *result, &mut cx)
             }
             SessionEvent::TimeLimit => {
-                let state = self.session.activity(0).doing;
+                let state = self.session.activity(0).state;
                 if let Some((message, reason)) = self.supervisor.check_time_limits(&state, now) {
                     self.begin_closing(message, reason);
                 }

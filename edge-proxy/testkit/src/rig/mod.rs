@@ -23,7 +23,7 @@ pub struct MemoryJournal {
 }
 
 impl Journal for MemoryJournal {
-    fn intent(&mut self, _at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+    fn write_intent(&mut self, _at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         if self.full {
             return Err(JournalFull);
         }
@@ -31,7 +31,7 @@ impl Journal for MemoryJournal {
         self.lines.push(format!("intent {} {}", intent.statement, intent.effect.as_str()));
         Ok(self.seq)
     }
-    fn outcome(&mut self, _at: Timestamp, outcome: &OutcomeRef<'_>) {
+    fn write_outcome(&mut self, _at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.seq += 1;
         let state = outcome.sqlstate.unwrap_or("ok");
         self.lines.push(format!("outcome {} {state} {}", outcome.statement, outcome.rows));

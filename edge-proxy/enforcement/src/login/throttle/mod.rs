@@ -58,7 +58,7 @@ pub enum LoginVerdict {
 /// Returns the network that `address` is counted under: the whole IPv4 address, or the first 64
 /// bits of an IPv6 address.
 #[must_use]
-pub fn network(address: IpAddr) -> u128 {
+pub fn network_prefix(address: IpAddr) -> u128 {
     match address.to_canonical() {
         IpAddr::V4(address) => u128::from(u32::from(address)),
         IpAddr::V6(address) => u128::from(address) & (u128::MAX << IPV6_NETWORK_BITS),
@@ -69,13 +69,13 @@ pub fn network(address: IpAddr) -> u128 {
 #[derive(Debug, Clone, Copy)]
 struct TimedCount {
     since: Timestamp,
-    number: u32,
+    count: u32,
 }
 
 /// Counters that expire after a fixed period, oldest first.
 #[derive(Debug)]
 struct ExpiringCounts {
-    lasts: DurationMs,
+    lifetime: DurationMs,
     /// Indexed by a keyed hash, so that an attacker cannot choose names that collide.
     counts: HashMap<u64, TimedCount>,
     /// The keys of `counts`, the oldest first.
@@ -84,46 +84,46 @@ struct ExpiringCounts {
 
 impl ExpiringCounts {
     fn new(lasts: DurationMs) -> Self {
-        Self { lasts, counts: HashMap::new(), order: VecDeque::new() }
+        Self { lifetime: lasts, counts: HashMap::new(), order: VecDeque::new() }
     }
 
     /// Returns the count for `key` and the time until it expires.
     fn get(&self, key: u64, now: Timestamp) -> Option<(u32, DurationMs)> {
-        let TimedCount { since, number } = self.counts.get(&key)?;
-        let left = since.plus(self.lasts).since(now);
+        let TimedCount { since, count: number } = self.counts.get(&key)?;
+        let left = since.plus(self.lifetime).since(now);
         (left.0 > 0).then_some((*number, left))
     }
 
     fn add(&mut self, key: u64, now: Timestamp) {
-        self.forget(now);
+        self.remove_expired(now);
         if let Some(count) = self.counts.get_mut(&key) {
-            count.number = count.number.saturating_add(1);
+            count.count = count.count.saturating_add(1);
             return;
         }
         if self.counts.len() >= COUNTS_MAX {
-            self.forget_oldest();
+            self.evict_oldest();
         }
-        self.counts.insert(key, TimedCount { since: now, number: 1 });
+        self.counts.insert(key, TimedCount { since: now, count: 1 });
         self.order.push_back(key);
     }
 
     fn clear(&mut self, key: u64) {
         if let Some(count) = self.counts.get_mut(&key) {
-            count.number = 0;
+            count.count = 0;
         }
     }
 
     /// Removes expired counters. Each is visited once, so the amortized cost is constant.
-    fn forget(&mut self, now: Timestamp) {
+    fn remove_expired(&mut self, now: Timestamp) {
         while let Some(oldest) = self.order.front() {
             if self.get(*oldest, now).is_some() {
                 return;
             }
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some(oldest) = self.order.pop_front() {
             self.counts.remove(&oldest);
         }
@@ -135,7 +135,7 @@ impl ExpiringCounts {
 pub struct LoginThrottle {
     hasher: RandomState,
     failures: ExpiringCounts,
-    known: ExpiringCounts,
+    successes: ExpiringCounts,
 }
 
 impl LoginThrottle {
@@ -146,12 +146,12 @@ impl LoginThrottle {
         Self {
             hasher: RandomState::with_seeds(a, b, c, d),
             failures: ExpiringCounts::new(WINDOW),
-            known: ExpiringCounts::new(KNOWN_FOR),
+            successes: ExpiringCounts::new(KNOWN_FOR),
         }
     }
 
-    fn keys(&self, name: &str, address: IpAddr) -> [u64; 3] {
-        let network = network(address);
+    fn counter_keys(&self, name: &str, address: IpAddr) -> [u64; 3] {
+        let network = network_prefix(address);
         let of_name = self.hasher.hash_one((name, Some(network)));
         let of_network = self.hasher.hash_one(network);
         let everywhere = self.hasher.hash_one((name, None::<u128>));
@@ -162,14 +162,14 @@ impl LoginThrottle {
     /// exist.
     #[must_use]
     pub fn verdict(&self, name: &str, address: IpAddr, now: Timestamp) -> LoginVerdict {
-        let [of_name, of_network, everywhere] = self.keys(name, address);
+        let [of_name, of_network, everywhere] = self.counter_keys(name, address);
         let above = |key, most| {
             self.failures.get(key, now).filter(|(number, _)| *number >= most).map(|(_, left)| left)
         };
         if let Some(left) = above(of_name, FAILURES_OF_NAME_MAX) {
             return LoginVerdict::Refuse(left);
         }
-        if self.known.get(of_name, now).is_some() {
+        if self.successes.get(of_name, now).is_some() {
             return LoginVerdict::Go;
         }
         if let Some(left) = above(of_network, FAILURES_OF_NETWORK_MAX) {
@@ -182,8 +182,14 @@ impl LoginThrottle {
     }
 
     /// Records a failed login.
-    pub fn failed(&mut self, what: LoginFailureKind, name: &str, address: IpAddr, now: Timestamp) {
-        let [of_name, of_network, everywhere] = self.keys(name, address);
+    pub fn record_failure(
+        &mut self,
+        what: LoginFailureKind,
+        name: &str,
+        address: IpAddr,
+        now: Timestamp,
+    ) {
+        let [of_name, of_network, everywhere] = self.counter_keys(name, address);
         self.failures.add(of_network, now);
         if what == LoginFailureKind::Password {
             self.failures.add(of_name, now);
@@ -192,16 +198,16 @@ impl LoginThrottle {
     }
 
     /// Records a successful login.
-    pub fn succeeded(&mut self, name: &str, address: IpAddr, now: Timestamp) {
-        let [of_name, ..] = self.keys(name, address);
+    pub fn record_success(&mut self, name: &str, address: IpAddr, now: Timestamp) {
+        let [of_name, ..] = self.counter_keys(name, address);
         self.failures.clear(of_name);
-        self.known.add(of_name, now);
+        self.successes.add(of_name, now);
     }
 
     /// Returns the number of counters in memory.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.failures.counts.len() + self.known.counts.len()
+        self.failures.counts.len() + self.successes.counts.len()
     }
 
     /// Returns true if no failed or successful login is being tracked.

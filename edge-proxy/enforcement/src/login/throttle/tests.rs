@@ -24,21 +24,21 @@ impl World {
     fn fail(&mut self, times: u32, name: &str, address: &str) {
         for _ in 0..times {
             let address = address.parse().expect("an address");
-            self.attempts.failed(LoginFailureKind::Password, name, address, self.now);
+            self.attempts.record_failure(LoginFailureKind::Password, name, address, self.now);
         }
     }
 
     fn succeed(&mut self, name: &str, address: &str) {
-        self.attempts.succeeded(name, address.parse().expect("an address"), self.now);
+        self.attempts.record_success(name, address.parse().expect("an address"), self.now);
     }
 
-    fn later(&mut self, by: DurationMs) {
+    fn advance_clock(&mut self, by: DurationMs) {
         self.now = self.now.plus(by);
     }
 }
 
 #[test]
-fn a_name_is_not_heard_from_where_it_failed_until_the_window_ends() {
+fn repeated_failures_block_a_name_from_that_address_until_the_window_ends() {
     let mut world = World::new();
     world.fail(FAILURES_OF_NAME_MAX - 1, "service:batch", HERE);
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go, "control");
@@ -46,14 +46,14 @@ fn a_name_is_not_heard_from_where_it_failed_until_the_window_ends() {
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Refuse(WINDOW));
     assert_eq!(world.verdict("service:batch", THERE), LoginVerdict::Go, "from elsewhere");
     assert_eq!(world.verdict("service:other", HERE), LoginVerdict::Go, "another name");
-    world.later(DurationMs(WINDOW.0 - 1));
+    world.advance_clock(DurationMs(WINDOW.0 - 1));
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Refuse(DurationMs(1)));
-    world.later(DurationMs(1));
+    world.advance_clock(DurationMs(1));
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go);
 }
 
 #[test]
-fn who_logged_in_from_a_network_is_not_locked_out_by_others() {
+fn earlier_login_from_a_network_prevents_lockout_by_others() {
     let mut world = World::new();
     world.succeed("service:batch", HERE);
     world.succeed("service:batch", THERE);
@@ -71,7 +71,7 @@ fn who_logged_in_from_a_network_is_not_locked_out_by_others() {
     assert_eq!(world.verdict("service:batch", "192.0.2.200"), LoginVerdict::Wait(WAIT));
     assert_eq!(world.verdict("service:another", THERE), LoginVerdict::Go);
     // It is remembered for a day.
-    world.later(KNOWN_FOR);
+    world.advance_clock(KNOWN_FOR);
     for n in 0..FAILURES_OF_NETWORK_MAX {
         world.fail(1, &format!("service:guess{n}"), HERE);
     }
@@ -79,13 +79,13 @@ fn who_logged_in_from_a_network_is_not_locked_out_by_others() {
 }
 
 #[test]
-fn tokens_that_nobody_signed_take_no_name_away() {
+fn invalid_tokens_count_against_the_network_not_the_name() {
     let mut world = World::new();
     let address: IpAddr = HERE.parse().expect("an address");
     world.succeed("ada", HERE);
     for _ in 0..FAILURES_OF_NETWORK_MAX {
         assert_eq!(world.verdict("dana", HERE), LoginVerdict::Go);
-        world.attempts.failed(LoginFailureKind::Token, "dana", address, world.now);
+        world.attempts.record_failure(LoginFailureKind::Token, "dana", address, world.now);
     }
     assert_eq!(
         world.verdict("dana", HERE),
@@ -97,7 +97,7 @@ fn tokens_that_nobody_signed_take_no_name_away() {
 }
 
 #[test]
-fn a_good_try_ends_the_count_of_its_own_name() {
+fn successful_login_resets_the_names_failure_count() {
     let mut world = World::new();
     for _ in 0..10 {
         world.fail(FAILURES_OF_NAME_MAX - 1, "service:batch", HERE);
@@ -107,7 +107,7 @@ fn a_good_try_ends_the_count_of_its_own_name() {
 }
 
 #[test]
-fn addresses_of_one_network_count_together() {
+fn failures_from_one_network_share_a_counter() {
     let mut world = World::new();
     for n in 0..FAILURES_OF_NAME_MAX {
         world.fail(1, "service:batch", &format!("2001:db8:1:2::{n:x}"));
@@ -123,7 +123,7 @@ fn addresses_of_one_network_count_together() {
 }
 
 #[test]
-fn what_is_kept_is_bounded() {
+fn failure_counters_are_bounded_and_expire() {
     let mut world = World::new();
     world.fail(FAILURES_OF_NAME_MAX, "service:first", HERE);
     for n in 0..u32::try_from(COUNTS_MAX).expect("small") {
@@ -131,7 +131,7 @@ fn what_is_kept_is_bounded() {
     }
     assert_eq!(world.attempts.len(), COUNTS_MAX);
     assert_eq!(world.verdict("service:first", HERE), LoginVerdict::Go, "the oldest were forgotten");
-    world.later(WINDOW);
+    world.advance_clock(WINDOW);
     world.fail(1, "service:last", HERE);
     assert_eq!(world.attempts.len(), 3, "what has ended is forgotten: a name, a network, both");
 }
@@ -140,13 +140,13 @@ proptest! {
     /// Checks against the full history that no client is refused without a recent failure, and that
     /// no client exceeds the limit.
     #[test]
-    fn nobody_is_heard_more_often_than_is_said(
+    fn attempts_stay_within_the_limit_and_are_refused_only_after_a_failure(
         tries in prop::collection::vec((0..3_u8, 0..3_u8, 0..20_000_u64), 1..200)
     ) {
         let mut world = World::new();
         let mut heard: Vec<(u8, u8, Timestamp)> = Vec::new();
         for (name, address, pause) in tries {
-            world.later(DurationMs(pause));
+            world.advance_clock(DurationMs(pause));
             let (who, from) = (format!("service:{name}"), format!("192.0.2.{address}"));
             let lately = heard.iter().filter(|(n, a, at)| {
                 (*n, *a) == (name, address) && world.now.since(*at) < WINDOW

@@ -482,7 +482,7 @@ fn whole_change(
         ));
     }
     let shown = approver_view(file.as_bytes(), &[], BindParameters::default(), false);
-    if let Some(too_large) = shown.refusal() {
+    if let Some(too_large) = shown.too_long_refusal() {
         return Err(too_large);
     }
     let kinds: BTreeSet<_> =
@@ -505,7 +505,7 @@ fn whole_change(
         kinds: kinds.into_iter().collect(),
         touched,
         objects: all.iter().flat_map(|r| r.facts.changed_objects()).collect(),
-        shown,
+        approver_view: shown,
     })
 }
 

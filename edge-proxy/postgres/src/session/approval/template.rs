@@ -71,7 +71,7 @@ pub(crate) fn judge(
     let TemplateProposal { sql, mut template } =
         serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
     let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
-    shown.refusal().map_or(Ok(()), Err)?;
+    shown.too_long_refusal().map_or(Ok(()), Err)?;
     template.validate().map_err(invalid)?;
     let decision = gate.rule(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
@@ -111,6 +111,6 @@ pub(crate) fn judge(
         impact: gate.impact(&[&decision]),
         terms,
         rules,
-        shown,
+        approver_view: shown,
     })
 }

@@ -141,7 +141,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             };
             let (rows, is_suspended) = ((rows_affected(tag), stored), whole.first() == Some(&b's'));
             if let Some(mut excess) =
-                meter.on_changed(facts, rows, is_suspended, gate.budgets(), cx.now)
+                meter.on_rows_changed(facts, rows, is_suspended, gate.budgets(), cx.now)
             {
                 if let CutoffReason::Affected { asks_next, .. } = &mut excess {
                     *asks_next = gate.note_undone(&run.decision.text, meter.rows_changed(), cx.now);
@@ -298,7 +298,7 @@ impl ReplyTracker {
 
     /// Returns true if a client message must wait for the metered statement to finish.
     pub(crate) fn holds_back(&self, tag: u8, usage: &PostgresUsage) -> bool {
-        usage.runs_alone()
+        usage.must_run_alone()
             && self.copy_in == CopyInState::No
             && !matches!(tag, b'd' | b'c' | b'f' | b'H')
     }

@@ -178,7 +178,7 @@ pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut Step
     if has_run
         && session.is_idle()
         && session.ended.is_none()
-        && !session.enforcer.usage.runs_alone()
+        && !session.enforcer.usage.must_run_alone()
         && !is_within_change(&session.changes, &session.gate)
     {
         transfer::start(

@@ -127,7 +127,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 impl ScreeningState {
     /// Removes the cursors that a completed statement closed.
     pub(crate) fn note_cursors(&mut self, facts: &StatementFacts, usage: &mut PostgresUsage) {
-        usage.note_cursors(facts);
+        usage.remove_closed_cursors(facts);
         self.taken().into_iter().for_each(|taken| taken.note(facts));
     }
 

@@ -453,7 +453,7 @@ impl<G: Gate> Session<G> {
             && self.protocol.replies.is_quiet()
             && !self.protocol.replies.skipping
             && self.protocol.replies.copy_in == CopyInState::No
-            && !self.enforcer.usage.runs_alone()
+            && !self.enforcer.usage.must_run_alone()
             && self.freshness.probe.is_none()
             && !self.freshness.stale.names
             && self.protocol.frames.are_whole()

@@ -51,7 +51,7 @@ impl<G: Gate> Session<G> {
             return 0;
         }
         // Account for other sessions' use of shared budgets.
-        if self.enforcer.usage.charges_running() {
+        if self.enforcer.usage.must_charge_eagerly() {
             self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
         match self.freshness.ddl_race.drops_answer() {
@@ -215,7 +215,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             self.broken(what, cx);
         }
         let Session { gate, enforcer, .. } = self.session;
-        if enforcer.usage.charges_running() {
+        if enforcer.usage.must_charge_eagerly() {
             enforcer.usage.charge(gate.budgets(), cx.now);
         }
     }

@@ -133,7 +133,7 @@ fn another_session_is_stopped_by_the_edge_and_not_by_the_server() {
     ] {
         let decision = dana.rule(text.as_bytes(), NOW);
         assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
-        assert_eq!(decision.stops, Some(StopRequest { process_id: 7_000_000, ends }));
+        assert_eq!(decision.stops, Some(StopRequest { process_id: 7_000_000, terminates: ends }));
         assert!(decision.sent().starts_with(b"SELECT true AS pg_"));
         assert_eq!(decision.profile.clear_text(), Some(text), "the record has what was asked");
     }

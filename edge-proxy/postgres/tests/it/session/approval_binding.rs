@@ -156,7 +156,7 @@ fn what_approvers_cannot_read_whole_is_refused() {
         let mut rig = Rig::new();
         rig.client(&query(&text));
         let asked = match rig.effects().as_slice() {
-            [Effect::RequestApproval(ask)] => ask.shown.statement == text,
+            [Effect::RequestApproval(ask)] => ask.approver_view.statement == text,
             [] => false,
             other => panic!("{other:?}"),
         };
@@ -178,8 +178,16 @@ fn approvers_see_what_an_execute_runs() {
     rig.client(&query("execute p"));
     let effects = rig.effects();
     let [Effect::RequestApproval(ask)] = effects.as_slice() else { panic!("{effects:?}") };
-    assert!(ask.shown.statement.starts_with("execute p\n"), "{}", ask.shown.statement);
-    assert!(ask.shown.statement.ends_with("prepare p hold"), "{}", ask.shown.statement);
+    assert!(
+        ask.approver_view.statement.starts_with("execute p\n"),
+        "{}",
+        ask.approver_view.statement
+    );
+    assert!(
+        ask.approver_view.statement.ends_with("prepare p hold"),
+        "{}",
+        ask.approver_view.statement
+    );
 }
 
 #[test]

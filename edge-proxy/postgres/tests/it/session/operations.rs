@@ -15,7 +15,7 @@ fn activity(rig: &mut Rig) -> ActivitySnapshot {
 }
 
 fn doing(rig: &mut Rig) -> SessionState {
-    activity(rig).doing
+    activity(rig).state
 }
 
 #[test]
@@ -23,18 +23,19 @@ fn what_a_session_does_is_told_from_moment_to_moment() {
     let mut rig = Rig::new();
     assert_eq!(
         activity(&mut rig),
-        ActivitySnapshot { doing: SessionState::Idle, statements: 0, text: String::new() }
+        ActivitySnapshot { state: SessionState::Idle, statement_count: 0, text: String::new() }
     );
     rig.client(&query("select 12345"));
     let running = SessionState::Running { since: Timestamp(1) };
-    let expected = ActivitySnapshot { doing: running, statements: 1, text: "select 123…".into() };
+    let expected =
+        ActivitySnapshot { state: running, statement_count: 1, text: "select 123…".into() };
     assert_eq!(activity(&mut rig), expected);
     rig.server(&[complete("SELECT 1"), ready(b'T')].concat());
     assert_eq!(doing(&mut rig), SessionState::InTransaction);
     rig.client(&query("oops"));
     rig.server(&[error("42601"), ready(b'E')].concat());
     let failed = activity(&mut rig);
-    assert_eq!((failed.doing, failed.text.as_str()), (SessionState::FailedTransaction, ""));
+    assert_eq!((failed.state, failed.text.as_str()), (SessionState::FailedTransaction, ""));
 }
 
 #[test]
@@ -46,7 +47,7 @@ fn what_holds_a_statement_up_is_told() {
     let pending = ApprovalUpdate::Pending { id: id(), expires: DurationMs(9_000) };
     rig.with(|s, cx| s.on_approval(1, pending, cx));
     let held = activity(&mut rig);
-    assert_eq!(held.doing, SessionState::Held { request: Some(id()) });
+    assert_eq!(held.state, SessionState::Held { request: Some(id()) });
     assert_eq!(held.text, "hold it");
     let mut rig = Rig::new();
     rig.client(&query("strict write"));
@@ -62,7 +63,7 @@ fn the_values_of_a_bind_are_never_shown() {
     let values = frame(b'B', b"\0s\0\0\0\0\x01\0\0\0\x06secret\0\0");
     rig.client(&[parse("s", "select $1"), values, execute(""), sync()].concat());
     let seen = activity(&mut rig);
-    assert!(matches!(seen.doing, SessionState::Running { .. }), "{seen:?}");
+    assert!(matches!(seen.state, SessionState::Running { .. }), "{seen:?}");
     assert_eq!(seen.text, "select $1");
 }
 

@@ -202,7 +202,7 @@ fn approvers_see_the_settings_that_change_what_a_text_does() {
         let mut rig = Rig::new();
         rig.client(&query(before)).server(&[complete("SET"), ready(b'I')].concat());
         rig.client(&query("hold"));
-        asked(&mut rig).shown.statement
+        asked(&mut rig).approver_view.statement
     };
     let seen = shown("SET transform_null_equals = on;");
     assert!(
@@ -216,7 +216,7 @@ fn approvers_see_the_settings_that_change_what_a_text_does() {
         rig.client(&query(&set)).server(&[complete("SET"), ready(b'I')].concat());
     }
     rig.client(&query("hold"));
-    let seen = asked(&mut rig).shown.statement;
+    let seen = asked(&mut rig).approver_view.statement;
     assert!(seen.contains("= on;\nSET transform_null_equals = off, off;"), "{seen}");
     assert_eq!(shown("SET work_mem = '1GB'"), "hold", "control: that changes nothing");
 }
@@ -352,7 +352,7 @@ fn a_whole_change_is_asked_for() {
     let change = "UPDATE a SET b = 'x';\nDROP TABLE a;";
     let ask = request(change).expect("asked for");
     assert_eq!(ahead(&ask).statements.0.len(), 2);
-    assert_eq!(ask.shown.statement, change, "approvers see all of it");
+    assert_eq!(ask.approver_view.statement, change, "approvers see all of it");
     assert_eq!(ask.terms.quorum, 1);
     let (code, _) = request("UPDATE a SET b = 1").expect_err("nothing to approve");
     assert_eq!(code, "02000");

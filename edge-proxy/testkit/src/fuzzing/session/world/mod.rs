@@ -42,7 +42,7 @@ pub struct Log {
 }
 
 impl Journal for Log {
-    fn intent(&mut self, _at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+    fn write_intent(&mut self, _at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         if self.full {
             return Err(JournalFull);
         }
@@ -57,7 +57,7 @@ impl Journal for Log {
         Ok(self.seq)
     }
 
-    fn outcome(&mut self, _at: Timestamp, outcome: &OutcomeRef<'_>) {
+    fn write_outcome(&mut self, _at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.seq += 1;
         let state = outcome.sqlstate.unwrap_or("ok");
         let (id, rows) = (outcome.statement, outcome.rows);
