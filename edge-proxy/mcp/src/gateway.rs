@@ -168,11 +168,15 @@ pub trait Gateway: Send + Sync {
     ) -> Result<Box<dyn GatewaySession>, Refusal>;
     /// Returns the approval requests of one of the caller's sessions, oldest first. Returns `None`
     /// if the control plane does not answer.
-    async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>>;
+    async fn approval_requests(
+        &self,
+        caller: &Caller,
+        session: &SessionId,
+    ) -> Option<Vec<HeldRequest>>;
     /// Cancels a request that was made under this edge's name, unless its grant is used.
-    async fn withdraw(&self, request: &HeldRequest, reason: &str);
+    async fn cancel_approval(&self, request: &HeldRequest, reason: &str);
     /// Writes the audit record of a refused request.
-    fn record(&self, call: RefusedCall<'_>);
+    fn record_refusal(&self, call: RefusedCall<'_>);
 }
 
 /// The result of a statement that succeeded.

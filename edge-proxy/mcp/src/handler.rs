@@ -40,7 +40,7 @@ impl ServerHandler for ToolServer {
         context: RequestContext<RoleServer>,
     ) -> Result<ListToolsResult, ErrorData> {
         let templates = self.0.templates(&context.extensions).await;
-        Ok(ListToolsResult::with_all_items([schemas::tools(), templates].concat()))
+        Ok(ListToolsResult::with_all_items([schemas::builtin_tools(), templates].concat()))
     }
 
     async fn call_tool(

@@ -55,19 +55,19 @@ impl ServerSettings {
 #[async_trait::async_trait]
 impl ToolRunner for Tools {
     async fn run(&self, tool: &str, arguments: JsonObject, extensions: &Extensions) -> ToolOutput {
-        match caller(extensions) {
+        match request_caller(extensions) {
             Some(caller) => self.call(caller, tool, &arguments).await,
             None => Refusal::invalid_token("the request has no token").into(),
         }
     }
 
     async fn templates(&self, extensions: &Extensions) -> Vec<Tool> {
-        let templates = caller(extensions).map(|caller| self.gateway.templates(caller));
+        let templates = request_caller(extensions).map(|caller| self.gateway.templates(caller));
         templates.iter().flatten().map(crate::schemas::template_tool).collect()
     }
 }
 
-fn caller(extensions: &Extensions) -> Option<&Caller> {
+fn request_caller(extensions: &Extensions) -> Option<&Caller> {
     extensions.get::<Parts>()?.extensions.get()
 }
 
@@ -83,11 +83,11 @@ pub async fn serve(
     let tools = Arc::new(Tools::new(gateway, changes, settings.console_url.clone()));
     tokio::select! {
         () = listener.serve(routes(&tools, settings), stop) => {}
-        () = keep_clean(&tools) => {}
+        () = run_cleanup_loop(&tools) => {}
     }
 }
 
-async fn keep_clean(tools: &Tools) {
+async fn run_cleanup_loop(tools: &Tools) {
     for round in 0_u64.. {
         tools.clean_up();
         if round.is_multiple_of(CLEANINGS_PER_FILE_SEARCH) {
@@ -146,7 +146,7 @@ async fn authenticate(
     let Some((_, token)) = token else {
         // This is how an OAuth client begins, so it is not recorded.
         let refusal = Refusal::invalid_token("the request has no bearer token");
-        return unauthorized(settings, request, "", &refusal).await;
+        return unauthorized_response(settings, request, "", &refusal).await;
     };
     match gateway.authenticate(token.trim(), address) {
         Ok(caller) => {
@@ -155,14 +155,20 @@ async fn authenticate(
         }
         Err(refusal) => {
             let (sqlstate, reason) = (&refusal.sqlstate, format!("MCP: {}", refusal.message));
-            gateway.record(RefusedCall { address, agent: None, database: "", sqlstate, reason });
-            unauthorized(settings, request, r#"error="invalid_token", "#, &refusal).await
+            gateway.record_refusal(RefusedCall {
+                address,
+                agent: None,
+                database: "",
+                sqlstate,
+                reason,
+            });
+            unauthorized_response(settings, request, r#"error="invalid_token", "#, &refusal).await
         }
     }
 }
 
 /// Returns the response that tells a client where to get a token. `error` starts the challenge.
-async fn unauthorized(
+async fn unauthorized_response(
     settings: &ServerSettings,
     request: Request,
     error: &str,

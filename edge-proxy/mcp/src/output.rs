@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::Refusal;
-use crate::refusal::shortened;
+use crate::refusal::truncate_text;
 
 /// The maximum size of a result, in characters. It covers both of the forms that a result has: the
 /// structured one, and the same JSON as text.
@@ -31,7 +31,7 @@ impl ToolOutput {
     }
 
     /// Adds the fields of the object `more`.
-    pub(crate) fn with(mut self, more: Value) -> Self {
+    pub(crate) fn with_fields(mut self, more: Value) -> Self {
         if let (Value::Object(own), Value::Object(more)) = (&mut self.0, more) {
             own.extend(more);
         }
@@ -48,7 +48,7 @@ impl From<Refusal> for ToolOutput {
     fn from(refusal: Refusal) -> Self {
         // A database's error can quote a value.
         let start = if refusal.rule.is_empty() { Self::untrusted() } else { Self(json!({})) };
-        start.with(json!({ "error": refusal }))
+        start.with_fields(json!({ "error": refusal }))
     }
 }
 
@@ -83,14 +83,14 @@ impl ResultRows {
 
     /// Adds a notice, if there is room.
     pub fn add_notice(&mut self, text: &str) {
-        let notice = shortened(text, NOTICE_CHARS_MAX);
-        if self.notices.len() < NOTICES_MAX && self.reserve(size_in_result(&notice)) {
+        let notice = truncate_text(text, NOTICE_CHARS_MAX);
+        if self.notices.len() < NOTICES_MAX && self.try_reserve(size_in_result(&notice)) {
             self.notices.push(notice);
         }
     }
 
     /// Returns true if a further row could be kept.
-    pub fn wants_rows(&self) -> bool {
+    pub fn has_room_for_rows(&self) -> bool {
         !self.truncated || self.rows.is_empty()
     }
 
@@ -99,21 +99,21 @@ impl ResultRows {
         row.truncate(self.columns.len());
         let mut chars_max = LIST_CHARS_MAX;
         while self.rows.len() < ROWS_MAX && chars_max > 0 {
-            if self.reserve(size_in_result(&row)) {
+            if self.try_reserve(size_in_result(&row)) {
                 return self.rows.push(row);
             }
             self.truncated = true;
             chars_max = if self.rows.is_empty() { chars_max * 3 / 4 } else { 0 };
             for value in &mut row {
                 if let Value::String(text) = value {
-                    *text = shortened(text, chars_max);
+                    *text = truncate_text(text, chars_max);
                 }
             }
         }
         self.truncated = true;
     }
 
-    fn reserve(&mut self, size: usize) -> bool {
+    fn try_reserve(&mut self, size: usize) -> bool {
         let fits = self.size + size <= LIST_CHARS_MAX;
         self.size += if fits { size } else { 0 };
         fits
@@ -123,11 +123,11 @@ impl ResultRows {
         self.columns.is_empty() && self.notices.is_empty()
     }
 
-    pub(crate) fn output(&self) -> ToolOutput {
+    pub(crate) fn to_output(&self) -> ToolOutput {
         let Self { columns, rows, notices, truncated, .. } = self;
         let output = json!({ "columns": columns, "rows": rows, "row_count": rows.len(), "truncated": truncated });
         let notices = if notices.is_empty() { json!({}) } else { json!({ "notices": notices }) };
-        ToolOutput::untrusted().with(output).with(notices)
+        ToolOutput::untrusted().with_fields(output).with_fields(notices)
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
         let mut result = ResultRows::default();
         result.set_columns((0..columns).map(|n| format!("column_with_a_long_name_{n}")).collect());
         for _ in 0..rows {
-            if result.wants_rows() {
+            if result.has_room_for_rows() {
                 result.add_row(vec![json!(value); columns]);
             }
         }
@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn a_result_fits_in_both_forms_and_says_when_it_was_cut() {
+    fn large_result_is_truncated_to_the_size_limit_and_flagged() {
         let (quotes, controls) = ("\"".repeat(40_000), "\u{1}".repeat(300));
         for (columns, rows, value) in
             [(1, 600, "x"), (5, 200, "text"), (1, 1, &quotes), (1_600, 2, &controls)]
         {
             let result = result(columns, rows, value);
-            let output = result.output().0;
+            let output = result.to_output().0;
             let whole =
                 json!({ "content": [{ "text": output.to_string() }], "structuredContent": output });
             let size = whole.to_string().chars().count();

@@ -24,7 +24,7 @@ pub struct Refusal {
 }
 
 /// Returns the start of `text`, with an ellipsis if it was cut.
-pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
+pub(crate) fn truncate_text(text: &str, chars_max: usize) -> String {
     match text.char_indices().nth(chars_max) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
         None => text.to_owned(),
@@ -34,7 +34,7 @@ pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
 impl Refusal {
     /// Creates the refusal for an error of a session or a database. `hint` may be empty.
     #[must_use]
-    pub fn of_sqlstate(state: &str, message: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
+    pub fn from_sqlstate(state: &str, message: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
         let (code, retry, usual_step) = match (state, state.get(..2).unwrap_or_default()) {
             ("42501", _) => ("refused", false, "ask the person you act for"),
             ("54000", _) => ("limit_reached", false, "ask for less"),
@@ -58,9 +58,9 @@ impl Refusal {
         };
         Self {
             code: code.to_owned(),
-            message: shortened(message.as_ref(), TEXT_CHARS_MAX).into(),
+            message: truncate_text(message.as_ref(), TEXT_CHARS_MAX).into(),
             rule: String::new(),
-            next_step: shortened(next_step, TEXT_CHARS_MAX),
+            next_step: truncate_text(next_step, TEXT_CHARS_MAX),
             retry,
             sqlstate: state.into(),
         }
@@ -71,44 +71,44 @@ impl Refusal {
     pub fn decided_by(self, rules: &str) -> Self {
         let refusal =
             if self.code == "cancelled" { Self::not_approved(&self.message) } else { self };
-        Self { rule: shortened(rules, 300), ..refusal }
+        Self { rule: truncate_text(rules, 300), ..refusal }
     }
 
     /// Creates the refusal for a token that is not accepted.
     #[must_use]
     pub fn invalid_token(message: &str) -> Self {
-        Self::of_sqlstate(sqlstate::AUTHENTICATION.0, message, "")
+        Self::from_sqlstate(sqlstate::AUTHENTICATION.0, message, "")
     }
 
     /// Creates the refusal for a temporary failure.
     #[must_use]
     pub fn unavailable(message: &str) -> Self {
-        Self::of_sqlstate(sqlstate::UNAVAILABLE.0, message, "")
+        Self::from_sqlstate(sqlstate::UNAVAILABLE.0, message, "")
     }
 
     /// Creates the refusal for a change whose request ended without a grant.
     pub(crate) fn not_approved(message: &str) -> Self {
         let next_step = "nothing was changed; if somebody gave a reason, follow it, and otherwise ask the person you act for before you propose it again";
-        Self { code: "not_approved".to_owned(), ..Self::of_sqlstate("57014", message, next_step) }
+        Self { code: "not_approved".to_owned(), ..Self::from_sqlstate("57014", message, next_step) }
     }
 
     /// Creates a refusal by one of the MCP server's own rules, which is named after `code`.
-    pub(crate) fn by_server(code: &str, state: &str, message: &str, next_step: &str) -> Self {
+    pub(crate) fn by_mcp_rule(code: &str, state: &str, message: &str, next_step: &str) -> Self {
         let rule = format!("mcp.{}", code.replace('_', "-"));
-        Self { code: code.to_owned(), rule, ..Self::of_sqlstate(state, message, next_step) }
+        Self { code: code.to_owned(), rule, ..Self::from_sqlstate(state, message, next_step) }
     }
 
     pub(crate) fn invalid_arguments(message: &str, next_step: &str) -> Self {
-        Self::by_server("invalid_arguments", "22023", message, next_step)
+        Self::by_mcp_rule("invalid_arguments", "22023", message, next_step)
     }
 
     /// Creates the refusal for a caller that must slow down.
-    pub(crate) fn too_many(message: &str, next_step: &str) -> Self {
-        Self::by_server("too_many_calls", "53400", message, next_step)
+    pub(crate) fn too_many_requests(message: &str, next_step: &str) -> Self {
+        Self::by_mcp_rule("too_many_calls", "53400", message, next_step)
     }
 
     /// Returns true if the MCP server itself refused, so that no session has recorded it.
-    pub(crate) fn is_by_server(&self) -> bool {
+    pub(crate) fn is_by_mcp_rule(&self) -> bool {
         self.rule.strip_prefix("mcp.") == Some(&self.code.replace('_', "-"))
     }
 }

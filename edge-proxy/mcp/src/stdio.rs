@@ -79,7 +79,7 @@ impl ToolRunner for EdgeClient {
             self.post("tools/list", json!({})).await.map(|(_, reply)| reply).unwrap_or_default();
         let all: Vec<Tool> =
             serde_json::from_value(reply["result"]["tools"].clone()).unwrap_or_default();
-        all.into_iter().skip(crate::schemas::tools().len()).collect()
+        all.into_iter().skip(crate::schemas::builtin_tools().len()).collect()
     }
 }
 

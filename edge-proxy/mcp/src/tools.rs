@@ -15,19 +15,19 @@ use crate::changes::{ChangeKey, ChangeState, Changes, Handle};
 use crate::gateway::{Caller, Gateway, RefusedCall, SessionRequest};
 use crate::gateway::{Failed, GatewaySession};
 use crate::output::{LIST_CHARS_MAX, ROWS_MAX, ToolOutput, size_in_result};
-use crate::refusal::shortened;
+use crate::refusal::truncate_text;
 use crate::{CALL_TIME_MAX, Refusal};
 
 /// The time that a call may take beyond [`CALL_TIME_MAX`], to report that it has run out of time.
 const OVERTIME: Duration = Duration::from_secs(3);
-/// The maximum number of calls per second and delegation, apart from `query`. The edge limits the rate
+/// The maximum number of calls per second and delegation, apart from `run_query`. The edge limits the rate
 /// of statements itself.
 const CALLS_PER_SECOND_MAX: u32 = 20;
 /// The maximum number of tables in one description.
 const TABLES_MAX: usize = 200;
 /// The maximum length of an argument other than `sql`, in bytes.
 const ARGUMENT_BYTES_MAX: usize = 1_000;
-/// The time for which an idle session of `query` stays open, and the most that one caller keeps.
+/// The time for which an idle session of `run_query` stays open, and the most that one caller keeps.
 const SESSION_KEPT: DurationMs = DurationMs::from_seconds(30);
 const IDLE_SESSIONS_MAX: usize = 2;
 
@@ -41,9 +41,9 @@ pub(crate) struct Tools {
     pub(crate) gateway: Arc<dyn Gateway>,
     pub(crate) changes: Arc<Changes>,
     console_url: Option<String>,
-    idle: Mutex<HashMap<SessionKey, Vec<IdleSession>>>,
+    idle_sessions: Mutex<HashMap<SessionKey, Vec<IdleSession>>>,
     /// The current second and the number of calls in it.
-    calls: Mutex<HashMap<DelegationId, (i64, u32)>>,
+    call_counts: Mutex<HashMap<DelegationId, (i64, u32)>>,
 }
 
 /// The arguments of a call.
@@ -51,11 +51,11 @@ struct Arguments<'a>(&'a JsonObject);
 
 impl Arguments<'_> {
     /// Fails if there is an argument that is not among `known`. It may be a misspelt one.
-    fn only(&self, known: &[&str]) -> Result<(), Refusal> {
+    fn reject_unknown(&self, known: &[&str]) -> Result<(), Refusal> {
         let Some(unknown) = self.0.keys().find(|name| !known.contains(&name.as_str())) else {
             return Ok(());
         };
-        let message = format!("unknown argument {:?}", shortened(unknown, 40));
+        let message = format!("unknown argument {:?}", truncate_text(unknown, 40));
         Err(Refusal::invalid_arguments(
             &message,
             &format!("use only these arguments: [{}]", known.join(", ")),
@@ -63,7 +63,7 @@ impl Arguments<'_> {
     }
 
     /// Returns a string argument. It is empty if the argument is absent.
-    fn text(&self, name: &str) -> Result<&str, Refusal> {
+    fn optional_string(&self, name: &str) -> Result<&str, Refusal> {
         let bytes_max = if name == "sql" { SHOWN_TEXT_BYTES_MAX } else { ARGUMENT_BYTES_MAX };
         let (message, next_step) = match self.0.get(name) {
             None | Some(Value::Null) => return Ok(""),
@@ -80,27 +80,27 @@ impl Arguments<'_> {
         Err(Refusal::invalid_arguments(&message, next_step))
     }
 
-    fn required(&self, name: &str) -> Result<&str, Refusal> {
+    fn required_string(&self, name: &str) -> Result<&str, Refusal> {
         let missing = || {
             Refusal::invalid_arguments(
                 &format!("{name} is required"),
                 "follow the tool's input schema",
             )
         };
-        Some(self.text(name)?).filter(|text| !text.trim().is_empty()).ok_or_else(missing)
+        Some(self.optional_string(name)?).filter(|text| !text.trim().is_empty()).ok_or_else(missing)
     }
 
     /// Returns the text of a template's parameter, or `None` for null.
-    fn value(&self, name: &str) -> Result<Option<String>, Refusal> {
+    fn template_value(&self, name: &str) -> Result<Option<String>, Refusal> {
         match self.0.get(name) {
             Some(Value::Null) => Ok(None),
             Some(scalar @ (Value::Number(_) | Value::Bool(_))) => Ok(Some(scalar.to_string())),
-            Some(_) => self.text(name).map(|text| Some(text.to_owned())),
-            None => self.required(name).map(|_| None),
+            Some(_) => self.optional_string(name).map(|text| Some(text.to_owned())),
+            None => self.required_string(name).map(|_| None),
         }
     }
 
-    fn patience(&self) -> Result<Duration, Refusal> {
+    fn wait_timeout(&self) -> Result<Duration, Refusal> {
         let Some(seconds) = self.0.get("seconds").filter(|it| !it.is_null()) else {
             return Ok(CALL_TIME_MAX);
         };
@@ -117,7 +117,13 @@ impl Tools {
         changes: Arc<Changes>,
         console_url: Option<String>,
     ) -> Self {
-        Self { gateway, changes, console_url, idle: Mutex::default(), calls: Mutex::default() }
+        Self {
+            gateway,
+            changes,
+            console_url,
+            idle_sessions: Mutex::default(),
+            call_counts: Mutex::default(),
+        }
     }
 
     /// Runs a tool. A refusal that no session has recorded is recorded here.
@@ -132,7 +138,7 @@ impl Tools {
         let result = match calls {
             Some(calls) if calls > CALLS_PER_SECOND_MAX => {
                 let message = format!("more than {CALLS_PER_SECOND_MAX} calls in one second");
-                Err(Refusal::too_many(
+                Err(Refusal::too_many_requests(
                     &message,
                     "pause for a second; wait blocks until there is news, so do not poll",
                 ))
@@ -144,14 +150,14 @@ impl Tools {
             Err(refusal) => refusal,
         };
         // A flood leaves a bounded number of records each second, the last of which names it.
-        if refusal.is_by_server()
+        if refusal.is_by_mcp_rule()
             && calls.unwrap_or_else(|| self.count_call(caller)) <= CALLS_PER_SECOND_MAX + 1
         {
-            let (delegation, tool) = (&caller.delegation, shortened(tool, 40));
-            self.gateway.record(RefusedCall {
+            let (delegation, tool) = (&caller.delegation, truncate_text(tool, 40));
+            self.gateway.record_refusal(RefusedCall {
                 address: caller.address,
                 agent: Some(&caller.agent),
-                database: arguments.text("database").unwrap_or_default(),
+                database: arguments.optional_string("database").unwrap_or_default(),
                 sqlstate: &refusal.sqlstate,
                 reason: format!(
                     "MCP tool {tool}: {} (delegation {} of {}: {})",
@@ -164,7 +170,7 @@ impl Tools {
 
     /// Counts a call, and returns the number of calls in the current second.
     fn count_call(&self, caller: &Caller) -> u32 {
-        let (now, mut calls) = (self.gateway.now().seconds(), self.calls.lock());
+        let (now, mut calls) = (self.gateway.now().seconds(), self.call_counts.lock());
         let (second, count) = calls.entry(caller.delegation.id.clone()).or_default();
         *count = if *second == now { count.saturating_add(1) } else { 1 };
         *second = now;
@@ -177,23 +183,29 @@ impl Tools {
         tool: &str,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        let handle = || Handle::parse(arguments.required("handle")?, &caller.delegation.id);
+        let handle = || Handle::parse(arguments.required_string("handle")?, &caller.delegation.id);
         match tool {
-            "databases" => arguments.only(&[]).map(|()| self.databases(caller)),
-            "describe" => in_time(self.describe(caller, arguments)).await,
-            "query" => in_time(self.query(caller, arguments)).await,
+            "databases" => arguments.reject_unknown(&[]).map(|()| self.list_databases(caller)),
+            "describe" => with_call_timeout(self.describe_tables(caller, arguments)).await,
+            "query" => with_call_timeout(self.run_query(caller, arguments)).await,
             "propose_change" => self.propose_change(caller, arguments).await,
             "wait" => {
-                arguments.only(&["handle", "seconds"])?;
+                arguments.reject_unknown(&["handle", "seconds"])?;
                 Ok(self
-                    .report(caller, &handle()?, arguments.patience()?, ChangeState::is_final)
+                    .wait_and_report(
+                        caller,
+                        &handle()?,
+                        arguments.wait_timeout()?,
+                        ChangeState::is_final,
+                    )
                     .await)
             }
             "cancel" => {
-                arguments.only(&["handle"])?;
+                arguments.reject_unknown(&["handle"])?;
                 self.changes.cancel(&handle()?);
-                let mut output =
-                    self.report(caller, &handle()?, CALL_TIME_MAX, ChangeState::is_final).await;
+                let mut output = self
+                    .wait_and_report(caller, &handle()?, CALL_TIME_MAX, ChangeState::is_final)
+                    .await;
                 // A change that did not run is the aim of this tool, not its failure.
                 output.0.as_object_mut().map(|fields| fields.shift_remove("error"));
                 Ok(output)
@@ -211,7 +223,7 @@ impl Tools {
     ) -> Result<ToolOutput, Refusal> {
         let template = self.gateway.templates(caller).into_iter().find(|it| it.terms.name == name);
         let template = template.ok_or_else(|| {
-            Refusal::by_server(
+            Refusal::by_mcp_rule(
                 "unknown_tool",
                 sqlstate::NOT_SUPPORTED.0,
                 "there is no such tool",
@@ -219,20 +231,26 @@ impl Tools {
             )
         })?;
         let mut names: Vec<&str> = template.terms.parameters.iter().map(String::as_str).collect();
-        let values =
-            names.iter().map(|name| arguments.value(name)).collect::<Result<Vec<_>, _>>()?;
+        let values = names
+            .iter()
+            .map(|name| arguments.template_value(name))
+            .collect::<Result<Vec<_>, _>>()?;
         names.push("idempotency_key");
-        arguments.only(&names)?;
+        arguments.reject_unknown(&names)?;
         let sql = self
             .gateway
             .fill_template(&template, &values)
             .ok_or_else(|| Refusal::unavailable("the template is not valid"))?;
-        self.propose(caller, (template.database, &sql), arguments).await
+        self.submit_change(caller, (template.database, &sql), arguments).await
     }
 
     /// Returns the database that a call names, or the only one.
-    fn database(&self, caller: &Caller, arguments: &Arguments<'_>) -> Result<String, Refusal> {
-        match arguments.text("database")? {
+    fn resolve_database(
+        &self,
+        caller: &Caller,
+        arguments: &Arguments<'_>,
+    ) -> Result<String, Refusal> {
+        match arguments.optional_string("database")? {
             "" => self.gateway.default_database(caller).ok_or_else(|| {
                 Refusal::invalid_arguments(
                     "database is required",
@@ -243,9 +261,9 @@ impl Tools {
         }
     }
 
-    fn databases(&self, caller: &Caller) -> ToolOutput {
+    fn list_databases(&self, caller: &Caller) -> ToolOutput {
         let (delegation, usage) = (&caller.delegation, self.gateway.usage(caller));
-        let (databases, truncated) = fitting(self.gateway.databases(caller));
+        let (databases, truncated) = truncate_to_fit(self.gateway.databases(caller));
         ToolOutput(json!({
             "databases": databases,
             "truncated": truncated,
@@ -261,13 +279,14 @@ impl Tools {
         }))
     }
 
-    async fn describe(
+    async fn describe_tables(
         &self,
         caller: &Caller,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        arguments.only(&["database", "search"])?;
-        let (database, search) = (self.database(caller, arguments)?, arguments.text("search")?);
+        arguments.reject_unknown(&["database", "search"])?;
+        let (database, search) =
+            (self.resolve_database(caller, arguments)?, arguments.optional_string("search")?);
         let (mut tables, mut has_more) =
             self.gateway.tables(caller, (&database, search), TABLES_MAX).await?;
         // The best match is always shown, if only in part.
@@ -276,21 +295,22 @@ impl Tools {
             first.columns.truncate(first.columns.len() * 9 / 10);
             has_more = true;
         }
-        let (tables, is_cut) = fitting(tables);
+        let (tables, is_cut) = truncate_to_fit(tables);
         let output = ToolOutput(json!({ "tables": tables, "truncated": has_more || is_cut }));
         let advice = json!({ "next_step": "this is only a part; narrow the search" });
-        Ok(if has_more || is_cut { output.with(advice) } else { output })
+        Ok(if has_more || is_cut { output.with_fields(advice) } else { output })
     }
 
-    async fn query(
+    async fn run_query(
         &self,
         caller: &Caller,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        arguments.only(&["database", "sql"])?;
-        let (sql, database) = (arguments.required("sql")?, self.database(caller, arguments)?);
+        arguments.reject_unknown(&["database", "sql"])?;
+        let (sql, database) =
+            (arguments.required_string("sql")?, self.resolve_database(caller, arguments)?);
         let key = (caller.delegation.id.clone(), database, caller.address.ip());
-        let mut connection = match self.idle_session(&key) {
+        let mut connection = match self.take_idle_session(&key) {
             Some(connection) => connection,
             None => {
                 let (channel, session) = (SessionChannel::Query, self.gateway.new_session_id());
@@ -304,17 +324,17 @@ impl Tools {
         // A session gives some notices only once, such as the one about a filter on a masked column.
         // Every call needs them.
         if !connection.had_notice() {
-            let mut idle = self.idle.lock();
+            let mut idle = self.idle_sessions.lock();
             let own = idle.entry(key).or_default();
             own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
         }
         let rows = result.map_err(|(Failed::Rejected(it) | Failed::Lost(it))| it)?.rows;
         let advice = json!({ "next_step": "this is only a part of the result; filter, aggregate, or select fewer or shorter columns" });
-        Ok(if rows.truncated { rows.output().with(advice) } else { rows.output() })
+        Ok(if rows.truncated { rows.to_output().with_fields(advice) } else { rows.to_output() })
     }
 
-    fn idle_session(&self, key: &SessionKey) -> Option<Box<dyn GatewaySession>> {
-        let mut idle = self.idle.lock();
+    fn take_idle_session(&self, key: &SessionKey) -> Option<Box<dyn GatewaySession>> {
+        let mut idle = self.idle_sessions.lock();
         let own = idle.get_mut(key)?;
         std::iter::from_fn(|| own.pop()).find_map(|(mut it, _)| it.is_usable().then_some(it))
     }
@@ -324,12 +344,13 @@ impl Tools {
         caller: &Caller,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        arguments.only(&["database", "sql", "idempotency_key"])?;
-        let (sql, database) = (arguments.required("sql")?, self.database(caller, arguments)?);
-        self.propose(caller, (database, sql), arguments).await
+        arguments.reject_unknown(&["database", "sql", "idempotency_key"])?;
+        let (sql, database) =
+            (arguments.required_string("sql")?, self.resolve_database(caller, arguments)?);
+        self.submit_change(caller, (database, sql), arguments).await
     }
 
-    async fn propose(
+    async fn submit_change(
         &self,
         caller: &Caller,
         (database, sql): (String, &str),
@@ -338,48 +359,49 @@ impl Tools {
         let began = tokio::time::Instant::now();
         let key = ChangeKey::new(
             &caller.delegation.id,
-            &[&database, sql.trim(), arguments.text("idempotency_key")?],
+            &[&database, sql.trim(), arguments.optional_string("idempotency_key")?],
         );
         let (handle, is_repeated) =
             self.changes.propose(caller, key, (database, sql.to_owned())).await?;
         let patience = CALL_TIME_MAX.saturating_sub(began.elapsed());
-        let output =
-            self.report(caller, &handle, patience, |state| *state != ChangeState::Running).await;
+        let output = self
+            .wait_and_report(caller, &handle, patience, |state| *state != ChangeState::Running)
+            .await;
         let repeated = "this call started nothing, and reports the same earlier call; to run the SQL again, pass a new idempotency_key";
-        Ok(if is_repeated { output.with(json!({ "repeated": repeated })) } else { output })
+        Ok(if is_repeated { output.with_fields(json!({ "repeated": repeated })) } else { output })
     }
 
-    /// Waits for a change as [`Changes::wait`] does, and describes its state.
-    async fn report(
+    /// Waits for a change as [`Changes::wait_for_state`] does, and describes its state.
+    async fn wait_and_report(
         &self,
         caller: &Caller,
         handle: &Handle,
         patience: Duration,
         is_wanted: fn(&ChangeState) -> bool,
     ) -> ToolOutput {
-        let state = self.changes.wait(caller, handle, patience, is_wanted).await;
+        let state = self.changes.wait_for_state(caller, handle, patience, is_wanted).await;
         let requests = match state {
-            ChangeState::Held(_) => self.changes.requests(caller, &handle.session).await,
+            ChangeState::Held(_) => self.changes.approval_requests(caller, &handle.session).await,
             _ => Vec::new(),
         };
-        let output = state.output(requests.last(), self.console_url.as_deref());
-        ToolOutput(json!({ "handle": handle.to_string() })).with(output.0)
+        let output = state.into_output(requests.last(), self.console_url.as_deref());
+        ToolOutput(json!({ "handle": handle.to_string() })).with_fields(output.0)
     }
 
     /// Closes idle sessions, and drops old results and counters.
     pub(crate) fn clean_up(&self) {
         let now = self.gateway.now();
-        self.idle.lock().retain(|_, sessions| {
+        self.idle_sessions.lock().retain(|_, sessions| {
             sessions.retain(|(_, since)| since.plus(SESSION_KEPT) > now);
             !sessions.is_empty()
         });
-        self.calls.lock().retain(|_, (second, _)| *second == now.seconds());
-        self.changes.forget_results();
+        self.call_counts.lock().retain(|_, (second, _)| *second == now.seconds());
+        self.changes.drop_expired_results();
     }
 }
 
 /// Limits the time of a read-only call. Dropping the call cancels its statement.
-async fn in_time(
+async fn with_call_timeout(
     call: impl Future<Output = Result<ToolOutput, Refusal>>,
 ) -> Result<ToolOutput, Refusal> {
     let answer = tokio::time::timeout(CALL_TIME_MAX + OVERTIME, call).await;
@@ -387,7 +409,7 @@ async fn in_time(
 }
 
 /// Returns the first items that fit into a result, and whether any were dropped.
-fn fitting<T: serde::Serialize>(mut items: Vec<T>) -> (Vec<T>, bool) {
+fn truncate_to_fit<T: serde::Serialize>(mut items: Vec<T>) -> (Vec<T>, bool) {
     let (count, mut size) = (items.len(), 0);
     items.retain(|item| {
         size += size_in_result(item);

@@ -104,7 +104,7 @@ struct EdgeGateway {
 }
 
 fn to_mcp_refusal(ClientRefusal { code, reason, hint }: ClientRefusal) -> Refusal {
-    Refusal::of_sqlstate(code.0, reason, hint)
+    Refusal::from_sqlstate(code.0, reason, hint)
 }
 
 impl EdgeGateway {
@@ -117,7 +117,7 @@ impl EdgeGateway {
         let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
         let client = connecting_client(facts, (caller.address, SessionChannel::Query), APPLICATION);
         PolicyGate::connect(database, client, SessionNames::default(), self.now()).map_err(
-            |denial| Refusal::of_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step),
+            |denial| Refusal::from_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step),
         )
     }
 
@@ -295,14 +295,18 @@ impl Gateway for EdgeGateway {
         ))
     }
 
-    async fn requests(&self, caller: &Caller, session: &SessionId) -> Option<Vec<HeldRequest>> {
+    async fn approval_requests(
+        &self,
+        caller: &Caller,
+        session: &SessionId,
+    ) -> Option<Vec<HeldRequest>> {
         let approvals = &self.acceptor.login.services.approvals;
         let found =
             approvals.find_approvals(session.to_string(), caller.delegation.id.to_string()).await;
         Some(found.ok()?.into_iter().map(|approval| self.to_held_request(approval)).collect())
     }
 
-    async fn withdraw(&self, request: &HeldRequest, reason: &str) {
+    async fn cancel_approval(&self, request: &HeldRequest, reason: &str) {
         self.acceptor
             .login
             .services
@@ -311,7 +315,7 @@ impl Gateway for EdgeGateway {
             .await;
     }
 
-    fn record(&self, call: RefusedCall<'_>) {
+    fn record_refusal(&self, call: RefusedCall<'_>) {
         let RefusedCall { address, agent, database, sqlstate, reason } = call;
         let refused = ConnectionRefused {
             client_address: address.to_string(),

@@ -120,7 +120,7 @@ impl PostgresClient {
                     (names, types) = parse_row_description(&body).into_iter().unzip();
                     completed.rows.set_columns(names);
                 }
-                b'D' if completed.rows.wants_rows() => {
+                b'D' if completed.rows.has_room_for_rows() => {
                     completed.rows.add_row(parse_data_row(&body, &types));
                     completed.rows.truncated |= body.len() as u64 == MESSAGE_BYTES_MAX;
                 }
@@ -268,7 +268,7 @@ impl Diagnostic<'_> {
             true => self.field(b'M'),
             false => format!("{}: {detail}", self.field(b'M')),
         };
-        let refusal = Refusal::of_sqlstate(&self.field(b'C'), message, self.field(b'H'));
+        let refusal = Refusal::from_sqlstate(&self.field(b'C'), message, self.field(b'H'));
         match rule {
             Some(rules) => refusal.decided_by(&rules),
             None => refusal,

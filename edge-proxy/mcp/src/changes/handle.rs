@@ -12,7 +12,7 @@ use crate::Refusal;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ChangeKey {
     pub(super) delegation: DelegationId,
-    call: [u8; 12],
+    call_digest: [u8; 12],
 }
 
 fn digest<const N: usize>(parts: &[&str]) -> [u8; N] {
@@ -25,17 +25,17 @@ fn digest<const N: usize>(parts: &[&str]) -> [u8; N] {
 }
 
 /// Returns the start of all handles of a delegation.
-fn prefix(delegation: &DelegationId) -> String {
+fn handle_prefix(delegation: &DelegationId) -> String {
     format!("chg_{}", hex::encode(digest::<4>(&[delegation.as_str()])))
 }
 
 impl ChangeKey {
     pub(crate) fn new(delegation: &DelegationId, arguments: &[&str]) -> Self {
-        Self { delegation: delegation.clone(), call: digest(arguments) }
+        Self { delegation: delegation.clone(), call_digest: digest(arguments) }
     }
 
     pub(super) fn file_name(&self) -> String {
-        hex::encode(digest::<16>(&[self.delegation.as_str(), &hex::encode(self.call)]))
+        hex::encode(digest::<16>(&[self.delegation.as_str(), &hex::encode(self.call_digest)]))
     }
 }
 
@@ -50,17 +50,17 @@ impl Handle {
     /// Parses a handle of `delegation`.
     pub(crate) fn parse(text: &str, delegation: &DelegationId) -> Result<Self, Refusal> {
         let parse = || {
-            let (call, session) = text.strip_prefix(&prefix(delegation))?.split_once('_')?;
+            let (call, session) = text.strip_prefix(&handle_prefix(delegation))?.split_once('_')?;
             let key = ChangeKey {
                 delegation: delegation.clone(),
-                call: hex::decode(call).ok()?.try_into().ok()?,
+                call_digest: hex::decode(call).ok()?.try_into().ok()?,
             };
             Some(Self { key, session: session.parse().ok()? })
         };
         parse().ok_or_else(|| {
             let next_step =
                 "use a handle exactly as propose_change returned it under this delegation";
-            Refusal::by_server(
+            Refusal::by_mcp_rule(
                 "unknown_handle",
                 "42704",
                 "this is not a handle of this delegation",
@@ -72,7 +72,13 @@ impl Handle {
 
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}_{}", prefix(&self.key.delegation), hex::encode(self.key.call), self.session)
+        write!(
+            f,
+            "{}{}_{}",
+            handle_prefix(&self.key.delegation),
+            hex::encode(self.key.call_digest),
+            self.session
+        )
     }
 }
 
@@ -87,7 +93,7 @@ mod tests {
         let handle = Handle { key: key(&own), session: "s_1".parse().expect("an id") };
         assert_eq!(Handle::parse(&handle.to_string(), &own), Ok(handle.clone()));
         assert!(Handle::parse(&handle.to_string(), &other).is_err());
-        let forged = handle.to_string().replace(&prefix(&own), &prefix(&other));
+        let forged = handle.to_string().replace(&handle_prefix(&own), &handle_prefix(&other));
         let forged = Handle::parse(&forged, &other).expect("well formed");
         assert_ne!(forged.key.file_name(), handle.key.file_name());
         assert_ne!(key(&own), ChangeKey::new(&own, &["shopDELETE", " FROM orders"]));

@@ -75,11 +75,11 @@ impl Changes {
         (database, sql): (String, String),
     ) -> Result<(Handle, bool), Refusal> {
         let is_in_memory = self.attempts.lock().contains_key(&key);
-        if !is_in_memory && let Some(SavedAttempt { session, done }) = self.load(&key)? {
+        if !is_in_memory && let Some(SavedAttempt { session, done }) = self.load_attempt(&key)? {
             let handle = Handle { key: key.clone(), session };
             let stands = match done {
                 Some((_, at)) => at.plus(RESULT_KEPT) > self.gateway.now(),
-                None => !self.recover(caller, &handle).await.did_not_run(),
+                None => !self.recover_state(caller, &handle).await.did_not_run(),
             };
             if stands {
                 return Ok((handle, true));
@@ -94,7 +94,7 @@ impl Changes {
         {
             let message =
                 format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
-            return Err(Refusal::too_many(&message, "wait for them, or cancel some"));
+            return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
         }
         if attempts.len() >= IN_MEMORY_MAX {
             let finished =
@@ -112,13 +112,13 @@ impl Changes {
         let handle = Handle { key, session: attempt.session.clone() };
         let (changes, caller, own) = (Arc::clone(self), caller.clone(), handle.clone());
         tokio::spawn(async move {
-            let state = changes.run(&caller, (&own, &attempt), (&database, &sql)).await;
-            changes.finish(&own, &attempt, state).await;
+            let state = changes.run_attempt(&caller, (&own, &attempt), (&database, &sql)).await;
+            changes.finish_attempt(&own, &attempt, state).await;
         });
         Ok((handle, false))
     }
 
-    async fn run(
+    async fn run_attempt(
         &self,
         caller: &Caller,
         (handle, attempt): (&Handle, &Attempt),
@@ -130,7 +130,7 @@ impl Changes {
             Ok(connection) => connection,
             Err(refusal) => return ChangeState::NotRun(refusal),
         };
-        if let Err(refusal) = self.save(handle, None).await {
+        if let Err(refusal) = self.save_attempt(handle, None).await {
             return ChangeState::NotRun(refusal);
         }
         let cancel = connection.cancel_handle();
@@ -157,41 +157,47 @@ impl Changes {
         match result {
             Ok(completed) => ChangeState::Done(completed),
             Err(Failed::Rejected(refusal)) => ChangeState::NotRun(refusal),
-            Err(Failed::Lost(refusal)) => match self.resolve(caller, &handle.session).await {
-                ChangeState::NotRun(_) => ChangeState::NotRun(refusal),
-                _ => ChangeState::Unknown,
-            },
+            Err(Failed::Lost(refusal)) => {
+                match self.state_from_control_plane(caller, &handle.session).await {
+                    ChangeState::NotRun(_) => ChangeState::NotRun(refusal),
+                    _ => ChangeState::Unknown,
+                }
+            }
         }
     }
 
-    async fn finish(&self, handle: &Handle, attempt: &Attempt, state: ChangeState) {
+    async fn finish_attempt(&self, handle: &Handle, attempt: &Attempt, state: ChangeState) {
         let now = self.gateway.now();
         // If either step fails, the file still says that the statement may have run.
         match &state {
-            ChangeState::Done(it) => drop(self.save(handle, Some((it.command.clone(), now))).await),
-            ChangeState::NotRun(_) => drop(tokio::fs::remove_file(self.path(&handle.key)).await),
+            ChangeState::Done(it) => {
+                drop(self.save_attempt(handle, Some((it.command.clone(), now))).await)
+            }
+            ChangeState::NotRun(_) => {
+                drop(tokio::fs::remove_file(self.attempt_path(&handle.key)).await)
+            }
             _ => {}
         }
         *attempt.finished_at.lock() = Some(now);
         attempt.state.send_replace(state);
     }
 
-    fn attempt(&self, handle: &Handle) -> Option<Arc<Attempt>> {
+    fn find_attempt(&self, handle: &Handle) -> Option<Arc<Attempt>> {
         self.attempts.lock().get(&handle.key).filter(|it| it.session == handle.session).cloned()
     }
 
     /// Waits up to `patience` for the change to be in a state that satisfies `is_wanted`, and returns
     /// the state that it is in.
-    pub(crate) async fn wait(
+    pub(crate) async fn wait_for_state(
         &self,
         caller: &Caller,
         handle: &Handle,
         patience: Duration,
         is_wanted: fn(&ChangeState) -> bool,
     ) -> ChangeState {
-        let Some(attempt) = self.attempt(handle) else {
+        let Some(attempt) = self.find_attempt(handle) else {
             let began = tokio::time::Instant::now();
-            let state = self.recover(caller, handle).await;
+            let state = self.recover_state(caller, handle).await;
             if !is_wanted(&state) {
                 // Another edge has the change. The agent must not poll in a tight loop.
                 tokio::time::sleep_until(began + patience / 4).await;
@@ -205,67 +211,78 @@ impl Changes {
 
     /// Asks a change to stop. It has no effect on one that has finished.
     pub(crate) fn cancel(&self, handle: &Handle) {
-        self.attempt(handle).inspect(|attempt| attempt.cancelled.cancel());
+        self.find_attempt(handle).inspect(|attempt| attempt.cancelled.cancel());
     }
 
     /// Returns the approval requests of a session, or none if the control plane does not answer.
-    pub(crate) async fn requests(&self, caller: &Caller, session: &SessionId) -> Vec<HeldRequest> {
-        let found = timeout(CONTROL_PLANE_WAIT, self.gateway.requests(caller, session)).await;
+    pub(crate) async fn approval_requests(
+        &self,
+        caller: &Caller,
+        session: &SessionId,
+    ) -> Vec<HeldRequest> {
+        let found =
+            timeout(CONTROL_PLANE_WAIT, self.gateway.approval_requests(caller, session)).await;
         found.ok().flatten().unwrap_or_default()
     }
 
     /// Returns the state of an attempt that is not in memory.
-    async fn recover(&self, caller: &Caller, handle: &Handle) -> ChangeState {
-        match self.load(&handle.key) {
+    async fn recover_state(&self, caller: &Caller, handle: &Handle) -> ChangeState {
+        match self.load_attempt(&handle.key) {
             Ok(Some(SavedAttempt { session, done: Some((command, _)) }))
                 if session == handle.session =>
             {
                 ChangeState::committed(command)
             }
-            _ => self.resolve(caller, &handle.session).await,
+            _ => self.state_from_control_plane(caller, &handle.session).await,
         }
     }
 
     /// Finds out from the control plane whether a session that is not here ran its statement.
-    async fn resolve(&self, caller: &Caller, session: &SessionId) -> ChangeState {
-        let requests = self.requests(caller, session).await;
+    async fn state_from_control_plane(&self, caller: &Caller, session: &SessionId) -> ChangeState {
+        let requests = self.approval_requests(caller, session).await;
         let Some(orphan) =
             requests.last().filter(|it| it.stage == RequestStage::Open { is_here: true })
         else {
-            return ChangeState::of_requests(&requests);
+            return ChangeState::from_requests(&requests);
         };
         // The grant is bound to the session, so nobody could use it. Approvers are spared the request.
         let reason = "its session ended while it waited";
-        let _elapsed = timeout(CONTROL_PLANE_WAIT, self.gateway.withdraw(orphan, reason)).await;
-        ChangeState::of_requests(&self.requests(caller, session).await)
+        let _elapsed =
+            timeout(CONTROL_PLANE_WAIT, self.gateway.cancel_approval(orphan, reason)).await;
+        ChangeState::from_requests(&self.approval_requests(caller, session).await)
     }
 
-    fn path(&self, key: &ChangeKey) -> PathBuf {
+    fn attempt_path(&self, key: &ChangeKey) -> PathBuf {
         self.directory.join(key.file_name())
     }
 
-    fn load(&self, key: &ChangeKey) -> Result<Option<SavedAttempt>, Refusal> {
-        let bytes = writ_node::read_file(&self.path(key)).map_err(|error| disk_failure(&error))?;
+    fn load_attempt(&self, key: &ChangeKey) -> Result<Option<SavedAttempt>, Refusal> {
+        let bytes = writ_node::read_file(&self.attempt_path(key))
+            .map_err(|error| disk_failure_refusal(&error))?;
         bytes
-            .map(|bytes| serde_json::from_slice(&bytes).map_err(|error| disk_failure(&error)))
+            .map(|bytes| {
+                serde_json::from_slice(&bytes).map_err(|error| disk_failure_refusal(&error))
+            })
             .transpose()
     }
 
-    async fn save(
+    async fn save_attempt(
         &self,
         handle: &Handle,
         done: Option<(String, Timestamp)>,
     ) -> Result<(), Refusal> {
         let saved = SavedAttempt { session: handle.session.clone(), done };
         let (path, bytes) =
-            (self.path(&handle.key), serde_json::to_vec(&saved).unwrap_or_default());
+            (self.attempt_path(&handle.key), serde_json::to_vec(&saved).unwrap_or_default());
         let written =
             tokio::task::spawn_blocking(move || writ_node::write_file(&path, &bytes)).await;
-        written.map_err(|error| disk_failure(&error))?.map_err(|error| disk_failure(&error))
+        written
+            .map_err(|error| disk_failure_refusal(&error))?
+            .map_err(|error| disk_failure_refusal(&error))
     }
 
     /// Drops the results that are older than [`RESULT_KEPT`].
-    pub(crate) fn forget_results(&self) {
+    pub(crate) fn drop_expired_results(&self) {
         let now = self.gateway.now();
         let is_kept =
             |it: &Attempt| it.finished_at.lock().is_none_or(|at| at.plus(RESULT_KEPT) > now);
@@ -286,7 +303,7 @@ impl Changes {
     }
 }
 
-fn disk_failure(error: &dyn std::fmt::Display) -> Refusal {
+fn disk_failure_refusal(error: &dyn std::fmt::Display) -> Refusal {
     tracing::error!(%error, "could not read or write the file of a proposed change");
     Refusal::unavailable("the edge cannot keep track of changes, so this one did not run")
 }

@@ -6,7 +6,7 @@ use crate::Refusal;
 use crate::gateway::Completed;
 use crate::gateway::{HeldRequest, RequestStage};
 use crate::output::ToolOutput;
-use crate::refusal::shortened;
+use crate::refusal::truncate_text;
 
 /// The state of one attempt at a change.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,7 +33,7 @@ impl ChangeState {
     ///
     /// A session that has been held runs its statement only with a grant. A session that made no
     /// request may have run it at once.
-    pub(super) fn of_requests(requests: &[HeldRequest]) -> Self {
+    pub(super) fn from_requests(requests: &[HeldRequest]) -> Self {
         match requests.last() {
             Some(HeldRequest { stage: RequestStage::Open { .. }, id, .. }) => {
                 Self::Held(id.clone())
@@ -56,20 +56,26 @@ impl ChangeState {
 
     /// Builds the result. `request` is the latest request of a held change, if it is known, and
     /// `console` is the console's URL.
-    pub(crate) fn output(self, request: Option<&HeldRequest>, console: Option<&str>) -> ToolOutput {
+    pub(crate) fn into_output(
+        self,
+        request: Option<&HeldRequest>,
+        console: Option<&str>,
+    ) -> ToolOutput {
         const WAIT: &str = "call wait with this handle";
         match self {
             Self::Held(id) if request.is_none_or(|it| it.stage != RequestStage::MayHaveRun) => {
-                waiting(request.map_or(&id, |it| &it.id), request, console)
+                awaiting_approval_output(request.map_or(&id, |it| &it.id), request, console)
             }
             Self::Running | Self::Held(_) => {
                 ToolOutput(json!({ "status": "running", "next_step": WAIT }))
             }
             Self::Done(Completed { command, rows }) => {
-                let start = if rows.is_empty() { ToolOutput(json!({})) } else { rows.output() };
-                start.with(json!({ "status": "done", "command": command }))
+                let start = if rows.is_empty() { ToolOutput(json!({})) } else { rows.to_output() };
+                start.with_fields(json!({ "status": "done", "command": command }))
             }
-            Self::NotRun(refusal) => ToolOutput::from(refusal).with(json!({ "status": "not_run" })),
+            Self::NotRun(refusal) => {
+                ToolOutput::from(refusal).with_fields(json!({ "status": "not_run" }))
+            }
             Self::Unknown => ToolOutput(json!({
                 "status": "unknown",
                 "next_step": "this edge cannot tell whether the change committed; check the data with query, and propose it with a new idempotency_key only if it is missing",
@@ -78,7 +84,11 @@ impl ChangeState {
     }
 }
 
-fn waiting(id: &str, request: Option<&HeldRequest>, console: Option<&str>) -> ToolOutput {
+fn awaiting_approval_output(
+    id: &str,
+    request: Option<&HeldRequest>,
+    console: Option<&str>,
+) -> ToolOutput {
     let approval = request.filter(|it| !it.approvers.is_empty());
     let approval = approval.map(|it| format!("approval by {}", it.approvers));
     let confirmer = request.and_then(|it| it.confirmer.as_deref());
@@ -96,9 +106,9 @@ fn waiting(id: &str, request: Option<&HeldRequest>, console: Option<&str>) -> To
     let fields = json!({ "status": "waiting", "request": id, "waiting_for": waiting_for, "next_step": next_step });
     let terms = request.map_or(
         Value::Null,
-        |it| json!({ "reason": shortened(&it.reason, 600), "expires_in_seconds": it.seconds_left, "impact": it.impact }),
+        |it| json!({ "reason": truncate_text(&it.reason, 600), "expires_in_seconds": it.seconds_left, "impact": it.impact }),
     );
-    ToolOutput(fields).with(link).with(terms)
+    ToolOutput(fields).with_fields(link).with_fields(terms)
 }
 
 #[cfg(test)]
@@ -118,7 +128,7 @@ mod tests {
                 seconds_left: 1,
                 stage: stage.clone(),
             };
-            ChangeState::of_requests(&stages.iter().map(request).collect::<Vec<_>>())
+            ChangeState::from_requests(&stages.iter().map(request).collect::<Vec<_>>())
         };
         let ended = || RequestStage::Ended("it expired".into());
         assert!(state(&[ended()]).did_not_run());
