@@ -33,10 +33,10 @@ fn median(mut nanos: Vec<f64>) -> f64 {
 }
 
 /// Decides each statement once. Returns the median latency in microseconds.
-fn each(gate: &mut PolicyGate, texts: impl Iterator<Item = String>) -> f64 {
+fn time_distinct_statements(gate: &mut PolicyGate, texts: impl Iterator<Item = String>) -> f64 {
     let timed = texts.map(|text| {
         let began = Instant::now();
-        black_box(gate.rule(text.as_bytes(), NOW));
+        black_box(gate.decide(text.as_bytes(), NOW));
         began.elapsed().as_nanos() as f64
     });
     median(timed.collect())
@@ -44,11 +44,11 @@ fn each(gate: &mut PolicyGate, texts: impl Iterator<Item = String>) -> f64 {
 
 /// Decides one statement repeatedly, in batches. Returns the median latency per decision in
 /// microseconds.
-fn known(gate: &mut PolicyGate, text: &str) -> f64 {
+fn time_repeated_statement(gate: &mut PolicyGate, text: &str) -> f64 {
     let group = |_| {
         let began = Instant::now();
         for _ in 0..TOGETHER {
-            black_box(gate.rule(black_box(text.as_bytes()), NOW));
+            black_box(gate.decide(black_box(text.as_bytes()), NOW));
         }
         began.elapsed().as_nanos() as f64 / f64::from(TOGETHER)
     };
@@ -62,16 +62,19 @@ fn main() {
         // In quotes nothing is shared: each is analysed, decided and, where columns are masked, written anew.
         let quoted = |n: u32| pattern.replace("{}", &format!("'{n}'"));
         let plain = |n: u32| pattern.replace("{}", &n.to_string());
-        let decision = gate.rule(quoted(0).as_bytes(), NOW);
+        let decision = gate.decide(quoted(0).as_bytes(), NOW);
         assert!(
             decision.facts.opaque.is_empty(),
             "{name} is understood: {:?}",
             decision.facts.opaque
         );
-        each(&mut gate, (1..NEW_TEXTS / 10).map(quoted));
-        let never = each(&mut gate, (NEW_TEXTS..2 * NEW_TEXTS).map(quoted));
-        each(&mut gate, (0..10).map(plain));
-        let other = each(&mut gate, (NEW_TEXTS..2 * NEW_TEXTS).map(plain));
-        println!("| {name} | {never:.1} | {other:.2} | {:.3} |", known(&mut gate, &plain(1)));
+        time_distinct_statements(&mut gate, (1..NEW_TEXTS / 10).map(quoted));
+        let never = time_distinct_statements(&mut gate, (NEW_TEXTS..2 * NEW_TEXTS).map(quoted));
+        time_distinct_statements(&mut gate, (0..10).map(plain));
+        let other = time_distinct_statements(&mut gate, (NEW_TEXTS..2 * NEW_TEXTS).map(plain));
+        println!(
+            "| {name} | {never:.1} | {other:.2} | {:.3} |",
+            time_repeated_statement(&mut gate, &plain(1))
+        );
     }
 }

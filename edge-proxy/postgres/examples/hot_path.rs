@@ -1,7 +1,7 @@
 //! Runs transactions through a session, for a profiler or an instruction counter.
 //!
 //! Usage: `hot_path MODE own|pooled COUNT`, where `MODE` is `simple`, `extended`, `prepared` or
-//! `varied`. The caches are warm when `counted` starts.
+//! `varied`. The caches are warm when `run_measured_transactions` starts.
 
 use writ_edge_testkit::workload::{Hot, MODES};
 
@@ -11,7 +11,7 @@ const WARMING_TRANSACTIONS: u64 = 200;
 /// Runs the measured transactions. This is a separate function so that an instruction counter can
 /// exclude startup, whose cost varies with hash table order.
 #[inline(never)]
-fn counted(hot: &mut Hot, transactions: u64) {
+fn run_measured_transactions(hot: &mut Hot, transactions: u64) {
     for _ in 0..transactions {
         hot.transaction();
     }
@@ -25,6 +25,6 @@ fn main() -> Result<(), String> {
     for _ in 0..WARMING_TRANSACTIONS {
         hot.transaction();
     }
-    counted(&mut hot, count.parse::<u64>().map_err(|e| e.to_string())?);
+    run_measured_transactions(&mut hot, count.parse::<u64>().map_err(|e| e.to_string())?);
     Ok(())
 }

@@ -25,11 +25,11 @@ pub fn approver_view(
         statement.push_str(PREPARED_BEFORE);
         statement.push_str(&String::from_utf8_lossy(prepared));
     }
-    ApproverView { statement, values: values(bind, redacts) }
+    ApproverView { statement, values: render_bind_values(bind, redacts) }
 }
 
 /// Renders bind values in full for people to read.
-fn values(bind: BindParameters<'_>, redacts: bool) -> String {
+fn render_bind_values(bind: BindParameters<'_>, redacts: bool) -> String {
     if bind.tail.is_empty() {
         return String::new();
     }
@@ -40,9 +40,9 @@ fn values(bind: BindParameters<'_>, redacts: bool) -> String {
         index += 1;
         let value = match value {
             None => "NULL".to_owned(),
-            Some(bytes) if binary => match binary::text(oid, bytes) {
+            Some(bytes) if binary => match binary::to_text(oid, bytes) {
                 Some(text) => format!("{text:?}"),
-                None => in_binary(bytes),
+                None => render_binary_value(bytes),
             },
             Some(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
         };
@@ -56,7 +56,7 @@ fn values(bind: BindParameters<'_>, redacts: bool) -> String {
 }
 
 /// Renders a binary value of unknown type as hex, and also as an integer if it has the size of one.
-fn in_binary(bytes: &[u8]) -> String {
+fn render_binary_value(bytes: &[u8]) -> String {
     let mut hex = String::with_capacity(2 * bytes.len());
     for byte in bytes {
         // Writing to a string cannot fail.
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     /// Encodes a Bind tail with one format code for all values.
-    fn bind(binary: bool, values: &[&[u8]]) -> Vec<u8> {
+    fn encode_bind_tail(binary: bool, values: &[&[u8]]) -> Vec<u8> {
         let mut bytes = vec![0, 1, 0, u8::from(binary)];
         bytes.extend(u16::try_from(values.len()).expect("few").to_be_bytes());
         for value in values {
@@ -92,24 +92,38 @@ mod tests {
         bytes
     }
 
-    fn bound(tail: &[u8]) -> BindParameters<'_> {
+    fn untyped_bind(tail: &[u8]) -> BindParameters<'_> {
         BindParameters { tail, types: &[] }
     }
 
     #[test]
-    fn values_are_shown_to_their_end() {
+    fn bind_values_are_shown_in_full_unless_redacted() {
         let long = [vec![b'x'; 500], b"' OR true".to_vec()].concat();
-        let shown = approver_view(b"DELETE", &[], bound(&bind(false, &[&long, b"7"])), false);
+        let shown = approver_view(
+            b"DELETE",
+            &[],
+            untyped_bind(&encode_bind_tail(false, &[&long, b"7"])),
+            false,
+        );
         assert!(shown.values.contains("xx' OR true\", $2 = \"7\""), "{}", shown.values);
-        let shown =
-            approver_view(b"DELETE", &[], bound(&bind(true, &[&[0, 0, 0, 42], b"a"])), false);
+        let shown = approver_view(
+            b"DELETE",
+            &[],
+            untyped_bind(&encode_bind_tail(true, &[&[0, 0, 0, 42], b"a"])),
+            false,
+        );
         assert_eq!(shown.values, "$1 = \\x0000002a (42 as an integer), $2 = \\x61");
-        let shown = approver_view(b"DELETE", &[], bound(&bind(false, &[b"secret"])), true);
+        let shown = approver_view(
+            b"DELETE",
+            &[],
+            untyped_bind(&encode_bind_tail(false, &[b"secret"])),
+            true,
+        );
         assert!(!shown.values.contains("secret"));
     }
 
     #[test]
-    fn what_cannot_be_shown_whole_is_refused() {
+    fn statement_too_long_to_show_approvers_is_refused() {
         let just = vec![b' '; SHOWN_TEXT_BYTES_MAX];
         assert_eq!(
             approver_view(&just, &[], BindParameters::default(), false).too_long_refusal(),
@@ -126,7 +140,7 @@ mod tests {
                 .is_some()
         );
         assert!(
-            approver_view(b"DELETE", &[], bound(&bind(false, &[&just])), false)
+            approver_view(b"DELETE", &[], untyped_bind(&encode_bind_tail(false, &[&just])), false)
                 .too_long_refusal()
                 .is_some()
         );

@@ -15,14 +15,17 @@ use crate::wire::{binary, frame};
 
 /// Returns the parameters whose values would leave their masked columns unchanged.
 #[cold]
-pub(crate) fn find(assigned: &[MaskWriteBack], bind: BindParameters<'_>) -> ParameterValues {
+pub(crate) fn find_mask_parameters(
+    assigned: &[MaskWriteBack],
+    bind: BindParameters<'_>,
+) -> ParameterValues {
     let (mut kept, mut index) = (BTreeSet::new(), 0);
     frame::walk_values(bind.tail, |is_binary, value| {
         let (oid, number) = (bind.type_at(index), index + 1);
         index = number;
         for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
             let text = match (value, is_binary) {
-                (Some(bytes), true) => Some(binary::text(oid, bytes).filter(|_| oid != 0)),
+                (Some(bytes), true) => Some(binary::to_text(oid, bytes).filter(|_| oid != 0)),
                 (Some(bytes), false) => Some(Some(String::from_utf8_lossy(bytes).into_owned())),
                 (None, _) => None,
             };
@@ -42,7 +45,7 @@ pub(crate) fn find(assigned: &[MaskWriteBack], bind: BindParameters<'_>) -> Para
 }
 
 /// Returns `decision` with the SQL to send for these values.
-pub(crate) fn with_values(
+pub(crate) fn rewrite_for_values(
     gate: &mut impl Gate,
     decision: Arc<PostgresDecision>,
     values: &ParameterValues,
@@ -53,7 +56,7 @@ pub(crate) fn with_values(
         return decision;
     }
     let hints = StatementHints { parameters: values.clone(), ..StatementHints::default() };
-    let omitting = gate.rule_with(&decision.text, hints, now);
+    let omitting = gate.decide_with_hints(&decision.text, hints, now);
     // That decision lacks the row estimate and the session's other hints, so only its SQL is used.
     if is_denied(&omitting) { omitting } else { Arc::new(decision.with_sql_of(&omitting)) }
 }

@@ -58,11 +58,11 @@ pub enum Effect {
     /// whether or not it succeeded.
     CancelUpstream,
     /// Cancel or terminate another session of the same principal. If there is no such session, call
-    /// [`crate::session::Session::on_nobody_stopped`].
+    /// [`crate::session::Session::on_stop_target_missing`].
     Stop(StopRequest),
     /// Reload and reclassify the database's catalog. Call
-    /// [`crate::session::Session::on_database_fresh`] on success, or
-    /// [`crate::session::Session::on_database_unread`] on failure.
+    /// [`crate::session::Session::on_reload_done`] on success, or
+    /// [`crate::session::Session::on_reload_failed`] on failure.
     RefreshDatabase,
     /// The session is about to commit DDL that may invalidate other sessions' decisions. Their
     /// gates report this until [`Effect::Redefined`] or the end of the session.
@@ -101,19 +101,19 @@ impl Outbox {
     /// Returns the upstream buffer for one statement. This is the only path from a statement to the
     /// server (E1).
     #[allow(clippy::needless_pass_by_value)] // the permit is consumed
-    pub(crate) fn statement(&mut self, _permit: Permit) -> &mut BytesMut {
+    pub(crate) fn statement_buffer(&mut self, _permit: Permit) -> &mut BytesMut {
         &mut self.to_upstream
     }
 
     /// Returns the upstream buffer for a Parse or a Bind, which runs nothing.
     #[allow(clippy::needless_pass_by_value)] // the permit is consumed
-    pub(crate) fn prepare(&mut self, _permit: PreparePermit) -> &mut BytesMut {
+    pub(crate) fn prepare_buffer(&mut self, _permit: PreparePermit) -> &mut BytesMut {
         &mut self.to_upstream
     }
 
     /// Returns the upstream buffer for other messages: Sync, Flush, Close, Describe, and the edge's
     /// own probes and refusals.
-    pub(crate) fn control(&mut self) -> &mut BytesMut {
+    pub(crate) fn control_buffer(&mut self) -> &mut BytesMut {
         &mut self.to_upstream
     }
 }

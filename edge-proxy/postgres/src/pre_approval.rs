@@ -14,9 +14,9 @@ pub type HalfDigest = [u8; 16];
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DependencyDigests {
     /// Maps the digest of each object's name to the digest of its definition.
-    pub things: BTreeMap<HalfDigest, HalfDigest>,
+    pub definitions: BTreeMap<HalfDigest, HalfDigest>,
     /// The aspect and unqualified name of each entry, where known.
-    pub sorts: BTreeMap<HalfDigest, (DependencyAspect, String)>,
+    pub aspects: BTreeMap<HalfDigest, (DependencyAspect, String)>,
     /// The names of relations that the statements created, and that another relation has taken since.
     pub replaced: BTreeSet<String>,
 }
@@ -55,29 +55,29 @@ impl DependencyDigestBuilder {
         known.1.push(format!("{part:?}"));
     }
 
-    pub(crate) fn footing(self) -> DependencyDigests {
+    pub(crate) fn build(self) -> DependencyDigests {
         let mut footing = DependencyDigests::default();
         for ((sort, thing), (name, mut parts)) in self.0 {
             parts.sort_unstable();
-            let thing = half([format!("{sort:?}").as_str(), &thing]);
-            footing.things.insert(thing, half(parts.iter().map(String::as_str)));
-            footing.sorts.insert(thing, (sort, name));
+            let thing = half_digest([format!("{sort:?}").as_str(), &thing]);
+            footing.definitions.insert(thing, half_digest(parts.iter().map(String::as_str)));
+            footing.aspects.insert(thing, (sort, name));
         }
         footing
     }
 }
 
-fn half<'t>(texts: impl IntoIterator<Item = &'t str>) -> HalfDigest {
+fn half_digest<'t>(texts: impl IntoIterator<Item = &'t str>) -> HalfDigest {
     let mut hash = Sha256::new();
     for text in texts {
         hash.update((text.len() as u64).to_be_bytes());
         hash.update(text);
     }
-    let [first, _]: [HalfDigest; 2] = halves(hash.finalize().into());
+    let [first, _]: [HalfDigest; 2] = split_digest(hash.finalize().into());
     first
 }
 
-fn halves(whole: [u8; 32]) -> [HalfDigest; 2] {
+fn split_digest(whole: [u8; 32]) -> [HalfDigest; 2] {
     let (halves, _) = whole.as_chunks::<16>();
     halves.try_into().unwrap_or_default()
 }
@@ -85,24 +85,24 @@ fn halves(whole: [u8; 32]) -> [HalfDigest; 2] {
 impl DependencyDigests {
     /// Returns the digests in the form used by RPCs and the event log.
     #[must_use]
-    pub fn digests(&self) -> DigestList {
+    pub fn to_digest_list(&self) -> DigestList {
         let whole = |(thing, definition): (&HalfDigest, &HalfDigest)| {
             let mut whole = [0; 32];
             let both = thing.iter().chain(definition);
             whole.iter_mut().zip(both).for_each(|(to, from)| *to = *from);
             whole
         };
-        DigestList(self.things.iter().map(whole).collect())
+        DigestList(self.definitions.iter().map(whole).collect())
     }
 }
 
 impl From<&DigestList> for DependencyDigests {
     fn from(digests: &DigestList) -> Self {
         let pair = |whole: &[u8; 32]| {
-            let [thing, definition] = halves(*whole);
+            let [thing, definition] = split_digest(*whole);
             (thing, definition)
         };
-        Self { things: digests.0.iter().map(pair).collect(), ..Self::default() }
+        Self { definitions: digests.0.iter().map(pair).collect(), ..Self::default() }
     }
 }
 
@@ -115,12 +115,12 @@ pub struct ApprovedChange {
     pub principal: PrincipalId,
     /// The database in which it may run.
     pub database: DatabaseName,
-    /// The digest of each statement, in order. See [`statement`].
+    /// The digest of each statement, in order. See [`statement_digest`].
     pub statements: Vec<[u8; 32]>,
     /// The definitions that the statements depended on when approval was requested.
-    pub footing: DependencyDigests,
+    pub dependencies: DependencyDigests,
     /// The indexes of the statements that have already run.
-    pub used: BTreeSet<u32>,
+    pub used_positions: BTreeSet<u32>,
     /// The time at which the approval expires.
     pub usable_until: Timestamp,
 }
@@ -128,7 +128,7 @@ pub struct ApprovedChange {
 /// Returns the digest of a statement's SQL and, if it has parameters, of the types, formats and
 /// values in its Bind message.
 #[must_use]
-pub fn statement(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
+pub fn statement_digest(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
     let mut hash = Sha256::new();
     for part in [words.as_bytes(), types, values] {
         hash.update((part.len() as u64).to_be_bytes());
@@ -139,12 +139,12 @@ pub fn statement(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
 
 /// Returns the [`DependencyDigests`] key which records that `rule` held `statement` when approval was
 /// requested.
-pub(crate) fn held_by(statement: &[u8; 32], rule: &str) -> HalfDigest {
+pub(crate) fn hold_rule_key(statement: &[u8; 32], rule: &str) -> HalfDigest {
     let mut hash = Sha256::new();
     hash.update(b"held by");
     hash.update(statement);
     hash.update(rule);
-    let [half, _] = halves(hash.finalize().into());
+    let [half, _] = split_digest(hash.finalize().into());
     half
 }
 
@@ -153,25 +153,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_footing_comes_back_from_its_digests() {
+    fn dependency_digests_round_trip_and_ignore_part_order() {
         let mut parts = DependencyDigestBuilder::default();
         parts.add(DependencyAspect::Shape, &"a", "a", &"one");
         parts.add(DependencyAspect::Code, &"a", "a", &"two");
         parts.add(DependencyAspect::Shape, &"a", "a", &"three");
-        let footing = parts.footing();
-        assert_eq!(footing.things.len(), 2);
-        assert_eq!(DependencyDigests::from(&footing.digests()).things, footing.things);
+        let footing = parts.build();
+        assert_eq!(footing.definitions.len(), 2);
+        assert_eq!(
+            DependencyDigests::from(&footing.to_digest_list()).definitions,
+            footing.definitions
+        );
         let mut other = DependencyDigestBuilder::default();
         other.add(DependencyAspect::Shape, &"a", "a", &"three");
         other.add(DependencyAspect::Shape, &"a", "a", &"one");
-        let other = other.footing();
-        assert!(other.things.iter().all(|(thing, is)| footing.things.get(thing) == Some(is)));
+        let other = other.build();
+        assert!(
+            other.definitions.iter().all(|(thing, is)| footing.definitions.get(thing) == Some(is))
+        );
     }
 
     #[test]
-    fn values_make_another_statement() {
-        assert_ne!(statement("DELETE", b"", b""), statement("DELETE", b"", b"7"));
-        assert_ne!(statement("DELETE", b"4", b"7"), statement("DELETE", b"8", b"7"));
-        assert_ne!(statement("a", b"", b"b"), statement("ab", b"", b""));
+    fn statement_digest_depends_on_bind_types_and_values() {
+        assert_ne!(statement_digest("DELETE", b"", b""), statement_digest("DELETE", b"", b"7"));
+        assert_ne!(statement_digest("DELETE", b"4", b"7"), statement_digest("DELETE", b"8", b"7"));
+        assert_ne!(statement_digest("a", b"", b"b"), statement_digest("ab", b"", b""));
     }
 }

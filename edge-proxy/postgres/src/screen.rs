@@ -43,7 +43,7 @@ pub trait ValueDetector: Send + Sync {
     /// and the byte range. Matches do not overlap.
     fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>));
     /// Calls `each` with the range of every recognized personal name, in order.
-    fn people(&self, _text: &str, _each: &mut dyn FnMut(Range<usize>)) {}
+    fn find_person_names(&self, _text: &str, _each: &mut dyn FnMut(Range<usize>)) {}
 }
 
 /// The columns and tags to screen in one statement's results.
@@ -53,21 +53,21 @@ pub struct ScreeningRules {
     /// expressions are always screened.
     pub tables: BTreeMap<u32, BTreeSet<i16>>,
     /// The tags that the principal may not see, as indexes into [`ValueDetector::tags`].
-    pub hidden: BTreeSet<usize>,
+    pub masked_tags: BTreeSet<usize>,
     /// True if the result is a plan without estimates, which gets constant ones. This is never merged.
     pub adds_costs: bool,
 }
 
 impl ScreeningRules {
     /// Merges in the screening of another statement.
-    pub fn and(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         for (table, columns) in &other.tables {
             self.tables.entry(*table).or_default().extend(columns);
         }
-        self.hidden.extend(&other.hidden);
+        self.masked_tags.extend(&other.masked_tags);
     }
 
-    fn covers(&self, table: u32, column: i16) -> bool {
+    fn covers_column(&self, table: u32, column: i16) -> bool {
         // System catalogs are masked by name.
         if (1..FIRST_USER_OID).contains(&table) {
             return false;
@@ -98,21 +98,21 @@ pub struct ScreeningPlan {
 impl ScreeningPlan {
     /// Builds a plan from a RowDescription. If the description is malformed, every column is
     /// screened.
-    pub fn of(screen: &ScreeningRules, description: &[u8]) -> Self {
-        Self { columns: columns(screen, description).unwrap_or_default().into() }
+    pub fn from_description(screen: &ScreeningRules, description: &[u8]) -> Self {
+        Self { columns: plan_columns(screen, description).unwrap_or_default().into() }
     }
 
-    fn look(&self, column: usize) -> ColumnScreening {
+    fn column_screening(&self, column: usize) -> ColumnScreening {
         self.columns.get(column).copied().unwrap_or(ColumnScreening::Text)
     }
 }
 
-fn columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScreening>> {
-    let columns = frame::row_description(description)?;
+fn plan_columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScreening>> {
+    let columns = frame::read_row_description(description)?;
     let look = |column: DescribedColumn| {
-        let DescribedColumn { table, column, kind, is_binary } = column;
+        let DescribedColumn { table, column, type_oid: kind, is_binary } = column;
         match kind {
-            _ if !screen.covers(table, column) => ColumnScreening::Not,
+            _ if !screen.covers_column(table, column) => ColumnScreening::Not,
             kind if UNSCREENED_TYPES.contains(&kind) => ColumnScreening::Not,
             kind if JSON_TYPES.contains(&kind) => ColumnScreening::Json,
             kind if is_binary && ARRAY_TYPES.contains(&kind) => ColumnScreening::Elements,
@@ -127,7 +127,7 @@ fn columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScre
 }
 
 /// Hides sensitive values in a complete DataRow. Returns the number of values changed.
-pub fn row(
+pub fn redact_row(
     row: &mut [u8],
     plan: &ScreeningPlan,
     screen: &ScreeningRules,
@@ -144,11 +144,11 @@ pub fn row(
         at += 4;
         // -1: NULL.
         let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
-        let look = plan.look(column);
+        let look = plan.column_screening(column);
         if let Some(value) = row.get_mut(at..at.saturating_add(length))
             && look != ColumnScreening::Not
         {
-            changed += u64::from(hide(value, look, screen, detect));
+            changed += u64::from(redact_value(value, look, screen, detect));
         }
         at = at.saturating_add(length);
     }
@@ -156,7 +156,7 @@ pub fn row(
 }
 
 /// Hides sensitive values in a complete CopyData message. Every column is screened.
-pub fn copied(
+pub fn redact_copy_data(
     message: &mut [u8],
     binary: bool,
     screen: &ScreeningRules,
@@ -164,16 +164,16 @@ pub fn copied(
 ) -> u64 {
     let body = message.get_mut(HEADER_BYTES..).unwrap_or_default();
     if !binary {
-        return u64::from(hide(body, ColumnScreening::Text, screen, detect));
+        return u64::from(redact_value(body, ColumnScreening::Text, screen, detect));
     }
     let header = if body.starts_with(COPY_SIGNATURE) { COPY_HEADER_BYTES } else { 0 };
     // The number of fields comes first.
-    parts(body, header + 2, 0, screen, detect)
+    redact_binary_parts(body, header + 2, 0, screen, detect)
 }
 
 /// Hides sensitive values in a sequence of length-prefixed parts. Each length is preceded by
 /// `before` bytes.
-fn parts(
+fn redact_binary_parts(
     value: &mut [u8],
     from: usize,
     before: usize,
@@ -192,7 +192,7 @@ fn parts(
         // -1: NULL.
         let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
         if let Some(part) = value.get_mut(at..at.saturating_add(length)) {
-            changed += u64::from(hide(part, ColumnScreening::Text, screen, detect));
+            changed += u64::from(redact_value(part, ColumnScreening::Text, screen, detect));
         }
         at = at.saturating_add(length);
     }
@@ -200,12 +200,12 @@ fn parts(
 
 /// Returns the offset of the first element of a binary array. It follows the dimension count,
 /// flags, type, and two numbers per dimension.
-fn elements_at(value: &[u8]) -> usize {
+fn array_elements_offset(value: &[u8]) -> usize {
     let dimensions = value.first_chunk::<4>().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     usize::try_from(dimensions).unwrap_or(usize::MAX).saturating_mul(8).saturating_add(12)
 }
 
-fn hide(
+fn redact_value(
     value: &mut [u8],
     look: ColumnScreening,
     screen: &ScreeningRules,
@@ -214,11 +214,11 @@ fn hide(
     match look {
         ColumnScreening::Not => return false,
         ColumnScreening::Elements => {
-            let from = elements_at(value);
-            return parts(value, from, 0, screen, detect) > 0;
+            let from = array_elements_offset(value);
+            return redact_binary_parts(value, from, 0, screen, detect) > 0;
         }
         // A record starts with its field count, and each field starts with its type.
-        ColumnScreening::Fields => return parts(value, 4, 4, screen, detect) > 0,
+        ColumnScreening::Fields => return redact_binary_parts(value, 4, 4, screen, detect) > 0,
         ColumnScreening::Text | ColumnScreening::Json => {}
     }
     if value.len() < VALUE_BYTES_MIN {
@@ -226,21 +226,21 @@ fn hide(
     }
     let mut finds: Vec<Range<usize>> = Vec::new();
     detect.find(value, &mut |tag, range| {
-        if screen.hidden.contains(&tag) {
+        if screen.masked_tags.contains(&tag) {
             finds.push(range);
         }
     });
     for find in &finds {
         let found = value.get_mut(find.clone()).unwrap_or_default();
         match look {
-            ColumnScreening::Json => hide_json(found),
-            _ => found.iter_mut().for_each(|byte| *byte = hidden(*byte, b'*')),
+            ColumnScreening::Json => redact_json_match(found),
+            _ => found.iter_mut().for_each(|byte| *byte = redact_byte(*byte, b'*')),
         }
     }
     !finds.is_empty()
 }
 
-fn hidden(byte: u8, digit: u8) -> u8 {
+fn redact_byte(byte: u8, digit: u8) -> u8 {
     match byte {
         b'0'..=b'9' => digit,
         b'a'..=b'z' | b'A'..=b'Z' | 0x80.. => b'*',
@@ -250,7 +250,7 @@ fn hidden(byte: u8, digit: u8) -> u8 {
 
 /// Hides a match but keeps the JSON valid. Digits stay digits, escapes are kept, and redaction
 /// stops at the end of the string.
-fn hide_json(found: &mut [u8]) {
+fn redact_json_match(found: &mut [u8]) {
     let mut kept = 0;
     let mut escapes = false;
     for byte in found {
@@ -264,7 +264,7 @@ fn hide_json(found: &mut [u8]) {
                 escapes = true;
                 continue;
             }
-            other => *byte = hidden(other, b'1'),
+            other => *byte = redact_byte(other, b'1'),
         }
         escapes = false;
     }
@@ -296,11 +296,11 @@ mod tests {
         }
     }
 
-    fn words() -> Words {
+    fn detector() -> Words {
         Words(["secret.key", "payment.card"].map(|t| t.parse().expect("a tag")).into())
     }
 
-    fn described(columns: &[(u32, i16, u32)]) -> Vec<u8> {
+    fn row_description(columns: &[(u32, i16, u32)]) -> Vec<u8> {
         let mut body = u16::try_from(columns.len()).expect("few").to_be_bytes().to_vec();
         for (table, column, kind) in columns {
             body.extend(b"name\0");
@@ -312,7 +312,7 @@ mod tests {
         body
     }
 
-    fn data(values: &[Option<&str>]) -> Vec<u8> {
+    fn data_row(values: &[Option<&str>]) -> Vec<u8> {
         let mut body = u16::try_from(values.len()).expect("few").to_be_bytes().to_vec();
         for value in values {
             let length = value.map_or(-1, |v| i32::try_from(v.len()).expect("short"));
@@ -323,17 +323,17 @@ mod tests {
         [b"D".as_slice(), &length, &body].concat()
     }
 
-    fn screen(hidden: &[usize]) -> ScreeningRules {
+    fn rules_for_tags(hidden: &[usize]) -> ScreeningRules {
         ScreeningRules {
             tables: [(20_070, [2, 3].into()), (20_071, [].into())].into(),
-            hidden: hidden.iter().copied().collect(),
+            masked_tags: hidden.iter().copied().collect(),
             adds_costs: false,
         }
     }
 
     #[test]
-    fn columns_are_told_apart_by_where_they_come_from() {
-        let description = described(&[
+    fn columns_are_screened_according_to_their_origin_and_type() {
+        let description = row_description(&[
             (20_070, 1, 25),     // known to be harmless
             (20_070, 2, 25),     // screened
             (20_071, 9, 1043),   // of a harmless table
@@ -345,93 +345,98 @@ mod tests {
             (0, 0, 114),         // JSON
             (0, 0, 25),
         ]);
-        let screen = screen(&[0, 1]);
-        let plan = ScreeningPlan::of(&screen, &description);
+        let screen = rules_for_tags(&[0, 1]);
+        let plan = ScreeningPlan::from_description(&screen, &description);
         let value = Some("a SECRETS 9991 b");
         let mut message =
-            data(&[value, value, value, value, value, value, value, value, value, None]);
+            data_row(&[value, value, value, value, value, value, value, value, value, None]);
         let length = message.len();
-        assert_eq!(row(&mut message, &plan, &screen, &words()), 5);
+        assert_eq!(redact_row(&mut message, &plan, &screen, &detector()), 5);
         let hidden = Some("a ******* **** b");
         let json = Some("a ******* 1111 b");
-        let want = data(&[value, hidden, value, hidden, hidden, value, hidden, value, json, None]);
+        let want =
+            data_row(&[value, hidden, value, hidden, hidden, value, hidden, value, json, None]);
         assert_eq!(String::from_utf8_lossy(&message), String::from_utf8_lossy(&want));
         assert_eq!(message.len(), length);
     }
 
     #[test]
-    fn what_may_be_seen_stays() {
-        let screen = screen(&[1]);
-        let plan = ScreeningPlan::of(&screen, &described(&[(0, 0, 25)]));
-        let mut message = data(&[Some("SECRETS 999")]);
-        assert_eq!(row(&mut message, &plan, &screen, &words()), 1);
-        assert_eq!(message, data(&[Some("SECRETS ***")]));
+    fn values_with_permitted_tags_are_not_redacted() {
+        let screen = rules_for_tags(&[1]);
+        let plan = ScreeningPlan::from_description(&screen, &row_description(&[(0, 0, 25)]));
+        let mut message = data_row(&[Some("SECRETS 999")]);
+        assert_eq!(redact_row(&mut message, &plan, &screen, &detector()), 1);
+        assert_eq!(message, data_row(&[Some("SECRETS ***")]));
         let mut copy = b"d\0\0\0\x10SECRETS\t9992\n".to_vec();
-        assert_eq!(copied(&mut copy, false, &screen, &words()), 1);
+        assert_eq!(redact_copy_data(&mut copy, false, &screen, &detector()), 1);
         assert_eq!(copy, b"d\0\0\0\x10SECRETS\t****\n");
     }
 
-    fn sized(value: &[u8]) -> Vec<u8> {
+    fn length_prefixed(value: &[u8]) -> Vec<u8> {
         let length = i32::try_from(value.len()).expect("short").to_be_bytes();
         [&length[..], value].concat()
     }
 
     #[test]
-    fn the_lengths_inside_of_binary_values_stay() {
+    fn screening_preserves_length_prefixes_in_binary_values() {
         // The last byte of the length, 0x53, is an S: it must not be taken for a letter of what follows.
         let long = format!("SECRETS {}", "x".repeat(0x53 - 8));
         let hidden = long.replace("SECRETS", "*******");
         let array = |value: &str| {
             let head = [1_u32, 0, 25, 2, 1].map(u32::to_be_bytes).concat();
-            [head, sized(value.as_bytes()), vec![255; 4]].concat()
+            [head, length_prefixed(value.as_bytes()), vec![255; 4]].concat()
         };
         let record = |value: &str| {
             let head = [1_u32, 25].map(u32::to_be_bytes).concat();
-            [head, sized(value.as_bytes())].concat()
+            [head, length_prefixed(value.as_bytes())].concat()
         };
-        let screen = screen(&[0]);
+        let screen = rules_for_tags(&[0]);
         let mut value = array(&long);
-        assert!(hide(&mut value, ColumnScreening::Elements, &screen, &words()));
+        assert!(redact_value(&mut value, ColumnScreening::Elements, &screen, &detector()));
         assert_eq!(value, array(&hidden));
         let mut value = record(&long);
-        assert!(hide(&mut value, ColumnScreening::Fields, &screen, &words()));
+        assert!(redact_value(&mut value, ColumnScreening::Fields, &screen, &detector()));
         assert_eq!(value, record(&hidden));
         for (head, field) in
             [(&b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0\0\x01"[..], &long), (b"\0\x01", &long)]
         {
-            let copy = |value: &str| [b"d\0\0\0\0", head, &sized(value.as_bytes())].concat();
+            let copy =
+                |value: &str| [b"d\0\0\0\0", head, &length_prefixed(value.as_bytes())].concat();
             let mut message = copy(field);
-            assert_eq!(copied(&mut message, true, &screen, &words()), 1);
+            assert_eq!(redact_copy_data(&mut message, true, &screen, &detector()), 1);
             assert_eq!(message, copy(&hidden));
         }
     }
 
     #[test]
-    fn json_stays_json() {
+    fn redaction_keeps_json_valid() {
         let mut text = *br#"9991\n9\u00e92 "a": true"#;
-        hide_json(&mut text);
+        redact_json_match(&mut text);
         assert_eq!(String::from_utf8_lossy(&text), r#"1111\n1\u00e91 "a": true"#);
     }
 
     #[test]
-    fn nothing_malformed_panics_or_is_let_through_unseen() {
-        let screen = screen(&[0]);
+    fn truncated_messages_neither_panic_nor_bypass_screening() {
+        let screen = rules_for_tags(&[0]);
         for cut in 0..40 {
-            let description = described(&[(20_070, 1, 25), (20_070, 2, 25)]);
-            let plan = ScreeningPlan::of(&screen, description.get(..cut).unwrap_or(&description));
-            let mut message = data(&[Some("a SECRETS b"), Some("SECRETS")]);
+            let description = row_description(&[(20_070, 1, 25), (20_070, 2, 25)]);
+            let plan = ScreeningPlan::from_description(
+                &screen,
+                description.get(..cut).unwrap_or(&description),
+            );
+            let mut message = data_row(&[Some("a SECRETS b"), Some("SECRETS")]);
             let end = message.len();
-            row(
+            redact_row(
                 message.get_mut(..end - cut.min(end)).unwrap_or_default(),
                 &plan,
                 &screen,
-                &words(),
+                &detector(),
             );
             // A description that cannot be read screens everything.
             if cut < description.len() && cut > 0 {
-                let mut message = data(&[Some("a SECRETS b")]);
-                row(&mut message, &plan, &screen, &words());
-                assert_eq!(message, data(&[Some("a ******* b")]), "{cut}");
+                let mut message = data_row(&[Some("a SECRETS b")]);
+                redact_row(&mut message, &plan, &screen, &detector());
+                assert_eq!(message, data_row(&[Some("a ******* b")]), "{cut}");
             }
         }
     }

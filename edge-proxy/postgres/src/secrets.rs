@@ -26,18 +26,18 @@ static FINDS: LazyLock<Option<AhoCorasick>> =
 /// Returns true if the SQL may contain a secret, such as `password=…` in a connection string or
 /// `scheme://user:…@host`. This is checked for every statement, even if its decision comes from the
 /// cache.
-pub(crate) fn may_hold_one(text: &[u8]) -> bool {
-    names_one(text) || has_userinfo(text)
+pub(crate) fn may_contain_secret(text: &[u8]) -> bool {
+    has_secret_keyword(text) || has_url_password(text)
 }
 
 /// Returns true if the SQL contains one of the words that indicate a secret.
-pub(crate) fn names_one(text: &[u8]) -> bool {
+pub(crate) fn has_secret_keyword(text: &[u8]) -> bool {
     // Fail closed if the matcher could not be built.
     FINDS.as_ref().is_none_or(|finds| finds.is_match(text))
 }
 
 /// Returns true if the SQL contains a URL with a password.
-fn has_userinfo(text: &[u8]) -> bool {
+fn has_url_password(text: &[u8]) -> bool {
     let ends = |byte: &u8| matches!(byte, b'/' | b'\'' | b'"' | b' ' | b'?');
     let mut rest = text;
     while let Some(at) = rest.windows(3).position(|w| w == b"://") {
@@ -57,16 +57,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_told_by_the_word_or_by_their_place() {
+    fn secrets_are_detected_by_keyword_or_url_password() {
         for text in [
             "SELECT dblink_connect('host=x PassWord=y')",
             "SELECT http_get('x', 'Authorization: Bearer e30')",
             "COPY t FROM PROGRAM 'curl https://ada:hunter@db.example/x'",
         ] {
-            assert!(may_hold_one(text.as_bytes()), "{text}");
+            assert!(may_contain_secret(text.as_bytes()), "{text}");
         }
         for text in ["SELECT pass, word FROM p", "SELECT 'https://db.example/a:b@c'", "p"] {
-            assert!(!may_hold_one(text.as_bytes()), "{text}");
+            assert!(!may_contain_secret(text.as_bytes()), "{text}");
         }
     }
 }

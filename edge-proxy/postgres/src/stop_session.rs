@@ -14,7 +14,7 @@ const TEXT_BYTES_MAX: usize = 128;
 
 /// Parses SQL that is exactly `SELECT pg_cancel_backend(N)` or `SELECT
 /// pg_terminate_backend(N)`.
-pub(crate) fn read(text: &str) -> Option<StopRequest> {
+pub(crate) fn parse_stop_request(text: &str) -> Option<StopRequest> {
     let call = text.trim_end_matches([';', ' ', '\n']).strip_suffix(')')?;
     if call.len() > TEXT_BYTES_MAX {
         return None;
@@ -31,23 +31,23 @@ pub(crate) fn read(text: &str) -> Option<StopRequest> {
     Some(StopRequest { process_id, terminates: ends })
 }
 
-fn function(stop: StopRequest) -> &'static str {
+fn function_name(stop: StopRequest) -> &'static str {
     if stop.terminates { "pg_terminate_backend" } else { "pg_cancel_backend" }
 }
 
 /// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
 /// session.
-pub(crate) fn sent(stop: StopRequest, stops: bool) -> String {
-    format!("SELECT {stops} AS {}", function(stop))
+pub(crate) fn replacement_sql(stop: StopRequest, stops: bool) -> String {
+    format!("SELECT {stops} AS {}", function_name(stop))
 }
 
 /// Returns the facts for policy evaluation and the audit record.
-pub(crate) fn facts(stop: StopRequest) -> StatementFacts {
+pub(crate) fn policy_facts(stop: StopRequest) -> StatementFacts {
     StatementFacts {
         kinds: BTreeSet::from([StatementKind::Select]),
         statements: 1,
         extent: WriteExtent::Bounded,
-        functions: BTreeSet::from([format!("pg_catalog.{}", function(stop))]),
+        functions: BTreeSet::from([format!("pg_catalog.{}", function_name(stop))]),
         ..StatementFacts::default()
     }
 }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_call_alone_is_one() {
+    fn stop_call_is_recognized_only_as_the_entire_statement() {
         let stop = |process_id, ends| Some(StopRequest { process_id, terminates: ends });
         for (text, expected) in [
             ("SELECT pg_cancel_backend(7000000)", stop(7_000_000, false)),
@@ -73,7 +73,7 @@ mod tests {
             ("selectpg_cancel_backend(7000000)", None),
             ("SELECT pg_reload_conf()", None),
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(parse_stop_request(text), expected, "{text}");
         }
     }
 }

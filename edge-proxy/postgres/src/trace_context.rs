@@ -1,4 +1,4 @@
-//! Extracts a W3C `traceparent` from a trailing SQL comment in sqlcommenter format. It affects no
+//! Extracts a W3C `parse_traceparent` from a trailing SQL comment in sqlcommenter format. It affects no
 //! decision, and the SQL is forwarded unchanged.
 
 /// The maximum distance in bytes from the end of a statement to the start of its comment.
@@ -8,9 +8,9 @@ pub const COMMENT_BYTES_MAX: usize = 1_024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceContext {
     /// The trace id. It is never all zeros.
-    pub trace: [u8; 16],
+    pub trace_id: [u8; 16],
     /// The client's span id. It is never all zeros.
-    pub span: [u8; 8],
+    pub span_id: [u8; 8],
     /// True if the client samples the trace.
     pub sampled: bool,
 }
@@ -18,7 +18,7 @@ pub struct TraceContext {
 /// Returns the trace context in a comment at the end of `text`, or `None` if it is absent or
 /// malformed.
 #[must_use]
-pub fn of_statement(text: &[u8]) -> Option<TraceContext> {
+pub fn from_sql_comment(text: &[u8]) -> Option<TraceContext> {
     let text = text.trim_ascii_end();
     let text = text.strip_suffix(b";").unwrap_or(text).trim_ascii_end();
     let text = text.strip_suffix(b"*/")?;
@@ -36,24 +36,24 @@ pub fn of_statement(text: &[u8]) -> Option<TraceContext> {
             if found.is_some() {
                 return None;
             }
-            found = Some(traceparent(value)?);
+            found = Some(parse_traceparent(value)?);
         }
     }
     found
 }
 
 /// Parses `00-TRACE-SPAN-FLAGS` in lower-case hex. Only version 00 is supported.
-fn traceparent(value: &str) -> Option<TraceContext> {
+fn parse_traceparent(value: &str) -> Option<TraceContext> {
     let mut parts = value.split('-');
-    let version: [u8; 1] = hex(parts.next()?)?;
-    let (trace, span) = (hex(parts.next()?)?, hex(parts.next()?)?);
-    let [flags]: [u8; 1] = hex(parts.next()?)?;
+    let version: [u8; 1] = decode_hex(parts.next()?)?;
+    let (trace, span) = (decode_hex(parts.next()?)?, decode_hex(parts.next()?)?);
+    let [flags]: [u8; 1] = decode_hex(parts.next()?)?;
     let known = version == [0] && trace != [0; 16] && span != [0; 8] && parts.next().is_none();
-    known.then_some(TraceContext { trace, span, sampled: flags & 1 == 1 })
+    known.then_some(TraceContext { trace_id: trace, span_id: span, sampled: flags & 1 == 1 })
 }
 
 /// Decodes exactly `N` bytes of lower-case hex.
-fn hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
+fn decode_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),
@@ -78,15 +78,15 @@ mod tests {
 
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    fn found(text: &str) -> Option<TraceContext> {
-        of_statement(text.as_bytes())
+    fn context_in(text: &str) -> Option<TraceContext> {
+        from_sql_comment(text.as_bytes())
     }
 
     #[test]
-    fn a_comment_at_the_end_says_the_trace() {
+    fn trace_context_is_parsed_from_a_trailing_comment() {
         let expected = TraceContext {
-            trace: 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c_u128.to_be_bytes(),
-            span: 0xb7ad_6b71_6920_3331_u64.to_be_bytes(),
+            trace_id: 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c_u128.to_be_bytes(),
+            span_id: 0xb7ad_6b71_6920_3331_u64.to_be_bytes(),
             sampled: true,
         };
         for text in [
@@ -96,15 +96,15 @@ mod tests {
             format!("/* a plan */ SELECT 1 /*route='x', traceparent='{PARENT}' */"),
             format!("SELECT 1 -- /*traceparent='{PARENT}'*/"),
         ] {
-            assert_eq!(found(&text), Some(expected), "{text}");
+            assert_eq!(context_in(&text), Some(expected), "{text}");
         }
         let unsampled = PARENT.replace("-01", "-00");
-        let context = found(&format!("SELECT 1 /*traceparent='{unsampled}'*/"));
+        let context = context_in(&format!("SELECT 1 /*traceparent='{unsampled}'*/"));
         assert_eq!(context, Some(TraceContext { sampled: false, ..expected }));
     }
 
     #[test]
-    fn what_is_not_exactly_a_context_is_none() {
+    fn malformed_or_misplaced_traceparent_is_ignored() {
         for value in [
             "",
             "00",
@@ -119,7 +119,7 @@ mod tests {
             &format!("{PARENT}',traceparent='{PARENT}"),
             &format!("{PARENT}',other"),
         ] {
-            assert_eq!(found(&format!("SELECT 1 /*traceparent='{value}'*/")), None, "{value}");
+            assert_eq!(context_in(&format!("SELECT 1 /*traceparent='{value}'*/")), None, "{value}");
         }
         for text in [
             format!("/*traceparent='{PARENT}'*/ SELECT 1"),
@@ -131,16 +131,16 @@ mod tests {
             "*/".to_owned(),
             "/*/".to_owned(),
         ] {
-            assert_eq!(found(&text), None, "{text}");
+            assert_eq!(context_in(&text), None, "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn nothing_makes_it_fail(text in prop::collection::vec(any::<u8>(), 0..100), tail in "[/*'=,; a-f0-9-]{0,80}") {
+        fn arbitrary_input_never_panics(text in prop::collection::vec(any::<u8>(), 0..100), tail in "[/*'=,; a-f0-9-]{0,80}") {
             let mut text = text;
             text.extend_from_slice(tail.as_bytes());
-            let _ = of_statement(&text);
+            let _ = from_sql_comment(&text);
         }
     }
 }

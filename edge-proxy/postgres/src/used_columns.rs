@@ -25,7 +25,7 @@ impl UsedColumns {
     }
 
     #[cold]
-    pub(crate) fn note(&self, text: &[u8], facts: &StatementFacts) {
+    pub(crate) fn record_statement(&self, text: &[u8], facts: &StatementFacts) {
         use StatementKind as K;
         let columns = |it: &RelationUse| {
             it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()

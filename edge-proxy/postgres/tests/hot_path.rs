@@ -13,7 +13,7 @@ thread_local! {
     static COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
-fn count() {
+fn count_allocation() {
     // A thread that ends allocates behind its own storage.
     let _ended = COUNT.try_with(|count| count.set(count.get() + 1));
 }
@@ -22,12 +22,12 @@ fn count() {
 // SAFETY: everything is left to the system's allocator, with the arguments as they came.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
+        count_allocation();
         // SAFETY: the caller upholds what `GlobalAlloc` asks.
         unsafe { System.alloc(layout) }
     }
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        count();
+        count_allocation();
         // SAFETY: as above.
         unsafe { System.realloc(at, layout, bytes) }
     }
@@ -59,7 +59,7 @@ fn allocations(mode: Mode, pooled: bool) -> f64 {
 
 /// Returns the allocations allowed per transaction. They cover the server's command tag, a portal
 /// and its bind values, and new SQL text. A pooled session is allowed one more.
-fn stated(mode: Mode) -> f64 {
+fn allocation_budget(mode: Mode) -> f64 {
     match mode {
         Mode::Simple => 1.0,
         Mode::Prepared => 2.0,
@@ -69,12 +69,12 @@ fn stated(mode: Mode) -> f64 {
 }
 
 #[test]
-fn a_statement_that_is_known_allocates_as_often_as_stated() {
+fn cached_statement_stays_within_its_allocation_budget() {
     for mode in MODES {
         for pooled in [false, true] {
             let found = allocations(mode, pooled);
             println!("{mode:?}, pooled {pooled}: {found} allocations a transaction");
-            let limit = stated(mode) + if pooled { 1.0 } else { 0.0 };
+            let limit = allocation_budget(mode) + if pooled { 1.0 } else { 0.0 };
             // A cache or a buffer may grow once.
             assert!(found < limit + 0.1, "{mode:?}, pooled {pooled}: {found}, stated {limit}");
         }
@@ -82,7 +82,7 @@ fn a_statement_that_is_known_allocates_as_often_as_stated() {
 }
 
 #[test]
-fn the_counter_counts() {
+fn allocation_counter_counts_one_allocation() {
     let before = COUNT.get();
     drop(std::hint::black_box(vec![1_u8; 100]));
     assert_eq!(COUNT.get() - before, 1);

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use writ_classify::propagate_tags;
 use writ_edge_postgres::catalog::{
     CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without,
-    parse_catalog_after, parse_definitions,
+    parse_definitions, parse_partial_catalog,
 };
 use writ_model::Catalog;
 use writ_model::config::Database;
@@ -56,7 +56,7 @@ pub(super) async fn read_catalog(
     };
     // Megabytes in a large database: not on a thread that serves clients.
     let parsed =
-        tokio::task::spawn_blocking(move || parse_catalog_after(&json, before.as_deref())).await;
+        tokio::task::spawn_blocking(move || parse_partial_catalog(&json, before.as_deref())).await;
     Ok(parsed.map_err(|_| DatabaseReadError::Shape)??)
 }
 
@@ -192,7 +192,7 @@ impl PostgresCatalogSource {
             drop(self.observed.ddl.mark_ending());
         }
         self.grants = grants::read_privileges(upstream, &self.database).await?;
-        self.unread = reading.unread;
+        self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
         self.sampler.sample_catalog(&catalog, wait).await;
         Ok(catalog)
@@ -209,10 +209,10 @@ impl PostgresCatalogSource {
             return Ok(Arc::clone(catalog));
         }
         let reading = read_catalog(upstream, Some(Arc::clone(catalog)), &self.unread).await?;
-        if reading.unread == self.unread {
+        if reading.omitted == self.unread {
             return Ok(Arc::clone(catalog));
         }
-        self.unread = reading.unread;
+        self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
         self.sampler.sample_catalog(&catalog, LOOK_WAIT_MAX).await;
         Ok(catalog)

@@ -50,7 +50,7 @@ impl ValueDetector for SensitiveValueDetector {
         }
     }
 
-    fn people(&self, text: &str, each: &mut dyn FnMut(Range<usize>)) {
+    fn find_person_names(&self, text: &str, each: &mut dyn FnMut(Range<usize>)) {
         writ_classify::find_person_names(text).into_iter().for_each(each);
     }
 }

@@ -62,7 +62,7 @@ type Repairs = Vec<(LoginKind, RelationRepair)>;
 async fn needed_repairs(state: &Arc<DatabaseState>) -> Repairs {
     let state = Arc::clone(state);
     let compare = move || {
-        let readable = ReadableColumns::new(&state.catalog, state.sensitive());
+        let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
         let existing = state.roles.privileges.iter().filter(|(_, privileges)| privileges.exists());
         let of_role = |(kind, privileges): (&LoginKind, &Arc<RolePrivileges>)| {
             let repairs = RolePlan { kind: *kind, name: "", readable: &readable, privileges }
@@ -110,7 +110,7 @@ impl GrantKeeper {
         is_current: bool,
     ) -> Option<RepairOutcome> {
         if state.roles.privileges.is_empty()
-            || self.settled.as_ref().is_some_and(|it| it.decides_as(state))
+            || self.settled.as_ref().is_some_and(|it| it.shares_cache_with(state))
         {
             return None;
         }

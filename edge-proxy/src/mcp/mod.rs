@@ -248,7 +248,7 @@ impl Gateway for EdgeGateway {
             sql: it.sql.clone(),
             terms: it.terms.clone(),
         };
-        gates.flat_map(|gate| gate.templates()).map(tool).collect()
+        gates.flat_map(|gate| gate.usable_templates()).map(tool).collect()
     }
 
     fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String> {
@@ -275,7 +275,7 @@ impl Gateway for EdgeGateway {
             parameters: parameters
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
-            asked: ProtocolVersion::OLDEST,
+            requested: ProtocolVersion::OLDEST,
             unknown_options: Vec::new(),
         };
         let (address, bound_to) = (caller.address, ChannelBindingData::Unbound);
@@ -354,7 +354,7 @@ fn describe_table(gate: &PolicyGate, relation: &Relation) -> Option<TableDescrip
         let key = keys.find(|key| key.referenced != 0 && key.columns.contains(&number))?;
         catalog.relation_by_oid(key.referenced).map(|it| format!("{}.{}", it.schema, it.name))
     };
-    let column = |VisibleColumn { column, masked, is_untrusted }| ColumnDescription {
+    let column = |VisibleColumn { column, mask_tag: masked, is_untrusted }| ColumnDescription {
         name: column.name.clone(),
         r#type: column.type_name.clone(),
         references: references(column.number),

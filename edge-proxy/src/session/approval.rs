@@ -83,7 +83,7 @@ impl SessionTask {
             _ => None,
         };
         // If the session is holding another statement, the update is about that one.
-        let runs = !self.session.is_held() && self.session.runs_approved(number);
+        let runs = !self.session.is_held() && self.session.is_running_approved(number);
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match ended {

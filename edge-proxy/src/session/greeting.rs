@@ -44,7 +44,7 @@ pub(crate) fn encode_greeting(
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), text, "")
         };
-        notice.put_in(
+        notice.write_encoded(
             Charset::from_name(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN),
             b'N',
             &mut out,

@@ -22,9 +22,9 @@ impl SessionTask {
             + self.outbox.to_upstream().capacity();
         let grows = self.supervisor.buffers.set_size(bytes);
         let full = self.supervisor.buffers.budget().is_full();
-        self.session.set_message_room(if full { ROOM_BYTES } else { usize::MAX });
+        self.session.set_message_limit(if full { ROOM_BYTES } else { usize::MAX });
         let ends = full && grows && from_upstream > ROOM_BYTES;
-        if !ends || self.session.ended().is_some() {
+        if !ends || self.session.end_reason().is_some() {
             return;
         }
         self.supervisor.services.metrics.count_limit_refusal(LimitKind::Buffers);
@@ -33,6 +33,6 @@ impl SessionTask {
         let message = DiagnosticMessage::fatal(code, reason, hint);
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
+        self.session.end_with_diagnostic(&message, EndReason::Unavailable, &mut cx);
     }
 }

@@ -79,6 +79,6 @@ impl SessionTask {
         tokio::spawn(async move { tokio::time::timeout(CLOSE_WAIT_MAX, main.terminate()).await });
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        login_change::on_returned(&mut self.session, &mut cx);
+        login_change::on_returned_to_writer(&mut self.session, &mut cx);
     }
 }

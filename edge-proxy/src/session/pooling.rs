@@ -50,7 +50,7 @@ impl SessionTask {
                 let message = DiagnosticMessage::fatal(code, reason, hint);
                 let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-                self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
+                self.session.end_with_diagnostic(&message, EndReason::Unavailable, &mut cx);
             }
         }
     }

@@ -87,9 +87,9 @@ impl Telemetry {
     /// Allocates the IDs of a new span. Returns `None` if its trace is not sampled.
     fn sample_span_ids(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
         let random = &self.0.random;
-        let trace = parent.map_or_else(|| random_id(random), |parent| parent.trace);
+        let trace = parent.map_or_else(|| random_id(random), |parent| parent.trace_id);
         let kept = self.0.sampler.is_sampled(&trace, parent);
-        let parent = parent.map(|parent| parent.span);
+        let parent = parent.map(|parent| parent.span_id);
         kept.then(|| SpanIds { trace, span: random_id(random), parent })
     }
 

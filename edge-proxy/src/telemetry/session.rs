@@ -118,7 +118,7 @@ impl SessionTrace {
         if self.pending.len() >= OPEN_MAX {
             return self.telemetry.count_dropped_spans(1);
         }
-        let context = trace_context::of_statement(intent.text);
+        let context = trace_context::from_sql_comment(intent.text);
         let Some(place) = self.telemetry.sample_span_ids(context.as_ref()) else { return };
         parts.retain(|part| part.interval.to >= arrived);
         let decided = self.telemetry.now();

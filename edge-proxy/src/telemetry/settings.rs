@@ -396,7 +396,7 @@ mod tests {
         assert!(half.is_sampled(&trace(0x7fff_ffff_ffff_0000), None));
         assert!(!half.is_sampled(&trace(0x8000_0000_0000_0002), None));
         for sampled in [true, false] {
-            let parent = TraceContext { trace: trace(1), span: [1; 8], sampled };
+            let parent = TraceContext { trace_id: trace(1), span_id: [1; 8], sampled };
             assert_eq!(half.is_sampled(&trace(u64::MAX), Some(&parent)), sampled);
             let own = TraceSampler { parent_based: false, ..half };
             assert!(own.is_sampled(&trace(1), Some(&parent)), "the client has no say");

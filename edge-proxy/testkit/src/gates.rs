@@ -32,7 +32,7 @@ impl DatabaseStateSource for Fixed {
     fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
         Arc::ptr_eq(&self.0, state)
     }
-    fn last_heard(&self, _: Timestamp) -> Timestamp {
+    fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         self.1
     }
     crate::source_stubs!(ledger);
@@ -176,7 +176,7 @@ pub fn gate_on(
         role: "app".into(),
         search_path: vec!["pg_catalog".into(), "public".into()],
         temp_relations: vec![],
-        temp_active: vec![],
+        temp_with_code: vec![],
         standard_conforming_strings: true,
         ..SessionNames::default()
     };

@@ -6,53 +6,53 @@ macro_rules! gate_stubs {
         fn take_access_change(&mut self) -> bool {
             true
         }
-        fn rule_with(
+        fn decide_with_hints(
             &mut self,
             text: &[u8],
             _: StatementHints,
             now: Timestamp,
         ) -> Arc<PostgresDecision> {
-            self.rule(text, now)
+            self.decide(text, now)
         }
         fn reads_masked(&self, _facts: &StatementFacts) -> bool {
             false
         }
-        fn asking(
+        fn submission_decision(
             &mut self,
             decision: &Arc<PostgresDecision>,
             _policy: Decision,
         ) -> Arc<PostgresDecision> {
             Arc::clone(decision)
         }
-        fn once_defined(&self, decision: &PostgresDecision) -> Decision {
+        fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
             Decision::clone(&decision.policy)
         }
-        fn rule_as(
+        fn decide_with_names(
             &mut self,
             before: &PostgresDecision,
             _names: &Arc<SessionNames>,
             now: Timestamp,
         ) -> Arc<PostgresDecision> {
-            self.rule(&before.text, now)
+            self.decide(&before.text, now)
         }
-        fn code_may_run(&self, _facts: &StatementFacts) -> bool {
+        fn may_run_user_code(&self, _facts: &StatementFacts) -> bool {
             true
         }
-        fn own_catalog_has_more(&self) -> bool {
+        fn has_unclassified_tables(&self) -> bool {
             false
         }
         fn note_forwarded(&mut self, _decision: &PostgresDecision, _now: Timestamp) {}
         fn note_row_quoted(&self, _relation: (&str, &str), _now: Timestamp) {}
-        fn has_read_more(&self, _now: Timestamp) -> bool {
+        fn has_read_new_tags(&self, _now: Timestamp) -> bool {
             false
         }
-        fn note_undone(&mut self, _text: &[u8], _rows: u64, _now: Timestamp) -> bool {
+        fn note_rolled_back(&mut self, _text: &[u8], _rows: u64, _now: Timestamp) -> bool {
             false
         }
-        fn columns_taken(&self, _facts: &StatementFacts) -> Vec<RetainedColumn> {
+        fn retained_columns(&self, _facts: &StatementFacts) -> Vec<RetainedColumn> {
             Vec::new()
         }
-        fn is_narrower(&self, _taken: &RetainedColumn) -> bool {
+        fn is_mask_stricter(&self, _taken: &RetainedColumn) -> bool {
             false
         }
     };
@@ -77,13 +77,13 @@ macro_rules! approval_stubs {
         ) -> Result<Vec<DryRunObstacle>, String> {
             Err("this edge cannot measure statements".to_owned())
         }
-        fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
+        fn parse_row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
             parse_row_counts(row, &Catalog::default())
         }
         fn matching_template(&self, _decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>> {
             None
         }
-        fn may_use_time(&self, _decision: &PostgresDecision) -> bool {
+        fn may_use_time_settings(&self, _decision: &PostgresDecision) -> bool {
             true
         }
         fn calls_user_functions(&self, decision: &PostgresDecision) -> bool {
@@ -111,19 +111,19 @@ fn ledger(&self) -> Arc<writ_enforcement::usage::ledger::UsageLedger> {
 fn catalog_as_of(&self) -> writ_model::Timestamp {
         writ_model::Timestamp(i64::MAX)
     }
-fn definitions(&self, _own: bool) -> writ_edge_postgres::gate::CatalogFreshness {
+fn catalog_freshness(&self, _own: bool) -> writ_edge_postgres::gate::CatalogFreshness {
         writ_edge_postgres::gate::CatalogFreshness::Known
     }
-fn look_takes(&self) -> writ_model::DurationMs {
+fn catalog_check_time(&self) -> writ_model::DurationMs {
         writ_model::DurationMs(0)
     }
-fn approved_ahead(&self) -> Arc<Vec<Arc<writ_edge_postgres::pre_approval::ApprovedChange>>> {
+fn pre_approved_changes(&self) -> Arc<Vec<Arc<writ_edge_postgres::pre_approval::ApprovedChange>>> {
         Arc::default()
     }
 fn approved_templates(&self) -> Arc<Vec<Arc<writ_enforcement::ApprovedTemplate>>> {
         Arc::default()
     }
-fn detect(&self) -> Option<Arc<dyn writ_edge_postgres::screen::ValueDetector>> {
+fn detector(&self) -> Option<Arc<dyn writ_edge_postgres::screen::ValueDetector>> {
         None
     }
 };

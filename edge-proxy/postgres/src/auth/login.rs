@@ -40,7 +40,7 @@ impl AuthenticationRequest {
     /// applies: SCRAM for a service, and OAUTHBEARER for any kind if the environment has an issuer
     /// (`oauth`).
     #[must_use]
-    pub fn of(user: &str, link: &ChannelBindingData, oauth: bool) -> Self {
+    pub fn for_user(user: &str, link: &ChannelBindingData, oauth: bool) -> Self {
         let kind = user.split_once(':').map(|(kind, _)| kind);
         let is = |wanted: PrincipalKind| kind == Some(wanted.as_str());
         let mut mechanisms: Vec<&'static str> = match kind {
@@ -54,18 +54,18 @@ impl AuthenticationRequest {
 
     /// Encodes the request.
     #[must_use]
-    pub fn message(&self) -> BytesMut {
+    pub fn encode(&self) -> BytesMut {
         match self {
-            Self::Token => authentication(CLEARTEXT_PASSWORD, b""),
+            Self::Token => authentication_frame(CLEARTEXT_PASSWORD, b""),
             Self::Sasl(mechanisms) => {
                 let names = mechanisms.iter().flat_map(|name| name.bytes().chain([0]));
-                authentication(SASL, &names.chain([0]).collect::<Vec<u8>>())
+                authentication_frame(SASL, &names.chain([0]).collect::<Vec<u8>>())
             }
         }
     }
 }
 
-fn authentication(code: i32, data: &[u8]) -> BytesMut {
+fn authentication_frame(code: i32, data: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     framed(b'R', &mut out, |out| {
         out.put_i32(code);
@@ -77,13 +77,13 @@ fn authentication(code: i32, data: &[u8]) -> BytesMut {
 /// Encodes an AuthenticationSASLContinue message.
 #[must_use]
 pub fn sasl_continue(text: &str) -> BytesMut {
-    authentication(SASL_CONTINUE, text.as_bytes())
+    authentication_frame(SASL_CONTINUE, text.as_bytes())
 }
 
 /// Encodes an AuthenticationSASLFinal message.
 #[must_use]
 pub fn sasl_final(text: &str) -> BytesMut {
-    authentication(SASL_FINAL, text.as_bytes())
+    authentication_frame(SASL_FINAL, text.as_bytes())
 }
 
 /// A SASLInitialResponse message.
@@ -97,8 +97,8 @@ pub struct SaslInitial<'a> {
 
 impl<'a> SaslInitial<'a> {
     /// Reads the body of a SASLInitialResponse.
-    pub fn read(body: &'a [u8]) -> Result<Self, DiagnosticMessage> {
-        Self::take(body).ok_or_else(|| {
+    pub fn parse(body: &'a [u8]) -> Result<Self, DiagnosticMessage> {
+        Self::parse_fields(body).ok_or_else(|| {
             DiagnosticMessage::fatal(
                 sqlstate::PROTOCOL_VIOLATION,
                 "malformed SASLInitialResponse",
@@ -107,7 +107,7 @@ impl<'a> SaslInitial<'a> {
         })
     }
 
-    fn take(mut rest: &'a [u8]) -> Option<Self> {
+    fn parse_fields(mut rest: &'a [u8]) -> Option<Self> {
         let mechanism = std::str::from_utf8(take_cstr(&mut rest)?).ok()?;
         let length = i32::from_be_bytes(take_array(&mut rest)?);
         let whole = match length {
@@ -121,7 +121,7 @@ impl<'a> SaslInitial<'a> {
 /// Returns the method for the mechanism that a client chose, or `None` if that mechanism was not
 /// offered.
 #[must_use]
-pub fn chosen(offered: &[&str], mechanism: &str) -> Option<LoginMethod> {
+pub fn chosen_login_method(offered: &[&str], mechanism: &str) -> Option<LoginMethod> {
     match mechanism {
         _ if !offered.contains(&mechanism) => None,
         SCRAM => Some(LoginMethod::Scram),
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_for_depends_on_how_the_name_is_written() {
+    fn authentication_request_depends_on_the_user_name_prefix() {
         let bound = ChannelBindingData::EndPoint(vec![1]);
         let sasl = |mechanisms: &[&'static str]| AuthenticationRequest::Sasl(mechanisms.to_vec());
         for (user, link, ask, with_issuer) in [
@@ -169,25 +169,25 @@ mod tests {
                 sasl(&[SCRAM_PLUS, SCRAM, OAUTHBEARER]),
             ),
         ] {
-            assert_eq!(AuthenticationRequest::of(user, link, false), ask, "{user}");
-            assert_eq!(AuthenticationRequest::of(user, link, true), with_issuer, "{user}");
+            assert_eq!(AuthenticationRequest::for_user(user, link, false), ask, "{user}");
+            assert_eq!(AuthenticationRequest::for_user(user, link, true), with_issuer, "{user}");
         }
     }
 
     #[test]
-    fn requests_are_the_protocols_own() {
-        assert_eq!(AuthenticationRequest::Token.message(), &b"R\0\0\0\x08\0\0\0\x03"[..]);
-        let sasl = AuthenticationRequest::Sasl(vec![SCRAM]).message();
+    fn authentication_requests_match_the_wire_format() {
+        assert_eq!(AuthenticationRequest::Token.encode(), &b"R\0\0\0\x08\0\0\0\x03"[..]);
+        let sasl = AuthenticationRequest::Sasl(vec![SCRAM]).encode();
         assert_eq!(sasl, &b"R\0\0\0\x17\0\0\0\x0aSCRAM-SHA-256\0\0"[..]);
         assert_eq!(sasl_continue("r=1"), &b"R\0\0\0\x0b\0\0\0\x0br=1"[..]);
         assert_eq!(sasl_final("v="), &b"R\0\0\0\x0a\0\0\0\x0cv="[..]);
     }
 
     #[test]
-    fn a_first_message_says_how_long_it_is() {
-        let good = SaslInitial::read(b"SCRAM-SHA-256\0\0\0\0\x03n,,").expect("read");
+    fn sasl_initial_response_must_match_its_declared_length() {
+        let good = SaslInitial::parse(b"SCRAM-SHA-256\0\0\0\0\x03n,,").expect("read");
         assert_eq!(good, SaslInitial { mechanism: SCRAM, response: b"n,," });
-        let empty = SaslInitial::read(b"X\0\xff\xff\xff\xff").expect("read");
+        let empty = SaslInitial::parse(b"X\0\xff\xff\xff\xff").expect("read");
         assert_eq!(empty, SaslInitial { mechanism: "X", response: b"" });
         for bad in [
             &b""[..],
@@ -199,17 +199,23 @@ mod tests {
             b"X\0\xff\xff\xff\xfe",
             b"\xff\0\0\0\0\0",
         ] {
-            assert_eq!(SaslInitial::read(bad).expect_err("refused").code.0, "08P01", "{bad:?}");
+            assert_eq!(SaslInitial::parse(bad).expect_err("refused").code.0, "08P01", "{bad:?}");
         }
     }
 
     #[test]
-    fn only_what_was_offered_is_chosen() {
-        assert_eq!(chosen(&[SCRAM_PLUS, SCRAM], SCRAM), Some(LoginMethod::Scram));
-        assert_eq!(chosen(&[SCRAM_PLUS, SCRAM], SCRAM_PLUS), Some(LoginMethod::ScramPlus));
-        assert_eq!(chosen(&[SCRAM], SCRAM_PLUS), None);
-        assert_eq!(chosen(&[SCRAM], "PLAIN"), None);
-        assert_eq!(chosen(&[SCRAM], OAUTHBEARER), None);
-        assert_eq!(chosen(&[SCRAM, OAUTHBEARER], OAUTHBEARER), Some(LoginMethod::OauthBearer));
+    fn only_an_offered_sasl_mechanism_is_accepted() {
+        assert_eq!(chosen_login_method(&[SCRAM_PLUS, SCRAM], SCRAM), Some(LoginMethod::Scram));
+        assert_eq!(
+            chosen_login_method(&[SCRAM_PLUS, SCRAM], SCRAM_PLUS),
+            Some(LoginMethod::ScramPlus)
+        );
+        assert_eq!(chosen_login_method(&[SCRAM], SCRAM_PLUS), None);
+        assert_eq!(chosen_login_method(&[SCRAM], "PLAIN"), None);
+        assert_eq!(chosen_login_method(&[SCRAM], OAUTHBEARER), None);
+        assert_eq!(
+            chosen_login_method(&[SCRAM, OAUTHBEARER], OAUTHBEARER),
+            Some(LoginMethod::OauthBearer)
+        );
     }
 }

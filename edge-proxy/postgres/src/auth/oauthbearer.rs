@@ -22,37 +22,38 @@ const WELL_KNOWN: &str = "/.well-known/openid-configuration";
 
 /// Parses the client's first message and returns its token. `None` means that the client has no
 /// token and asks for the issuer.
-pub fn first(message: &[u8]) -> Result<Option<Secret<String>>, DiagnosticMessage> {
-    let text =
-        std::str::from_utf8(message).map_err(|_| malformed("The message is not valid UTF-8."))?;
+pub fn parse_client_first(message: &[u8]) -> Result<Option<Secret<String>>, DiagnosticMessage> {
+    let text = std::str::from_utf8(message)
+        .map_err(|_| malformed_error("The message is not valid UTF-8."))?;
     let mut parts = text.split(SEPARATOR);
-    header(parts.next().unwrap_or_default())?;
+    check_gs2_header(parts.next().unwrap_or_default())?;
     // The message ends with two separators, so the last two parts are empty.
     let rest: Vec<&str> = parts.collect();
     let [pairs @ .., "", ""] = rest.as_slice() else {
-        return Err(malformed("Message did not contain a final terminator."));
+        return Err(malformed_error("Message did not contain a final terminator."));
     };
     let mut token = None;
     for pair in pairs {
-        let (key, value) = pair.split_once('=').ok_or_else(|| malformed("A key has no value."))?;
+        let (key, value) =
+            pair.split_once('=').ok_or_else(|| malformed_error("A key has no value."))?;
         if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_alphabetic()) {
-            return Err(malformed("A key has characters other than letters."));
+            return Err(malformed_error("A key has characters other than letters."));
         }
         if key == "auth" && token.replace(value).is_some() {
-            return Err(malformed("Message contains multiple auth values."));
+            return Err(malformed_error("Message contains multiple auth values."));
         }
     }
     match token {
-        None => Err(malformed("Message does not contain an auth value.")),
+        None => Err(malformed_error("Message does not contain an auth value.")),
         Some("") => Ok(None),
-        Some(value) => bearer(value).map(Some),
+        Some(value) => parse_bearer_token(value).map(Some),
     }
 }
 
-fn header(text: &str) -> Result<(), DiagnosticMessage> {
+fn check_gs2_header(text: &str) -> Result<(), DiagnosticMessage> {
     match text {
         "n,," | "y,," => Ok(()),
-        _ if text.starts_with("p=") => Err(malformed(
+        _ if text.starts_with("p=") => Err(malformed_error(
             "The server does not support channel binding for OAuth, but the client message includes channel binding \
              data.",
         )),
@@ -61,24 +62,24 @@ fn header(text: &str) -> Result<(), DiagnosticMessage> {
             "client uses authorization identity, but it is not supported",
             "",
         )),
-        _ => Err(malformed("Unexpected channel-binding flag or attribute.")),
+        _ => Err(malformed_error("Unexpected channel-binding flag or attribute.")),
     }
 }
 
-fn bearer(value: &str) -> Result<Secret<String>, DiagnosticMessage> {
+fn parse_bearer_token(value: &str) -> Result<Secret<String>, DiagnosticMessage> {
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
     let token = token.trim_start_matches(' ');
     let body = token.trim_end_matches('=');
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/".contains(&byte);
     if !scheme.eq_ignore_ascii_case(BEARER) || body.is_empty() || !body.bytes().all(is_token) {
-        return Err(malformed("Bearer token is not in the correct format."));
+        return Err(malformed_error("Bearer token is not in the correct format."));
     }
     Ok(Secret::new(token.to_owned()))
 }
 
 /// Returns the JSON failure response for a missing or invalid token (RFC 7628, section 3.2.2).
 #[must_use]
-pub fn failure(issuer: &OauthIssuer) -> String {
+pub fn failure_response(issuer: &OauthIssuer) -> String {
     let OauthIssuer { url, scope } = issuer;
     json!({
         "status": "invalid_token",
@@ -91,9 +92,9 @@ pub fn failure(issuer: &OauthIssuer) -> String {
 /// Checks the client's acknowledgement of the failure response, and returns the error that ends the
 /// connection.
 #[must_use]
-pub fn last(user: &str, message: &[u8]) -> DiagnosticMessage {
+pub fn final_error(user: &str, message: &[u8]) -> DiagnosticMessage {
     if message != UNDERSTOOD {
-        return malformed("Client did not send a kvsep response.");
+        return malformed_error("Client did not send a kvsep response.");
     }
     DiagnosticMessage::fatal(
         sqlstate::AUTHENTICATION,
@@ -102,7 +103,7 @@ pub fn last(user: &str, message: &[u8]) -> DiagnosticMessage {
     )
 }
 
-fn malformed(detail: &'static str) -> DiagnosticMessage {
+fn malformed_error(detail: &'static str) -> DiagnosticMessage {
     let message = DiagnosticMessage::fatal(
         sqlstate::PROTOCOL_VIOLATION,
         "malformed OAUTHBEARER message",
@@ -120,16 +121,17 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_rfc_7628_is_read() {
+    fn rfc_7628_example_yields_its_token() {
         let message = b"n,,\x01host=server.example.com\x01port=143\x01auth=Bearer vF9dft4qmTc2Nvb3RlckBhbHRhdmlzdGEuY29tCg==\x01\x01";
-        let token = first(message).expect("read").expect("a token");
+        let token = parse_client_first(message).expect("read").expect("a token");
         assert_eq!(token.expose(), "vF9dft4qmTc2Nvb3RlckBhbHRhdmlzdGEuY29tCg==");
     }
 
     #[test]
-    fn libpq_asks_where_to_get_a_token_by_none() {
-        assert_eq!(first(b"n,,\x01auth=\x01\x01"), Ok(None));
-        let told: serde_json::Value = serde_json::from_str(&failure(&issuer())).expect("JSON");
+    fn empty_token_gets_the_issuer_discovery_response_and_then_fails() {
+        assert_eq!(parse_client_first(b"n,,\x01auth=\x01\x01"), Ok(None));
+        let told: serde_json::Value =
+            serde_json::from_str(&failure_response(&issuer())).expect("JSON");
         let configuration = "https://id.example/.well-known/openid-configuration";
         let expected = json!({
             "status": "invalid_token",
@@ -137,16 +139,16 @@ mod tests {
             "scope": "openid postgres",
         });
         assert_eq!(told, expected);
-        let refused = last("user:dana", b"\x01");
+        let refused = final_error("user:dana", b"\x01");
         assert_eq!(refused.code, sqlstate::AUTHENTICATION);
         assert_eq!(refused.message, "OAuth bearer authentication failed for user \"user:dana\"");
         for other in [&b""[..], b"\x01\x01", b"n,,"] {
-            assert_eq!(last("user:dana", other).code, sqlstate::PROTOCOL_VIOLATION);
+            assert_eq!(final_error("user:dana", other).code, sqlstate::PROTOCOL_VIOLATION);
         }
     }
 
     #[test]
-    fn whatever_else_is_said_is_no_token() {
+    fn malformed_oauthbearer_messages_are_rejected() {
         let table: [(&[u8], &str); 20] = [
             (b"", "08P01"),
             (b"n,,", "08P01"),
@@ -170,11 +172,11 @@ mod tests {
             (b"x,,\x01auth=Bearer x\x01\x01", "08P01"),
         ];
         for (message, code) in table {
-            let refused = first(message).expect_err("refused");
+            let refused = parse_client_first(message).expect_err("refused");
             assert_eq!(refused.code.0, code, "{}", message.escape_ascii());
         }
         for good in [&b"y,,\x01auth=bearer  x\x01\x01"[..], b"n,,\x01auth=BEARER x==\x01\x01"] {
-            assert!(first(good).expect("control").is_some());
+            assert!(parse_client_first(good).expect("control").is_some());
         }
     }
 }

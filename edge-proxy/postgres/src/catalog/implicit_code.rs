@@ -84,7 +84,7 @@ const UNKNOWN_SPREAD_TIMES: f64 = 10.0;
 
 impl ForeignKeyStats {
     /// Estimates the maximum number of rows that reference a single row.
-    fn rows_each(&self) -> u32 {
+    fn max_rows_per_key(&self) -> u32 {
         let rows = self.rows.max(0.0);
         let on_average = match self.distinct {
             Some(values) if values > 0.0 => Some(1.0 / values),
@@ -103,7 +103,7 @@ impl ForeignKeyStats {
 }
 
 impl ImplicitCodeJson {
-    pub(super) fn read(self) -> Result<ImplicitCode, CatalogError> {
+    pub(super) fn into_model(self) -> Result<ImplicitCode, CatalogError> {
         let mut triggers = std::collections::BTreeMap::<u32, Vec<_>>::new();
         for (relation, function, kinds, columns) in self.triggers {
             triggers.entry(relation).or_default().push(writ_model::implicit_code::TriggerEvents {
@@ -114,7 +114,7 @@ impl ImplicitCodeJson {
         }
         Ok(ImplicitCode {
             triggers,
-            functions: self.functions.into_iter().map(body).collect(),
+            functions: self.functions.into_iter().map(function_body_from_row).collect(),
             operators: self
                 .operators
                 .into_iter()
@@ -130,7 +130,7 @@ impl ImplicitCodeJson {
                 .into_iter()
                 .map(|(name, base, functions, types)| UserDomain { name, base, functions, types })
                 .collect(),
-            hooks: self.hooks.into_iter().map(hook).collect::<Result<_, _>>()?,
+            hooks: self.hooks.into_iter().map(hook_from_row).collect::<Result<_, _>>()?,
             dependences: self
                 .dependences
                 .into_iter()
@@ -141,13 +141,13 @@ impl ImplicitCodeJson {
                     source_column,
                 })
                 .collect(),
-            keys: self.keys.into_iter().map(key).collect::<Result<_, _>>()?,
-            versions: versions(self.versions),
+            keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
+            versions: versions_from_json(self.versions),
         })
     }
 }
 
-fn versions(json: VersionsJson) -> DefinitionVersions {
+fn versions_from_json(json: VersionsJson) -> DefinitionVersions {
     let VersionsJson { functions, relations, definitions } = json;
     let (views, printed): (Vec<_>, Vec<_>) =
         definitions.into_iter().partition(|(sort, ..)| *sort == DefinitionKind::View);
@@ -162,7 +162,7 @@ fn versions(json: VersionsJson) -> DefinitionVersions {
     }
 }
 
-fn body(row: BodyRow) -> FunctionBody {
+fn function_body_from_row(row: BodyRow) -> FunctionBody {
     let BodyRow(oid, body, parsed, arguments, defaults, ..) = row;
     let BodyRow(.., settings, extension, support, trigger, takes_values) = row;
     FunctionBody {
@@ -179,7 +179,7 @@ fn body(row: BodyRow) -> FunctionBody {
     }
 }
 
-fn hook(row: HookRow) -> Result<RelationHook, CatalogError> {
+fn hook_from_row(row: HookRow) -> Result<RelationHook, CatalogError> {
     let HookRow(relation, event, column, function, arguments) = row;
     let event = match event.as_str() {
         "default" => HookEvent::Default,
@@ -193,12 +193,12 @@ fn hook(row: HookRow) -> Result<RelationHook, CatalogError> {
         "definition" => HookEvent::Definition,
         _ => return Err(CatalogError::Letter { what: "hook", letter: event }),
     };
-    let arguments = arguments.map_or_else(Vec::new, |hex| trigger_arguments(&hex));
+    let arguments = arguments.map_or_else(Vec::new, |hex| decode_trigger_args(&hex));
     Ok(RelationHook { relation, event, column, function, arguments })
 }
 
 /// Decodes hex-encoded `pg_trigger.tgargs`, a sequence of NUL-terminated strings.
-fn trigger_arguments(hex: &str) -> Vec<String> {
+fn decode_trigger_args(hex: &str) -> Vec<String> {
     let digit = |b: u8| char::from(b).to_digit(16).and_then(|d| u8::try_from(d).ok());
     let bytes: Vec<u8> = hex
         .as_bytes()
@@ -212,9 +212,9 @@ fn trigger_arguments(hex: &str) -> Vec<String> {
     text.strip_suffix('\0').map_or_else(Vec::new, |t| t.split('\0').map(str::to_owned).collect())
 }
 
-fn key(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
+fn constraint_from_row(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
     let KeyRow(relation, name, kind, columns, referenced, referenced_columns, acts, spread) = row;
-    let along = spread.as_ref().map_or(0, ForeignKeyStats::rows_each);
+    let along = spread.as_ref().map_or(0, ForeignKeyStats::max_rows_per_key);
     let kind = match kind.as_str() {
         "p" => RelationConstraintKind::Primary,
         "u" => RelationConstraintKind::Unique,
@@ -241,23 +241,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_of_triggers_are_taken_apart() {
-        assert_eq!(trigger_arguments("61006200"), ["a", "b"]);
-        assert_eq!(trigger_arguments("6100"), ["a"]);
-        assert_eq!(trigger_arguments("00"), [""]);
-        assert_eq!(trigger_arguments(""), Vec::<String>::new());
+    fn trigger_arguments_are_decoded_from_hex() {
+        assert_eq!(decode_trigger_args("61006200"), ["a", "b"]);
+        assert_eq!(decode_trigger_args("6100"), ["a"]);
+        assert_eq!(decode_trigger_args("00"), [""]);
+        assert_eq!(decode_trigger_args(""), Vec::<String>::new());
     }
 
     #[test]
-    fn what_is_unknown_is_an_error_and_not_a_guess() {
-        assert!(hook(HookRow(1, "later".into(), 0, 2, None)).is_err());
-        assert!(key(KeyRow(1, "k".into(), "z".into(), vec![], 0, vec![], false, None)).is_err());
+    fn unknown_hook_event_or_constraint_kind_is_an_error() {
+        assert!(hook_from_row(HookRow(1, "later".into(), 0, 2, None)).is_err());
+        assert!(
+            constraint_from_row(KeyRow(1, "k".into(), "z".into(), vec![], 0, vec![], false, None))
+                .is_err()
+        );
     }
 
     #[test]
-    fn rows_of_one_key_are_as_many_as_the_most_frequent_has() {
+    fn foreign_key_fan_out_is_estimated_from_column_statistics() {
         let each = |rows, referenced, frequency, distinct| {
-            ForeignKeyStats { rows, referenced, frequency, distinct }.rows_each()
+            ForeignKeyStats { rows, referenced, frequency, distinct }.max_rows_per_key()
         };
         assert_eq!(each(100_000.0, 10.0, Some(0.9), Some(10.0)), 90_000);
         assert_eq!(each(100_000.0, 50_000.0, None, Some(-0.5)), 2);

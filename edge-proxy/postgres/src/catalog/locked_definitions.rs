@@ -95,7 +95,7 @@ pub static OWN_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
 
 /// Fills in each omitted definition from `before` or with a placeholder. Returns the set of omitted
 /// definitions.
-pub(super) fn fill_in(
+pub(super) fn fill_omitted_definitions(
     relations: &mut [Relation],
     behind: Option<&mut ImplicitCode>,
     before: Option<&Catalog>,
@@ -106,9 +106,9 @@ pub(super) fn fill_in(
     for relation in relations.iter_mut().filter(|r| r.definition.as_deref() == Some(LEFT_OUT)) {
         let oid = relation.oid;
         unread.views.insert(oid);
-        let known = before_it(before, versions, |v| v.views.get(&oid));
+        let known = previous_if_unchanged(before, versions, |v| v.views.get(&oid));
         let known = known.and_then(|before| before.relation_by_oid(oid)?.definition.clone());
-        relation.definition = known.or_else(|| Some(closed(versions.views.get(&oid))));
+        relation.definition = known.or_else(|| Some(opaque_placeholder(versions.views.get(&oid))));
     }
     for function in functions {
         let oid = function.oid;
@@ -119,9 +119,9 @@ pub(super) fn fill_in(
             continue;
         }
         unread.functions.insert(oid);
-        let known = before_it(before, versions, |v| v.printed.get(&oid));
+        let known = previous_if_unchanged(before, versions, |v| v.printed.get(&oid));
         let known = known.and_then(|before| before.function_body(oid));
-        let closed = || Some(closed(versions.printed.get(&oid)));
+        let closed = || Some(opaque_placeholder(versions.printed.get(&oid)));
         if body {
             function.body = known.and_then(|known| known.body.clone()).or_else(closed);
         }
@@ -133,7 +133,7 @@ pub(super) fn fill_in(
 }
 
 /// Returns the previous catalog if it has the same version of the definition.
-fn before_it<'a>(
+fn previous_if_unchanged<'a>(
     before: Option<&'a Catalog>,
     now: &DefinitionVersions,
     version: impl Fn(&DefinitionVersions) -> Option<&String>,
@@ -146,13 +146,13 @@ fn before_it<'a>(
 
 /// Returns a placeholder that is not valid SQL. It differs for each version, because an approval
 /// covers only one version (C4).
-fn closed(version: Option<&String>) -> String {
+fn opaque_placeholder(version: Option<&String>) -> String {
     format!("{LEFT_OUT}{}", version.map_or("", String::as_str))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{parse_catalog, parse_catalog_after};
+    use super::super::{parse_catalog, parse_partial_catalog};
     use super::*;
 
     fn definitions(views: &[u32], functions: &[u32]) -> DefinitionOids {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_query_leaves_out_what_it_is_told_to() {
+    fn catalog_query_omits_the_given_definitions() {
         assert_eq!(CATALOG_QUERY.matches(VIEWS_PRINTED).count(), 1);
         assert_eq!(CATALOG_QUERY.matches(FUNCTIONS_PRINTED).count(), 2);
         let nothing = DefinitionOids::default();
@@ -176,7 +176,7 @@ mod tests {
     }
 
     /// Returns a catalog with one view and one function that have the given definition and version.
-    fn json(text: &str, version: &str) -> String {
+    fn catalog_json(text: &str, version: &str) -> String {
         let rows = r#"{"server_version_num":150018,"functions":[],
             "relations":[[16410,"public","mails","v","dana",[[1,"id","integer","N",false,false]],"TEXT",[],false,false,0]],
             "behind":{"operators":[],"casts":[],"domains":[],"hooks":[],"dependences":[],"keys":[],
@@ -186,24 +186,26 @@ mod tests {
         rows.replace("TEXT", text).replace("VERSION", version)
     }
 
-    fn texts(catalog: &Catalog) -> [Option<&str>; 3] {
+    fn definition_texts(catalog: &Catalog) -> [Option<&str>; 3] {
         let body = catalog.function_body(16_420).expect("there");
         let view = catalog.relation_by_oid(16_410).expect("there");
         [view.definition.as_deref(), body.body.as_deref(), body.defaults.as_deref()]
     }
 
     #[test]
-    fn what_was_left_out_keeps_its_text_only_while_it_is_the_same() {
-        let before = parse_catalog(&json("SELECT 1", "700:1")).expect("readable");
-        assert_eq!(texts(&before), [Some("SELECT 1"); 3]);
-        let same = parse_catalog_after(&json("(", "700:1"), Some(&before)).expect("readable");
-        assert_eq!(texts(&same.catalog), [Some("SELECT 1"); 3]);
-        assert_eq!(same.unread, definitions(&[16_410], &[16_420]), "it is still to be read");
-        let other = parse_catalog_after(&json("(", "701:1"), Some(&before)).expect("readable");
-        assert_eq!(texts(&other.catalog), [Some("(701:1"); 3]);
-        assert_eq!(other.unread, same.unread);
-        let alone = parse_catalog_after(&json("(", "700:1"), None).expect("readable");
-        assert_eq!(texts(&alone.catalog), [Some("(700:1"); 3]);
+    fn omitted_definition_is_reused_only_if_its_version_is_unchanged() {
+        let before = parse_catalog(&catalog_json("SELECT 1", "700:1")).expect("readable");
+        assert_eq!(definition_texts(&before), [Some("SELECT 1"); 3]);
+        let same =
+            parse_partial_catalog(&catalog_json("(", "700:1"), Some(&before)).expect("readable");
+        assert_eq!(definition_texts(&same.catalog), [Some("SELECT 1"); 3]);
+        assert_eq!(same.omitted, definitions(&[16_410], &[16_420]), "it is still to be read");
+        let other =
+            parse_partial_catalog(&catalog_json("(", "701:1"), Some(&before)).expect("readable");
+        assert_eq!(definition_texts(&other.catalog), [Some("(701:1"); 3]);
+        assert_eq!(other.omitted, same.omitted);
+        let alone = parse_partial_catalog(&catalog_json("(", "700:1"), None).expect("readable");
+        assert_eq!(definition_texts(&alone.catalog), [Some("(700:1"); 3]);
         let plain = alone.catalog.function_body(16_421).expect("there");
         assert_eq!(plain.body.as_deref(), Some("("), "a text of its author's own is as it is");
     }
@@ -211,8 +213,8 @@ mod tests {
     /// An object with an unreadable definition is never treated as a table, or as a function
     /// without defaults.
     #[test]
-    fn what_was_left_out_is_closed() {
-        let mut catalog = parse_catalog(&json("(", "700:1")).expect("readable");
+    fn query_on_a_view_with_an_omitted_definition_is_opaque() {
+        let mut catalog = parse_catalog(&catalog_json("(", "700:1")).expect("readable");
         let names = writ_sql::NameContext {
             search_path: vec!["public".into()],
             ..writ_sql::NameContext::default()
@@ -221,7 +223,7 @@ mod tests {
             !writ_sql::analyze("SELECT * FROM mails", catalog, &names).facts().opaque.is_empty()
         };
         assert!(is_opaque(&catalog));
-        catalog = parse_catalog(&json("SELECT 1", "700:1")).expect("readable");
+        catalog = parse_catalog(&catalog_json("SELECT 1", "700:1")).expect("readable");
         assert!(!is_opaque(&catalog), "control");
     }
 }

@@ -213,11 +213,11 @@ pub struct NameResolutionRow {
     /// The session's temporary relations. They shadow other relations with the same name.
     pub temp_relations: Vec<String>,
     /// Schemas in the `search_path` setting that do not exist or that this role cannot use.
-    pub missing: Vec<String>,
+    pub missing_schemas: Vec<String>,
     /// The schemas in the login role's own `search_path` setting. Defaults to `"$user", public`.
     pub login_path: Vec<String>,
     /// The temporary relations that run code: views, and tables with triggers or rules.
-    pub temp_active: Vec<String>,
+    pub temp_with_code: Vec<String>,
     /// PostgreSQL's name for the client encoding.
     pub client_encoding: String,
 }
@@ -294,36 +294,38 @@ pub struct ParsedCatalog {
     /// The catalog.
     pub catalog: Catalog,
     /// The definitions that were omitted from the result.
-    pub unread: DefinitionOids,
+    pub omitted: DefinitionOids,
     /// The OIDs of relations created by the transaction that ran the query.
-    pub own: BTreeSet<u32>,
+    pub created_oids: BTreeSet<u32>,
     /// True if that transaction has a fixed snapshot, and so misses later DDL by other sessions.
-    pub is_fixed: bool,
+    pub has_fixed_snapshot: bool,
 }
 
 /// Parses the result of [`CATALOG_QUERY`].
 pub fn parse_catalog(json: &str) -> Result<Catalog, CatalogError> {
-    Ok(parse_catalog_after(json, None)?.catalog)
+    Ok(parse_partial_catalog(json, None)?.catalog)
 }
 
 /// Parses the result of [`catalog_query_without`]. Omitted definitions that have not changed are
 /// copied from the previous catalog, `before`.
-pub fn parse_catalog_after(
+pub fn parse_partial_catalog(
     json: &str,
     before: Option<&Catalog>,
 ) -> Result<ParsedCatalog, CatalogError> {
     let CatalogJson { server_version_num, relations, own, fixed, functions, behind } =
         serde_json::from_str(json).map_err(json_error)?;
-    let mut relations = relations.into_iter().map(relation).collect::<Result<Vec<_>, _>>()?;
-    let functions = functions.into_iter().map(function).collect::<Result<Vec<_>, _>>()?;
-    let mut behind = behind.map(implicit_code::ImplicitCodeJson::read).transpose()?;
-    let unread = locked_definitions::fill_in(&mut relations, behind.as_mut(), before);
+    let mut relations =
+        relations.into_iter().map(relation_from_row).collect::<Result<Vec<_>, _>>()?;
+    let functions = functions.into_iter().map(function_from_row).collect::<Result<Vec<_>, _>>()?;
+    let mut behind = behind.map(implicit_code::ImplicitCodeJson::into_model).transpose()?;
+    let unread =
+        locked_definitions::fill_omitted_definitions(&mut relations, behind.as_mut(), before);
     let catalog = Catalog::new(server_version_num, relations, functions);
     let catalog = match behind {
         Some(behind) => catalog.with_implicit_code(behind),
         None => catalog,
     };
-    Ok(ParsedCatalog { catalog, unread, own, is_fixed: fixed })
+    Ok(ParsedCatalog { catalog, omitted: unread, created_oids: own, has_fixed_snapshot: fixed })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes it so")]
@@ -331,7 +333,7 @@ fn json_error(error: serde_json::Error) -> CatalogError {
     CatalogError::Json(error.to_string())
 }
 
-fn relation(row: RelationRow) -> Result<Relation, CatalogError> {
+fn relation_from_row(row: RelationRow) -> Result<Relation, CatalogError> {
     let RelationRow(oid, schema, name, kind, owner, columns, definition, parents, ..) = row;
     let RelationRow(.., has_triggers, row_security, row_estimate) = row;
     let kind = match kind.as_str() {
@@ -350,7 +352,7 @@ fn relation(row: RelationRow) -> Result<Relation, CatalogError> {
         name,
         kind,
         owner,
-        columns: columns.into_iter().map(column).collect(),
+        columns: columns.into_iter().map(column_from_row).collect(),
         definition,
         parents,
         has_triggers,
@@ -359,12 +361,12 @@ fn relation(row: RelationRow) -> Result<Relation, CatalogError> {
     })
 }
 
-fn column(row: ColumnRow) -> Column {
+fn column_from_row(row: ColumnRow) -> Column {
     let ColumnRow(number, name, type_name, type_category, not_null, generated) = row;
     Column { number, name, type_name, type_category, not_null, generated }
 }
 
-fn function(row: FunctionRow) -> Result<Function, CatalogError> {
+fn function_from_row(row: FunctionRow) -> Result<Function, CatalogError> {
     let FunctionRow(oid, schema, name, language, volatility, security_definer) = row;
     let volatility = match volatility.as_str() {
         "i" => Volatility::Immutable,
@@ -382,15 +384,16 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, Catal
     else {
         return Err(CatalogError::Columns { found: columns.len() });
     };
-    let role = hex(1, *role)?;
+    let role = decode_hex_column(1, *role)?;
     let search_path: Vec<String> =
-        serde_json::from_str(&hex(2, *search_path)?).map_err(json_error)?;
+        serde_json::from_str(&decode_hex_column(2, *search_path)?).map_err(json_error)?;
     // Most databases have no schema named after the role.
     let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
-    let mut missing =
-        writ_sql::parse_search_path(&hex(5, *setting)?).ok_or(CatalogError::Text { column: 5 })?;
+    let mut missing = writ_sql::parse_search_path(&decode_hex_column(5, *setting)?)
+        .ok_or(CatalogError::Text { column: 5 })?;
     missing.retain(|schema| !implicit(schema) && !search_path.contains(schema));
-    let login = login.map_or(Ok(DEFAULT_PATH.to_owned()), |login| hex(7, Some(login)))?;
+    let login =
+        login.map_or(Ok(DEFAULT_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
     let mut login_path =
         writ_sql::parse_search_path(&login).ok_or(CatalogError::Text { column: 7 })?;
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
@@ -399,19 +402,21 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, Catal
     Ok(NameResolutionRow {
         role,
         search_path,
-        standard_conforming_strings: text(3, *strings)? == "on",
-        temp_relations: serde_json::from_str(&hex(4, *temp_relations)?).map_err(json_error)?,
-        missing,
+        standard_conforming_strings: decode_text_column(3, *strings)? == "on",
+        temp_relations: serde_json::from_str(&decode_hex_column(4, *temp_relations)?)
+            .map_err(json_error)?,
+        missing_schemas: missing,
         login_path,
-        temp_active: serde_json::from_str(&hex(6, *temp_active)?).map_err(json_error)?,
-        client_encoding: text(8, *encoding)?.to_owned(),
+        temp_with_code: serde_json::from_str(&decode_hex_column(6, *temp_active)?)
+            .map_err(json_error)?,
+        client_encoding: decode_text_column(8, *encoding)?.to_owned(),
     })
 }
 
 /// Decodes hex-encoded UTF-8. The query uses hex so that its result is the same in every
 /// `client_encoding`.
-fn hex(column: usize, value: Option<&[u8]>) -> Result<String, CatalogError> {
-    let digits = text(column, value)?.as_bytes();
+fn decode_hex_column(column: usize, value: Option<&[u8]>) -> Result<String, CatalogError> {
+    let digits = decode_text_column(column, value)?.as_bytes();
     let digit =
         |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let byte = |pair: &[u8]| match pair {
@@ -422,7 +427,7 @@ fn hex(column: usize, value: Option<&[u8]>) -> Result<String, CatalogError> {
     bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or(CatalogError::Text { column })
 }
 
-fn text(column: usize, value: Option<&[u8]>) -> Result<&str, CatalogError> {
+fn decode_text_column(column: usize, value: Option<&[u8]>) -> Result<&str, CatalogError> {
     value.and_then(|v| std::str::from_utf8(v).ok()).ok_or(CatalogError::Text { column })
 }
 
@@ -439,7 +444,7 @@ mod tests {
         "functions":[[16420,"public","f","sql","s",true]]}"#;
 
     #[test]
-    fn a_catalog_is_read_whole() {
+    fn catalog_json_parses_into_relations_columns_and_functions() {
         let catalog = parse_catalog(SMALL).expect("readable");
         assert_eq!(catalog.server_version_num, 150_018);
         let people = catalog.relation("public", "people").expect("there");
@@ -455,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_an_error_and_not_a_guess() {
+    fn unknown_kind_or_field_in_catalog_json_is_an_error() {
         let kind = SMALL.replace(r#""people","p""#, r#""people","z""#);
         assert!(
             matches!(parse_catalog(&kind), Err(CatalogError::Letter { letter, .. }) if letter == "z")
@@ -467,7 +472,7 @@ mod tests {
         assert!(matches!(parse_catalog("[]"), Err(CatalogError::Json(_))));
     }
 
-    fn names(temp: &str, strings: &str) -> [Option<Vec<u8>>; NAMES_COLUMNS] {
+    fn names_row(temp: &str, strings: &str) -> [Option<Vec<u8>>; NAMES_COLUMNS] {
         let hex = |text: &str| text.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
         let path = hex(r#"["pg_temp_3","pg_catalog","a\"b"]"#);
         let (role, setting, temp) = (hex("dána"), hex("\"a\"\"b\", later"), hex(temp));
@@ -476,37 +481,37 @@ mod tests {
             .map(|text| Some(text.into_bytes()))
     }
 
-    fn read(columns: &[Option<Vec<u8>>]) -> Result<NameResolutionRow, CatalogError> {
+    fn parse_row(columns: &[Option<Vec<u8>>]) -> Result<NameResolutionRow, CatalogError> {
         parse_names(&columns.iter().map(Option::as_deref).collect::<Vec<_>>())
     }
 
     #[test]
-    fn names_are_read_exactly() {
-        let row = read(&names(r#"["orders"]"#, "off")).expect("readable");
+    fn name_resolution_row_is_parsed_into_its_fields() {
+        let row = parse_row(&names_row(r#"["orders"]"#, "off")).expect("readable");
         assert_eq!((&*row.role, &*row.client_encoding), ("dána", "SJIS"));
         assert_eq!(row.search_path, ["pg_temp_3", "pg_catalog", "a\"b"]);
         assert!(!row.standard_conforming_strings);
         assert_eq!(
-            (&row.temp_relations, &row.temp_active),
+            (&row.temp_relations, &row.temp_with_code),
             (&vec!["orders".to_owned()], &vec!["orders".to_owned()])
         );
-        assert_eq!(row.missing, ["later"]);
+        assert_eq!(row.missing_schemas, ["later"]);
         assert_eq!(row.login_path, ["dána", "public"]);
     }
 
     #[test]
-    fn names_that_are_missing_are_errors() {
-        let full = names("[]", "on");
-        assert_eq!(read(&full[..4]), Err(CatalogError::Columns { found: 4 }));
+    fn incomplete_or_malformed_name_resolution_row_is_an_error() {
+        let full = names_row("[]", "on");
+        assert_eq!(parse_row(&full[..4]), Err(CatalogError::Columns { found: 4 }));
         let mut null = full.clone();
         null[1] = None;
-        assert_eq!(read(&null), Err(CatalogError::Text { column: 2 }));
+        assert_eq!(parse_row(&null), Err(CatalogError::Text { column: 2 }));
         for odd in [&b"6af6"[..], b"6", b"j\xf6rg"] {
             let mut names = full.clone();
             names[0] = Some(odd.to_vec());
-            assert_eq!(read(&names), Err(CatalogError::Text { column: 1 }));
+            assert_eq!(parse_row(&names), Err(CatalogError::Text { column: 1 }));
         }
-        assert!(matches!(read(&names("{}", "on")), Err(CatalogError::Json(_))));
+        assert!(matches!(parse_row(&names_row("{}", "on")), Err(CatalogError::Json(_))));
     }
 
     #[test]

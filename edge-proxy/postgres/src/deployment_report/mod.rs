@@ -78,16 +78,16 @@ fn from_pairs<'d, D: serde::Deserializer<'d>>(
     Ok(Vec::<(ColumnRef, Tag)>::deserialize(input)?.into_iter().collect())
 }
 
-fn is_table(relation: &&Relation) -> bool {
+fn is_user_table(relation: &&Relation) -> bool {
     matches!(relation.kind, RelationKind::Table | RelationKind::PartitionedTable)
         && !relation.is_system()
 }
 
-fn key(table: &Relation, column: &Column) -> (u32, i16, String) {
+fn column_key(table: &Relation, column: &Column) -> (u32, i16, String) {
     (table.oid, column.number, column.name.clone())
 }
 
-fn name(table: &Relation, column: &Column) -> ColumnRef {
+fn column_ref(table: &Relation, column: &Column) -> ColumnRef {
     ColumnRef {
         schema: table.schema.clone(),
         relation: table.name.clone(),
@@ -95,7 +95,7 @@ fn name(table: &Relation, column: &Column) -> ColumnRef {
     }
 }
 
-fn text(value: &Option<impl AsRef<[u8]>>) -> String {
+fn printable_text(value: &Option<impl AsRef<[u8]>>) -> String {
     let text = String::from_utf8_lossy(value.as_ref().map_or(&[][..], AsRef::as_ref));
     // A name must not start a line of the report.
     text.replace(char::is_control, "?")
@@ -130,7 +130,7 @@ fn hashes_query(columns: &[ColumnRef], rows_max: usize, condition: &str) -> Stri
 /// Returns the findings of `writ databases harden --check`, or `None` if the database has no limited role.
 #[must_use]
 pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
-    let readable = ReadableColumns::new(&state.catalog, state.sensitive());
+    let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
     let of_role = |kind: LoginKind| {
         let (name, privileges) =
             (&state.database.limited_login(kind)?.username, state.roles.privileges.get(&kind)?);
@@ -138,7 +138,9 @@ pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
         Some(
             problems
                 .into_iter()
-                .map(|it| text(&Some(format!("{name}, {}: {}", it.object, it.description))))
+                .map(|it| {
+                    printable_text(&Some(format!("{name}, {}: {}", it.object, it.description)))
+                })
                 .collect::<BTreeSet<_>>(),
         )
     };
@@ -146,7 +148,7 @@ pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
 }
 
 /// Describes what happened to one object.
-fn changes(
+fn describe_changes(
     old: Option<&ObjectDefinition>,
     new: Option<&ObjectDefinition>,
     is_owner_renamed: bool,
@@ -190,22 +192,22 @@ impl DatabaseSnapshot {
         });
         let objects = rows.iter().filter_map(|row| {
             let [identity, name, owner, is_code, shown, digest] =
-                row.iter().map(text).collect::<Vec<_>>().try_into().ok()?;
+                row.iter().map(printable_text).collect::<Vec<_>>().try_into().ok()?;
             let is_managed = limited.iter().flatten().any(|it| *it == owner);
             (!is_managed).then(|| {
                 (identity, ObjectDefinition { name, owner, is_code: is_code == "t", shown, digest })
             })
         });
         let (tagged, unclassified): (Vec<_>, Vec<_>) =
-            state.sensitive().iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
+            state.sensitive_columns().iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
         Self {
             catalog: Arc::clone(&state.catalog),
             columns: state
                 .catalog
                 .relations()
                 .iter()
-                .filter(is_table)
-                .flat_map(|table| table.columns.iter().map(|it| key(table, it)))
+                .filter(is_user_table)
+                .flat_map(|table| table.columns.iter().map(|it| column_key(table, it)))
                 .collect(),
             objects: objects.collect(),
             unclassified: unclassified.iter().map(|it| it.column.clone()).collect(),
@@ -223,9 +225,9 @@ impl DatabaseSnapshot {
     ) -> Vec<Vec<ColumnRef>> {
         let written = &used.lock().written;
         let of_table = |table: &Relation| {
-            let name = |it: &Column| name(table, it);
+            let name = |it: &Column| column_ref(table, it);
             let is_new = |column: &Column| {
-                before.is_some_and(|it| !it.columns.contains(&key(table, column)))
+                before.is_some_and(|it| !it.columns.contains(&column_key(table, column)))
             };
             table
                 .columns
@@ -241,25 +243,26 @@ impl DatabaseSnapshot {
         self.catalog
             .relations()
             .iter()
-            .filter(is_table)
+            .filter(is_user_table)
             .map(of_table)
             .filter(|it| !it.is_empty())
             .take(SAMPLED_TABLES_MAX)
             .collect()
     }
 
-    /// Adds the result of [`sample_query`], or of a query from [`Self::source_searches`].
+    /// Adds the result of [`sample_query`], or of a query from [`Self::source_search_queries`].
     pub fn add_samples(&mut self, columns: &[ColumnRef], rows: &[Vec<Option<impl AsRef<[u8]>>>]) {
         for row in rows {
             let [position, hashes] = row.as_slice() else { continue };
-            let Some(column) = text(position).parse().ok().and_then(|it: usize| columns.get(it))
+            let Some(column) =
+                printable_text(position).parse().ok().and_then(|it: usize| columns.get(it))
             else {
                 continue;
             };
             // They are sorted, so the first ones are a random choice.
             let count =
                 if self.tags.contains_key(column) { usize::MAX } else { COMPARED_VALUES_MAX };
-            let hashes = text(hashes);
+            let hashes = printable_text(hashes);
             let hashes = hashes.split(['{', ',', '}']).filter_map(|it| it.parse::<i64>().ok());
             self.samples.entry(column.clone()).or_default().extend(hashes.take(count));
         }
@@ -268,7 +271,7 @@ impl DatabaseSnapshot {
     /// Returns queries that seek the values of possible copies in the sensitive columns. The samples of a large table
     /// and of its copy need not overlap.
     #[must_use]
-    pub fn source_searches(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
+    pub fn source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
         let untagged = self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column));
         let sought: Vec<String> = untagged.flat_map(|it| it.1).map(ToString::to_string).collect();
         let (uses, mut groups) = (used.lock(), BTreeMap::<_, Vec<ColumnRef>>::new());
@@ -295,7 +298,7 @@ impl DatabaseSnapshot {
     }
 
     /// Returns the sensitive column that has most of these values.
-    fn source_of(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
+    fn find_source_column(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
         let has_most = |own: &BTreeSet<i64>| {
             own.intersection(values).count() >= COMMON_VALUES_MIN.max(values.len() / 2 + 1)
         };
@@ -329,7 +332,7 @@ impl DatabaseSnapshot {
             });
             for (column, origin) in filled.collect::<Vec<_>>() {
                 let known = origins.entry(table).or_default();
-                for table in self.catalog.relations_named(table).filter(is_table) {
+                for table in self.catalog.relations_named(table).filter(is_user_table) {
                     let column = match &column {
                         Named(name) => table.column(name),
                         Position(position) => table.columns.get(*position),
@@ -337,10 +340,10 @@ impl DatabaseSnapshot {
                     };
                     // A flag such as `has_email` is no copy, and applications rely on the existing columns.
                     if let Some(column) = column.filter(|it| {
-                        it.type_category != 'B' && !before.columns.contains(&key(table, it))
+                        it.type_category != 'B' && !before.columns.contains(&column_key(table, it))
                     }) {
                         known.insert(Named(column.name.clone()), origin);
-                        found.insert(name(table, column), origin);
+                        found.insert(column_ref(table, column), origin);
                     }
                 }
                 known.insert(column, origin);
@@ -351,7 +354,7 @@ impl DatabaseSnapshot {
 
     /// Returns the changes since `before`.
     #[must_use]
-    pub fn report(
+    pub fn report_changes(
         &self,
         before: &Self,
         used: &UsedColumns,
@@ -365,7 +368,7 @@ impl DatabaseSnapshot {
             if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
                 continue;
             }
-            let lines = changes(
+            let lines = describe_changes(
                 before.objects.get(identity),
                 self.objects.get(identity),
                 old_owner != new_owner,
@@ -379,10 +382,9 @@ impl DatabaseSnapshot {
         for column in
             self.samples.keys().chain(computed.keys()).filter(|it| !self.tags.contains_key(it))
         {
-            let equal = self
-                .samples
-                .get(column)
-                .and_then(|it| before.source_of(it).or_else(|| self.source_of(it)));
+            let equal = self.samples.get(column).and_then(|it| {
+                before.find_source_column(it).or_else(|| self.find_source_column(it))
+            });
             let how = if equal.is_some() { "a copy of" } else { "computed from" };
             if let Some((source, tag)) = equal.or(computed.get(column).copied()) {
                 found.classified.insert(format!(

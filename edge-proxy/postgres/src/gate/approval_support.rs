@@ -91,13 +91,13 @@ pub trait ApprovalSupport {
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String>;
 
     /// Calls [`parse_row_counts`] with the session's catalog.
-    fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts>;
+    fn parse_row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts>;
 
     /// Returns the template that covers a held statement of this session, if there is one.
     fn matching_template(&self, decision: &PostgresDecision) -> Option<Arc<ApprovedTemplate>>;
 
     /// Returns true if the time zone or the date style could change the statement's meaning.
-    fn may_use_time(&self, decision: &PostgresDecision) -> bool;
+    fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool;
 
     /// Returns false if the only user-defined functions that a statement runs are those of triggers.
     fn calls_user_functions(&self, decision: &PostgresDecision) -> bool;

@@ -35,24 +35,24 @@ pub struct PostgresDecision {
     /// The SQL to send instead if the only changes make it independent of the session's settings (E9).
     pub qualified: Option<Box<[u8]>>,
     /// The screening to apply to results. `None` forwards them unchanged.
-    pub screen: Option<Arc<ScreeningRules>>,
+    pub screening: Option<Arc<ScreeningRules>>,
     /// The number of masked values per row of which the statement could leak one bit if its changes
     /// were rolled back.
-    pub guesses: u32,
+    pub guesses_per_row: u32,
     /// The number of values that the statement tests at once. A failure may leak information about
     /// each of them.
-    pub tries: u32,
+    pub values_tested: u32,
     /// True if changed rows still count as guesses after they are committed.
-    pub frees_keys: bool,
+    pub leaks_after_commit: bool,
     /// The planner's row estimate, if one was requested. `Some(None)` if the planner gave none.
-    pub expected: Option<Option<u64>>,
+    pub row_estimate: Option<Option<u64>>,
     /// The bind values that the decision depends on.
     pub parameters: ParameterValues,
     /// Values written to masked columns that may be masks which the client read earlier.
-    pub written_back: Box<[MaskWriteBack]>,
+    pub mask_write_backs: Box<[MaskWriteBack]>,
     /// The session that the statement cancels or terminates. The edge does this itself.
-    pub stops: Option<StopRequest>,
-    /// See [`PostgresDecision::in_ascii`].
+    pub stop_request: Option<StopRequest>,
+    /// See [`PostgresDecision::ascii_sql`].
     pub ascii: LazyAsciiSql,
 }
 
@@ -84,19 +84,19 @@ impl DerefMut for PostgresDecision {
 impl EngineDecision for PostgresDecision {
     #[inline]
     fn forwarded_text(&self) -> &[u8] {
-        self.sent()
+        self.sql_to_send()
     }
 
     #[inline]
     fn is_masked(&self) -> bool {
-        self.screen.is_some() || self.reads_masks()
+        self.screening.is_some() || self.reads_masks()
     }
 }
 
 impl PostgresDecision {
     /// Returns `allow`, `mask`, `hold` or `deny`.
     #[must_use]
-    pub fn decided(&self) -> &'static str {
+    pub fn verdict_name(&self) -> &'static str {
         match self.policy.verdict.as_str() {
             "allow" if self.is_masked() => "mask",
             other => other,
@@ -112,7 +112,7 @@ impl PostgresDecision {
     /// Copies this decision for different SQL with identical facts, whose qualified form is `sent`. Returns
     /// `None` if more than the SQL would differ: the statement was rewritten, or its record is redacted.
     pub(crate) fn for_text(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
-        self.for_checked_text(text, sent).filter(|_| !secrets::may_hold_one(text.as_bytes()))
+        self.for_checked_text(text, sent).filter(|_| !secrets::may_contain_secret(text.as_bytes()))
     }
 
     /// Like `for_text`, for SQL that is known to contain no secret.
@@ -130,33 +130,44 @@ impl PostgresDecision {
         // A redacted record contains no literals.
         let profile =
             if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
-        Some(self.copy(text.as_bytes(), sent, profile))
+        Some(self.copy_with_text(text.as_bytes(), sent, profile))
     }
 
     /// Returns this decision with the rewrite of another one on the same statement.
     pub(crate) fn with_sql_of(&self, other: &Self) -> Self {
-        let (written_back, parameters) = (other.written_back.clone(), other.parameters.clone());
+        let (written_back, parameters) = (other.mask_write_backs.clone(), other.parameters.clone());
         let (rewritten, same) =
-            (other.rewritten.clone(), self.copy(&self.text, None, self.profile.clone()));
-        Self { rewritten, qualified: other.qualified.clone(), written_back, parameters, ..same }
+            (other.rewritten.clone(), self.copy_with_text(&self.text, None, self.profile.clone()));
+        Self {
+            rewritten,
+            qualified: other.qualified.clone(),
+            mask_write_backs: written_back,
+            parameters,
+            ..same
+        }
     }
 
     #[inline]
-    fn copy(&self, text: &[u8], sent: Option<Box<[u8]>>, profile: EncodedStatement) -> Self {
+    fn copy_with_text(
+        &self,
+        text: &[u8],
+        sent: Option<Box<[u8]>>,
+        profile: EncodedStatement,
+    ) -> Self {
         let (rewritten, qualified) =
             if self.rewritten.is_some() { (sent, None) } else { (None, sent) };
         Self {
             rewritten,
             masking: self.masking.clone(),
             qualified,
-            screen: self.screen.clone(),
-            guesses: self.guesses,
-            tries: self.tries,
-            frees_keys: self.frees_keys,
-            expected: self.expected,
+            screening: self.screening.clone(),
+            guesses_per_row: self.guesses_per_row,
+            values_tested: self.values_tested,
+            leaks_after_commit: self.leaks_after_commit,
+            row_estimate: self.row_estimate,
             parameters: self.parameters.clone(),
-            written_back: Box::default(),
-            stops: None,
+            mask_write_backs: Box::default(),
+            stop_request: None,
             ascii: LazyAsciiSql::default(),
             common: StatementDecision {
                 text: text.into(),
@@ -173,7 +184,7 @@ impl PostgresDecision {
 
     /// Returns the SQL to send to the server.
     #[must_use]
-    pub fn sent(&self) -> &[u8] {
+    pub fn sql_to_send(&self) -> &[u8] {
         self.changed_sql().unwrap_or(&self.text)
     }
 
@@ -186,9 +197,9 @@ impl PostgresDecision {
     /// Returns an equivalent ASCII-only form of the SQL to send, or `None` if no such form is
     /// known.
     #[must_use]
-    pub fn in_ascii(&self) -> Option<&[u8]> {
+    pub fn ascii_sql(&self) -> Option<&[u8]> {
         let written = || {
-            let text = std::str::from_utf8(self.sent()).ok()?;
+            let text = std::str::from_utf8(self.sql_to_send()).ok()?;
             writ_sql::to_ascii_sql(text).map(|text| text.into_bytes().into_boxed_slice())
         };
         self.ascii.0.get_or_init(written).as_deref()
@@ -197,7 +208,7 @@ impl PostgresDecision {
     /// Returns how to translate the positions in an error for this statement. Positions in
     /// rewritten SQL would mislead the client.
     #[must_use]
-    pub fn positions(&self, error: &[u8]) -> ErrorPositions {
+    pub fn error_positions(&self, error: &[u8]) -> ErrorPositions {
         if self.ascii.0.get().is_some() {
             return ErrorPositions::LeftOut;
         }
@@ -241,11 +252,11 @@ pub struct SessionNames {
     pub temp_relations: Vec<String>,
     /// The temporary relations that run code: views, and tables with triggers, rules or column
     /// expressions.
-    pub temp_active: Vec<String>,
+    pub temp_with_code: Vec<String>,
     /// True if backslashes in plain string literals are ordinary characters.
     pub standard_conforming_strings: bool,
     /// Schemas in the search path that do not exist.
-    pub missing: Vec<String>,
+    pub missing_schemas: Vec<String>,
     /// The login role's search path, used when a client does not set one.
     pub login_path: Vec<String>,
 }
@@ -256,9 +267,9 @@ impl From<NameResolutionRow> for SessionNames {
             role: row.role,
             search_path: row.search_path,
             temp_relations: row.temp_relations,
-            temp_active: row.temp_active,
+            temp_with_code: row.temp_with_code,
             standard_conforming_strings: row.standard_conforming_strings,
-            missing: row.missing,
+            missing_schemas: row.missing_schemas,
             login_path: row.login_path,
         }
     }
@@ -296,7 +307,7 @@ pub struct LocalCatalogResult<'a> {
     pub json: &'a [u8],
     /// A time no later than the start of the transaction. Some isolation levels keep the snapshot
     /// from then until the transaction ends.
-    pub begun: Timestamp,
+    pub transaction_start: Timestamp,
 }
 
 /// The freshness of the cached catalog that statements are decided against.
@@ -316,15 +327,15 @@ pub enum CatalogFreshness {
 pub trait DdlWatch {
     /// Returns the current freshness of the catalog. `own` means that this session has uncommitted
     /// DDL, which is ignored.
-    fn definitions(&self, own: bool) -> CatalogFreshness;
+    fn catalog_freshness(&self, own: bool) -> CatalogFreshness;
     /// Returns true if the catalog was missing other sessions' DDL at the last refresh.
-    fn is_outdated(&self) -> bool;
+    fn is_catalog_outdated(&self) -> bool;
     /// Returns the time that a catalog check takes.
-    fn look_takes(&self) -> DurationMs;
+    fn catalog_check_time(&self) -> DurationMs;
     /// Returns true if any user data is masked in this session.
-    fn hides_values(&self) -> bool;
+    fn has_masked_data(&self) -> bool;
     /// Returns true if the body of a RowDescription refers to a masked or unknown column.
-    fn hides_described(&self, description: &[u8]) -> bool;
+    fn describes_masked_column(&self, description: &[u8]) -> bool;
 }
 
 /// Decides statements for one session.
@@ -333,13 +344,13 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// database is gone, and ends the session.
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
     /// Returns the current version of the inputs to decisions.
-    fn stamp(&self) -> DecisionVersion;
+    fn version(&self) -> DecisionVersion;
     /// Returns true if the principal, the policies, an override or the period of time rules changed since the last call.
     fn take_access_change(&mut self) -> bool;
     /// Decides `text`.
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision>;
+    fn decide(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision>;
     /// Decides `text` with what only this session knows. The decision is not cached.
-    fn rule_with(
+    fn decide_with_hints(
         &mut self,
         text: &[u8],
         _: StatementHints,
@@ -348,7 +359,7 @@ pub trait Gate: DdlWatch + ApprovalSupport {
 
     /// Decides SQL that runs prepared statements with EXECUTE. `prepared` has their decisions under
     /// the current stamp, with `None` for a statement that this session does not know.
-    fn rule_execute(
+    fn decide_execute(
         &mut self,
         outer: &PostgresDecision,
         prepared: &[Option<Arc<PostgresDecision>>],
@@ -360,35 +371,39 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     /// The decision stays valid while the basis is unchanged (E5).
     fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest;
     /// Returns the pre-approved changes that this principal may run in this database now.
-    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>>;
+    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>>;
     /// Returns digests of the definitions that these statements depend on.
-    fn footing(&self, decisions: &[&PostgresDecision], seen: CatalogView) -> DependencyDigests;
+    fn dependency_digests(
+        &self,
+        decisions: &[&PostgresDecision],
+        seen: CatalogView,
+    ) -> DependencyDigests;
     /// Returns true if a statement with these facts reads columns that are masked for this
     /// principal.
     fn reads_masked(&self, facts: &StatementFacts) -> bool;
     /// Returns the decision to record for a statement that requests pre-approval of other
     /// statements. It is recorded as held, not as denied.
-    fn asking(
+    fn submission_decision(
         &mut self,
         decision: &Arc<PostgresDecision>,
         policy: Decision,
     ) -> Arc<PostgresDecision>;
     /// Returns the decision that a refused statement would get if its unresolved names existed.
-    fn once_defined(&self, decision: &PostgresDecision) -> Decision;
+    fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision;
     /// Returns statements that, when prepared, make the server lock the objects that an approved
     /// statement references. They execute nothing. Returns `None` if the statement references
     /// nothing that could change.
-    fn locks(&self, decision: &PostgresDecision) -> Option<Vec<String>>;
+    fn locking_statements(&self, decision: &PostgresDecision) -> Option<Vec<String>>;
     /// Returns SQL that is equivalent to a FunctionCall of `oid` with this many arguments, or
     /// `None` if the function is unknown.
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String>;
     /// Builds a refusal for input that is not readable SQL, such as an oversized message.
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision>;
     /// Returns true if errors must not quote rows of this relation, because it has masked or forbidden columns.
-    fn hides_rows(&self, schema: &str, relation: &str) -> bool;
+    fn must_redact_rows(&self, schema: &str, relation: &str) -> bool;
     /// Decides the SQL of `before` again, using name resolution state that the session had at
     /// another time.
-    fn rule_as(
+    fn decide_with_names(
         &mut self,
         before: &PostgresDecision,
         names: &Arc<SessionNames>,
@@ -396,21 +411,21 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     ) -> Arc<PostgresDecision>;
     /// Returns true if the user-defined functions called by a statement that was planned with these
     /// facts may still run, given the current names and definitions.
-    fn code_may_run(&self, facts: &StatementFacts) -> bool;
+    fn may_run_user_code(&self, facts: &StatementFacts) -> bool;
     /// Returns the current name resolution state.
     fn names(&self) -> &Arc<SessionNames>;
     /// Sets the name resolution state.
     fn set_names(&mut self, names: SessionNames);
     /// Switches to a session-local catalog that includes the session's uncommitted DDL. `None`
     /// switches back to the shared catalog.
-    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String>;
+    fn set_local_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String>;
     /// Returns true if the session-local catalog has other sessions' tables that have not been
     /// classified yet.
-    fn own_catalog_has_more(&self) -> bool;
+    fn has_unclassified_tables(&self) -> bool;
     /// Returns the name of one of these types whose input runs user-defined code, if any does.
-    fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String>;
+    fn find_type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String>;
     /// Returns true if other sessions have run DDL since the session-local catalog was read.
-    fn own_catalog_is_outdated(&self) -> bool;
+    fn is_local_catalog_stale(&self) -> bool;
     /// Returns true if any rule reads or limits usage over time, so that rows must be counted.
     fn counts_usage(&self) -> bool;
     /// Remembers the tags that a statement reads, for the session's delegation. Called
@@ -420,13 +435,13 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp);
     /// Returns true if the delegation has read a further tag since the last forwarded statement was
     /// decided.
-    fn has_read_more(&self, now: Timestamp) -> bool;
+    fn has_read_new_tags(&self, now: Timestamp) -> bool;
     /// Returns true if a rule needs the planner's row estimate for this statement and it is not
     /// known yet.
-    fn wants_estimate(&self, decision: &PostgresDecision) -> bool;
+    fn needs_estimate(&self, decision: &PostgresDecision) -> bool;
     /// Decides `text` again with the planner's row estimate. `None` means that the planner gave no
     /// estimate.
-    fn rule_expecting(
+    fn decide_with_estimate(
         &mut self,
         text: &[u8],
         rows: Option<u64>,
@@ -434,16 +449,16 @@ pub trait Gate: DdlWatch + ApprovalSupport {
     ) -> Arc<PostgresDecision>;
     /// Records that a statement exceeded its limit on changed rows and was rolled back. Returns
     /// true if a retry would be held for approval.
-    fn note_undone(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool;
+    fn note_rolled_back(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool;
     /// Returns the detector that finds sensitive values in screened results.
-    fn detect(&self) -> Option<&dyn ValueDetector>;
+    fn detector(&self) -> Option<&dyn ValueDetector>;
     /// Returns the values to redact from messages sent by code in the database. `None` forwards the
     /// messages unchanged.
-    fn hidden_in_messages(&self) -> Option<Arc<message_redaction::RedactionRules>>;
+    fn redaction_rules(&self) -> Option<Arc<message_redaction::RedactionRules>>;
     /// Returns the columns that a statement with these facts reads, with their current masking.
-    fn columns_taken(&self, facts: &StatementFacts) -> Vec<RetainedColumn>;
+    fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn>;
     /// Returns true if the column is masked more strictly now than when it was read.
-    fn is_narrower(&self, taken: &RetainedColumn) -> bool;
+    fn is_mask_stricter(&self, taken: &RetainedColumn) -> bool;
     /// Returns the session's budgets.
     fn budgets(&self) -> &impl Budgets;
 }

@@ -31,23 +31,23 @@ impl DocumentNode {
 }
 
 /// Parses the JSON object or array at `start`, if there is one.
-pub(super) fn json(text: &str, start: usize) -> Option<DocumentNode> {
-    let mut cursor = DocumentParser { bytes: text.as_bytes(), at: start };
-    matches!(cursor.peek()?, b'{' | b'[').then(|| cursor.value(0)).flatten()
+pub(super) fn parse_json(text: &str, start: usize) -> Option<DocumentNode> {
+    let mut cursor = DocumentParser { bytes: text.as_bytes(), position: start };
+    matches!(cursor.peek()?, b'{' | b'[').then(|| cursor.parse_json_value(0)).flatten()
 }
 
 /// Parses the hstore pairs at `start` as one object, if there are any.
-pub(super) fn hstore(text: &str, start: usize) -> Option<DocumentNode> {
-    let mut cursor = DocumentParser { bytes: text.as_bytes(), at: start };
+pub(super) fn parse_hstore(text: &str, start: usize) -> Option<DocumentNode> {
+    let mut cursor = DocumentParser { bytes: text.as_bytes(), position: start };
     let mut pairs = Vec::new();
     let mut end = start;
-    while let Some(pair) = cursor.pair() {
-        end = cursor.at;
+    while let Some(pair) = cursor.parse_hstore_pair() {
+        end = cursor.position;
         pairs.push(pair);
-        if !cursor.takes(b",") {
+        if !cursor.consume(b",") {
             break;
         }
-        cursor.space();
+        cursor.skip_whitespace();
     }
     (!pairs.is_empty())
         .then_some(DocumentNode { range: start..end, value: DocumentValue::Object(pairs) })
@@ -55,113 +55,115 @@ pub(super) fn hstore(text: &str, start: usize) -> Option<DocumentNode> {
 
 struct DocumentParser<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
 impl DocumentParser<'_> {
     fn peek(&self) -> Option<u8> {
-        self.bytes.get(self.at).copied()
+        self.bytes.get(self.position).copied()
     }
 
-    fn takes(&mut self, what: &[u8]) -> bool {
-        let there = self.bytes.get(self.at..).is_some_and(|rest| rest.starts_with(what));
-        self.at += if there { what.len() } else { 0 };
+    fn consume(&mut self, what: &[u8]) -> bool {
+        let there = self.bytes.get(self.position..).is_some_and(|rest| rest.starts_with(what));
+        self.position += if there { what.len() } else { 0 };
         there
     }
 
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         while self.peek().is_some_and(|byte| byte.is_ascii_whitespace()) {
-            self.at += 1;
+            self.position += 1;
         }
     }
 
     /// Parses a quoted string and returns its range, including the quotes.
-    fn text(&mut self) -> Option<Range<usize>> {
-        let start = self.at;
-        if !self.takes(b"\"") {
+    fn parse_string(&mut self) -> Option<Range<usize>> {
+        let start = self.position;
+        if !self.consume(b"\"") {
             return None;
         }
         loop {
             match self.peek()? {
                 b'"' => break,
-                b'\\' => self.at += 2,
-                _ => self.at += 1,
+                b'\\' => self.position += 2,
+                _ => self.position += 1,
             }
         }
-        self.at += 1;
-        Some(start..self.at)
+        self.position += 1;
+        Some(start..self.position)
     }
 
-    fn pair(&mut self) -> Option<(Range<usize>, DocumentNode)> {
-        let name = self.text()?;
-        if !self.takes(b"=>") {
+    fn parse_hstore_pair(&mut self) -> Option<(Range<usize>, DocumentNode)> {
+        let name = self.parse_string()?;
+        if !self.consume(b"=>") {
             return None;
         }
-        let start = self.at;
-        let value = if self.takes(b"NULL") {
+        let start = self.position;
+        let value = if self.consume(b"NULL") {
             DocumentValue::Null
         } else {
-            self.text().map(|_| DocumentValue::Text)?
+            self.parse_string().map(|_| DocumentValue::Text)?
         };
-        Some((name, DocumentNode { range: start..self.at, value }))
+        Some((name, DocumentNode { range: start..self.position, value }))
     }
 
-    fn value(&mut self, depth: usize) -> Option<DocumentNode> {
+    fn parse_json_value(&mut self, depth: usize) -> Option<DocumentNode> {
         if depth > DEPTH_MAX {
             return None;
         }
-        let start = self.at;
+        let start = self.position;
         let value = match self.peek()? {
-            b'{' => DocumentValue::Object(self.members(b'}', |cursor| {
-                let name = cursor.text()?;
-                cursor.space();
-                if !cursor.takes(b":") {
+            b'{' => DocumentValue::Object(self.parse_members(b'}', |cursor| {
+                let name = cursor.parse_string()?;
+                cursor.skip_whitespace();
+                if !cursor.consume(b":") {
                     return None;
                 }
-                cursor.space();
-                Some((name, cursor.value(depth + 1)?))
+                cursor.skip_whitespace();
+                Some((name, cursor.parse_json_value(depth + 1)?))
             })?),
-            b'[' => DocumentValue::List(self.members(b']', |cursor| cursor.value(depth + 1))?),
-            b'"' => self.text().map(|_| DocumentValue::Text)?,
-            _ if self.takes(b"null") => DocumentValue::Null,
-            _ if self.takes(b"true") || self.takes(b"false") => DocumentValue::Plain,
-            _ => self.number()?,
+            b'[' => DocumentValue::List(
+                self.parse_members(b']', |cursor| cursor.parse_json_value(depth + 1))?,
+            ),
+            b'"' => self.parse_string().map(|_| DocumentValue::Text)?,
+            _ if self.consume(b"null") => DocumentValue::Null,
+            _ if self.consume(b"true") || self.consume(b"false") => DocumentValue::Plain,
+            _ => self.parse_number()?,
         };
-        Some(DocumentNode { range: start..self.at, value })
+        Some(DocumentNode { range: start..self.position, value })
     }
 
-    fn number(&mut self) -> Option<DocumentValue> {
-        let start = self.at;
+    fn parse_number(&mut self) -> Option<DocumentValue> {
+        let start = self.position;
         while self
             .peek()
             .is_some_and(|b| b.is_ascii_digit() || matches!(b, b'-' | b'+' | b'.' | b'e' | b'E'))
         {
-            self.at += 1;
+            self.position += 1;
         }
-        let digits = self.bytes.get(start..self.at)?;
+        let digits = self.bytes.get(start..self.position)?;
         digits.iter().any(u8::is_ascii_digit).then_some(DocumentValue::Plain)
     }
 
     /// Parses a comma-separated list in brackets.
-    fn members<M>(
+    fn parse_members<M>(
         &mut self,
         close: u8,
         mut member: impl FnMut(&mut Self) -> Option<M>,
     ) -> Option<Vec<M>> {
-        self.at += 1;
-        self.space();
+        self.position += 1;
+        self.skip_whitespace();
         let mut members = Vec::new();
-        if self.takes(&[close]) {
+        if self.consume(&[close]) {
             return Some(members);
         }
         loop {
-            self.space();
+            self.skip_whitespace();
             members.push(member(self)?);
-            self.space();
-            if self.takes(&[close]) {
+            self.skip_whitespace();
+            if self.consume(&[close]) {
                 return Some(members);
             }
-            if !self.takes(b",") {
+            if !self.consume(b",") {
                 return None;
             }
         }
@@ -172,27 +174,27 @@ impl DocumentParser<'_> {
 mod tests {
     use super::*;
 
-    fn ends(text: &str) -> Option<usize> {
-        json(text, 0).map(|node| node.range.end)
+    fn json_end(text: &str) -> Option<usize> {
+        parse_json(text, 0).map(|node| node.range.end)
     }
 
     #[test]
-    fn documents_are_found_where_they_stand() {
+    fn json_parser_finds_the_document_end_and_rejects_malformed_input() {
         let text = r#"{"a": [1, -2.5e3, null, {"b\"": "c}"}], "d": true} rest"#;
-        assert_eq!(ends(text), Some(text.len() - 5));
-        assert_eq!(ends("[ ]"), Some(3));
+        assert_eq!(json_end(text), Some(text.len() - 5));
+        assert_eq!(json_end("[ ]"), Some(3));
         for broken in ["{a,b}", "[1 2]", r#"{"a" 1}"#, r#"["a"#, r#"{"a":"#, "[a]", "\"a\""] {
-            assert_eq!(ends(broken), None, "{broken}");
+            assert_eq!(json_end(broken), None, "{broken}");
         }
-        assert_eq!(ends(&"[".repeat(100_000)), None);
+        assert_eq!(json_end(&"[".repeat(100_000)), None);
     }
 
     #[test]
-    fn pairs_of_hstore_are_an_object() {
+    fn hstore_pairs_parse_as_one_object() {
         let text = r#""id"=>"1", "full name"=>"Ann \" Lee", "gone"=>NULL and more"#;
-        let node = hstore(text, 0).expect("pairs");
+        let node = parse_hstore(text, 0).expect("pairs");
         assert_eq!(node.range, 0..text.len() - 9);
         assert!(matches!(node.value, DocumentValue::Object(pairs) if pairs.len() == 3));
-        assert_eq!(hstore(r#""a word" in quotes"#, 0), None);
+        assert_eq!(parse_hstore(r#""a word" in quotes"#, 0), None);
     }
 }

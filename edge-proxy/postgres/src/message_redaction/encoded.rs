@@ -18,7 +18,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// Returns the ranges of the words in `text` that decode to text.
-pub(super) fn texts(text: &str) -> impl Iterator<Item = Range<usize>> {
+pub(super) fn find_encoded_text(text: &str) -> impl Iterator<Item = Range<usize>> {
     let is_code = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '\\');
     let mut words = Vec::new();
     let mut start = None;
@@ -33,19 +33,23 @@ pub(super) fn texts(text: &str) -> impl Iterator<Item = Range<usize>> {
         }
     }
     words.into_iter().filter(|word| {
-        word.len() >= WORD_BYTES_MIN && text.get(word.clone()).is_some_and(is_encoded)
+        word.len() >= WORD_BYTES_MIN && text.get(word.clone()).is_some_and(is_encoded_text)
     })
 }
 
-fn is_encoded(word: &str) -> bool {
+fn is_encoded_text(word: &str) -> bool {
     let digits = word.trim_start_matches("\\x");
     let of_hex = digits.len().is_multiple_of(2).then(|| from_hex(digits)).flatten();
     if let Some(bytes) = of_hex {
         // A decimal number is also valid hex. It counts only if it decodes to digits.
         let number = digits.bytes().all(|b| b.is_ascii_digit());
-        return if number { bytes.iter().all(u8::is_ascii_digit) } else { is_text(&bytes) };
+        return if number {
+            bytes.iter().all(u8::is_ascii_digit)
+        } else {
+            is_printable_text(&bytes)
+        };
     }
-    BASE64.decode(word).is_ok_and(|bytes| is_text(&bytes))
+    BASE64.decode(word).is_ok_and(|bytes| is_printable_text(&bytes))
 }
 
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
@@ -54,7 +58,7 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
     pairs.map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.last()?)?)).collect()
 }
 
-fn is_text(bytes: &[u8]) -> bool {
+fn is_printable_text(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes)
         .is_ok_and(|text| text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t')))
 }
@@ -64,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_told_from_digests_numbers_and_words() {
+    fn hex_and_base64_text_is_detected_but_not_digests_numbers_or_words() {
         for (text, found) in [
             ("416e6e204c6565", 1),
             ("\\x416e6e204c6565", 1),
@@ -78,7 +82,7 @@ mod tests {
             ("invalidate everything immediately", 0),
             ("9b2fd2a2-0f6e-4b0e-a6a7-4b1b6e0c1f00", 0),
         ] {
-            assert_eq!(texts(text).count(), found, "{text}");
+            assert_eq!(find_encoded_text(text).count(), found, "{text}");
         }
     }
 }

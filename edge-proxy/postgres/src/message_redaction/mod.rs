@@ -5,7 +5,7 @@
 //! The redactor parses JSON, hstore, XML, `key=value` pairs, and PostgreSQL's output format for
 //! rows and arrays. It replaces values under the name of a masked column, and any value that a
 //! detector recognizes. Ids, short words and plain prose are kept. Like result screening
-//! ([`crate::screen`]), this is best effort and not a guarantee.
+//! ([`crate::rules_for_tags`]), this is best effort and not a guarantee.
 
 mod documents;
 mod encoded;
@@ -39,17 +39,17 @@ const ANYTHINGS_NAME: &str = "name";
 /// The values to redact from messages for one principal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RedactionRules {
-    /// The names of masked columns, normalized by [`folded`].
-    names: BTreeSet<String>,
+    /// The names of masked columns, normalized by [`normalize_name`].
+    masked_names: BTreeSet<String>,
     /// The names of columns that are masked because they are unclassified. They are redacted only
     /// next to a key in `names`.
-    doubtful: BTreeSet<String>,
+    unclassified_names: BTreeSet<String>,
     /// Indexes into [`ValueDetector::tags`].
     tags: BTreeSet<usize>,
     /// True if any column with people's names is masked.
-    people: bool,
+    redacts_people: bool,
     /// True if the principal's access is unknown, so that everything is redacted.
-    everything: bool,
+    redacts_all: bool,
 }
 
 impl RedactionRules {
@@ -62,11 +62,11 @@ impl RedactionRules {
             if matches!(schema, "pg_catalog" | "information_schema") {
                 continue;
             }
-            hidden.people |= mask.tag.as_str() == NAMES_OF_PEOPLE;
+            hidden.redacts_people |= mask.tag.as_str() == NAMES_OF_PEOPLE;
             if mask.tag.as_str() == writ_decision::sensitivity::UNCLASSIFIED {
-                hidden.doubtful.insert(folded(column));
+                hidden.unclassified_names.insert(normalize_name(column));
             } else {
-                hidden.names.insert(folded(column));
+                hidden.masked_names.insert(normalize_name(column));
             }
         }
         hidden
@@ -74,26 +74,30 @@ impl RedactionRules {
 
     /// Returns rules that redact every message entirely.
     #[must_use]
-    pub fn everything() -> Self {
-        Self { everything: true, ..Self::default() }
+    pub fn redact_all() -> Self {
+        Self { redacts_all: true, ..Self::default() }
     }
 }
 
 /// Normalizes a name, so that `full_name`, `fullName` and `full-name` are equal.
-fn folded(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ')).flat_map(char::to_lowercase).collect()
 }
 
 /// Replaces the sensitive values in `text` with [`MARKER`]. Returns `None` if there are none.
 #[must_use]
-pub fn cleared(text: &str, hidden: &RedactionRules, detect: &dyn ValueDetector) -> Option<String> {
+pub fn redact_message(
+    text: &str,
+    hidden: &RedactionRules,
+    detect: &dyn ValueDetector,
+) -> Option<String> {
     if text.is_empty() {
         return None;
     }
-    if hidden.everything || text.len() > TEXT_BYTES_MAX {
+    if hidden.redacts_all || text.len() > TEXT_BYTES_MAX {
         return Some(MARKER.to_owned());
     }
-    MessageRedactor { hidden, detect, nested: 0 }.cleared(text)
+    MessageRedactor { rules: hidden, detector: detect, depth: 0 }.redact(text)
 }
 
 /// Replaces everything between pairs of `quote` with [`MARKER`]. Returns `None` if nothing is
@@ -101,7 +105,7 @@ pub fn cleared(text: &str, hidden: &RedactionRules, detect: &dyn ValueDetector) 
 ///
 /// This removes the literals from SQL (`'`) and the offending value from a server error (`"`).
 #[must_use]
-pub fn without_quoted(text: &str, quote: char) -> Option<String> {
+pub fn redact_quoted(text: &str, quote: char) -> Option<String> {
     let mut parts = text.split(quote);
     let mut out = parts.next()?.to_owned();
     let mut inside = true;
@@ -114,25 +118,25 @@ pub fn without_quoted(text: &str, quote: char) -> Option<String> {
 }
 
 /// Returns true if a document could start at `at`. Only documents are expensive to try to parse.
-fn may_open(text: &str, at: usize) -> bool {
+fn may_start_document(text: &str, at: usize) -> bool {
     matches!(text.as_bytes().get(at), Some(b'{' | b'['))
 }
 
 /// Redacts one message and the strings nested in it.
 #[derive(Clone, Copy)]
 struct MessageRedactor<'a> {
-    hidden: &'a RedactionRules,
-    detect: &'a dyn ValueDetector,
-    nested: usize,
+    rules: &'a RedactionRules,
+    detector: &'a dyn ValueDetector,
+    depth: usize,
 }
 
 /// The ranges of a message to replace, each with its replacement.
 type RangeReplacements = Vec<(Range<usize>, String)>;
 
 impl MessageRedactor<'_> {
-    fn cleared(self, text: &str) -> Option<String> {
+    fn redact(self, text: &str) -> Option<String> {
         let mut places = RangeReplacements::new();
-        if self.nested > NESTED_MAX || !self.look_through(text, &mut places) {
+        if self.depth > NESTED_MAX || !self.collect_replacements(text, &mut places) {
             return Some(MARKER.to_owned());
         }
         places.sort_by_key(|(range, _)| (range.start, std::cmp::Reverse(range.end)));
@@ -152,20 +156,20 @@ impl MessageRedactor<'_> {
     }
 
     /// Redacts a string that is nested in the current one.
-    fn inner(self, text: &str) -> Option<String> {
-        Self { nested: self.nested + 1, ..self }.cleared(text)
+    fn redact_nested(self, text: &str) -> Option<String> {
+        Self { depth: self.depth + 1, ..self }.redact(text)
     }
 
     /// Collects the replacements for `text`. Returns false if it cannot be parsed.
-    fn look_through(self, text: &str, places: &mut RangeReplacements) -> bool {
+    fn collect_replacements(self, text: &str, places: &mut RangeReplacements) -> bool {
         let (mut at, mut prose, mut misread) = (0, 0, 0);
         while let Some(found) = text.get(at..).and_then(|rest| rest.find(['{', '[', '(', '"', '<']))
         {
             let start = at + found;
-            let end = match self.structured(text, start, places) {
+            let end = match self.redact_structured(text, start, places) {
                 Some(end) => end,
                 None => {
-                    misread += usize::from(may_open(text, start));
+                    misread += usize::from(may_start_document(text, start));
                     if misread > MISREAD_MAX {
                         return false;
                     }
@@ -173,38 +177,48 @@ impl MessageRedactor<'_> {
                     continue;
                 }
             };
-            self.prose(text, prose..start, places);
+            self.redact_prose(text, prose..start, places);
             (at, prose) = (end, end);
         }
-        self.prose(text, prose..text.len(), places);
+        self.redact_prose(text, prose..text.len(), places);
         true
     }
 
     /// Redacts the structured value at `start` and returns its end, or returns `None` if no known
     /// format starts there.
-    fn structured(self, text: &str, start: usize, places: &mut RangeReplacements) -> Option<usize> {
+    fn redact_structured(
+        self,
+        text: &str,
+        start: usize,
+        places: &mut RangeReplacements,
+    ) -> Option<usize> {
         let first = *text.as_bytes().get(start)?;
         let node = match first {
-            b'"' => documents::hstore(text, start),
-            b'<' => return self.element(text, start, places),
+            b'"' => documents::parse_hstore(text, start),
+            b'<' => return self.redact_xml_element(text, start, places),
             b'(' => None,
-            _ => documents::json(text, start),
+            _ => documents::parse_json(text, start),
         };
         if let Some(node) = node {
-            self.node(text, &node, false, places);
+            self.redact_node(text, &node, false, places);
             return Some(node.range.end);
         }
-        let row = rows::read(text, start)?;
+        let row = rows::parse_row_literal(text, start)?;
         let masked = row.fields.iter().filter(|field| {
             let value = text.get((*field).clone()).unwrap_or_default();
-            !rows::is_plain(value)
+            !rows::looks_impersonal(value)
         });
         places.extend(masked.map(|field| (field.clone(), MARKER.to_owned())));
         Some(row.end)
     }
 
     /// Redacts the value of an XML leaf element, `<name>value`.
-    fn element(self, text: &str, start: usize, places: &mut RangeReplacements) -> Option<usize> {
+    fn redact_xml_element(
+        self,
+        text: &str,
+        start: usize,
+        places: &mut RangeReplacements,
+    ) -> Option<usize> {
         let rest = text.get(start + 1..)?;
         let (name, after) = rest.split_at_checked(rest.find(['>', '<'])?)?;
         let after = after.strip_prefix('>')?;
@@ -219,29 +233,36 @@ impl MessageRedactor<'_> {
         if value.trim().is_empty() {
             return Some(range.end);
         }
-        if self.hides(name, value, true) {
+        if self.should_redact(name, value, true) {
             places.push((range.clone(), MARKER.to_owned()));
         } else {
-            self.prose(text, range.clone(), places);
+            self.redact_prose(text, range.clone(), places);
         }
         Some(range.end)
     }
 
     /// Returns true if a value under this name must be redacted. `personal` means that it is next
     /// to another redacted value.
-    fn hides(self, name: &str, value: &str, personal: bool) -> bool {
-        let name = folded(name);
+    fn should_redact(self, name: &str, value: &str, personal: bool) -> bool {
+        let name = normalize_name(name);
         let is_word = |c: char| {
             c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '_' | '.' | ':' | '-')
         };
         if name == ANYTHINGS_NAME && value.chars().all(is_word) {
             return false;
         }
-        self.hidden.names.contains(&name) || (personal && self.hidden.doubtful.contains(&name))
+        self.rules.masked_names.contains(&name)
+            || (personal && self.rules.unclassified_names.contains(&name))
     }
 
     /// Redacts one node of a document. With `all`, every value in the node is redacted.
-    fn node(self, text: &str, node: &DocumentNode, all: bool, places: &mut RangeReplacements) {
+    fn redact_node(
+        self,
+        text: &str,
+        node: &DocumentNode,
+        all: bool,
+        places: &mut RangeReplacements,
+    ) {
         let raw = text.get(node.range.clone()).unwrap_or_default();
         let replaced = |places: &mut RangeReplacements| {
             places.push((node.range.clone(), format!("\"{MARKER}\"")))
@@ -254,13 +275,13 @@ impl MessageRedactor<'_> {
                 let Ok(inner) = serde_json::from_str::<String>(raw) else {
                     return replaced(places);
                 };
-                if let Some(cleared) = self.inner(&inner) {
+                if let Some(cleared) = self.redact_nested(&inner) {
                     let quoted = serde_json::Value::String(cleared).to_string();
                     places.push((node.range.clone(), quoted));
                 }
             }
             documents::DocumentValue::List(values) => {
-                values.iter().for_each(|value| self.node(text, value, all, places));
+                values.iter().for_each(|value| self.redact_node(text, value, all, places));
             }
             documents::DocumentValue::Object(fields) => {
                 let name = |key: &Range<usize>| {
@@ -273,16 +294,19 @@ impl MessageRedactor<'_> {
                 };
                 // As in classification, an unclassified field next to personal data is treated as
                 // sensitive.
-                let personal =
-                    fields.iter().any(|(key, node)| self.hides(&name(key), &value(node), false));
+                let personal = fields
+                    .iter()
+                    .any(|(key, node)| self.should_redact(&name(key), &value(node), false));
                 for (key, node) in fields {
-                    let all = all || self.hides(&name(key), &value(node), personal);
+                    let all = all || self.should_redact(&name(key), &value(node), personal);
                     // A detector may recognize a value only together with its key, as in `"card":
                     // 4111…`.
                     let pair = key.start..node.range.end;
                     let told = node.is_scalar()
-                        && self.finds(text, pair).any(|found| found.end > node.range.start);
-                    self.node(text, node, all || told, places);
+                        && self
+                            .find_sensitive(text, pair)
+                            .any(|found| found.end > node.range.start);
+                    self.redact_node(text, node, all || told, places);
                 }
             }
         }
@@ -290,11 +314,11 @@ impl MessageRedactor<'_> {
 
     /// Returns the ranges of the hidden values that the detector finds in `part`, relative to
     /// `text`.
-    fn finds(self, text: &str, part: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    fn find_sensitive(self, text: &str, part: Range<usize>) -> impl Iterator<Item = Range<usize>> {
         let mut found = Vec::new();
         let bytes = text.as_bytes().get(part.clone()).unwrap_or_default();
-        self.detect.find(bytes, &mut |tag, range| {
-            if self.hidden.tags.contains(&tag) {
+        self.detector.find(bytes, &mut |tag, range| {
+            if self.rules.tags.contains(&tag) {
                 found.push(part.start + range.start..part.start + range.end);
             }
         });
@@ -302,25 +326,25 @@ impl MessageRedactor<'_> {
     }
 
     /// Redacts unstructured text.
-    fn prose(self, text: &str, part: Range<usize>, places: &mut RangeReplacements) {
+    fn redact_prose(self, text: &str, part: Range<usize>, places: &mut RangeReplacements) {
         let Some(prose) = text.get(part.clone()).filter(|prose| !prose.trim().is_empty()) else {
             return;
         };
         let mut hide = |range: Range<usize>| places.push((range, MARKER.to_owned()));
-        let found: Vec<_> = self.finds(text, part.clone()).collect();
-        similar_values::to(text, part.clone(), &found).for_each(&mut hide);
+        let found: Vec<_> = self.find_sensitive(text, part.clone()).collect();
+        similar_values::find_same_format(text, part.clone(), &found).for_each(&mut hide);
         found.into_iter().for_each(&mut hide);
         let moved = |range: Range<usize>| part.start + range.start..part.start + range.end;
-        if self.hidden.people {
-            self.detect.people(prose, &mut |range| hide(moved(range)));
+        if self.rules.redacts_people {
+            self.detector.find_person_names(prose, &mut |range| hide(moved(range)));
         }
-        pairs::read(prose)
+        pairs::find_pairs(prose)
             .filter(|(name, value)| {
                 let value = prose.get(value.clone()).unwrap_or_default();
-                self.hides(prose.get(name.clone()).unwrap_or_default(), value, true)
+                self.should_redact(prose.get(name.clone()).unwrap_or_default(), value, true)
             })
             .for_each(|(_, value)| hide(moved(value)));
-        encoded::texts(prose).for_each(|range| hide(moved(range)));
+        encoded::find_encoded_text(prose).for_each(|range| hide(moved(range)));
     }
 }
 

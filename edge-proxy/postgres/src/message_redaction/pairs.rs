@@ -5,15 +5,15 @@ use std::ops::Range;
 /// The characters that end a value. The next name also ends it.
 const ENDS: [char; 6] = [',', ';', '&', '\n', '\t', ')'];
 
-fn is_name(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-')
 }
 
 /// Returns the range of each name and value in `text`.
-pub(super) fn read(text: &str) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
+pub(super) fn find_pairs(text: &str) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
     text.match_indices('=').filter_map(|(at, _)| {
         let before = text.get(..at)?.trim_end();
-        let start = before.char_indices().rev().take_while(|(_, c)| is_name(*c)).last()?.0;
+        let start = before.char_indices().rev().take_while(|(_, c)| is_name_char(*c)).last()?.0;
         let rest = text.get(at + 1..)?;
         let mut length = rest.find(ENDS).unwrap_or(rest.len());
         // `name=Ann Lee id=4` ends at the last space before the next sign.
@@ -29,10 +29,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_end_at_the_next_name() {
+    fn pair_value_ends_where_the_next_name_starts() {
         let pairs = |text: &'static str| {
             let part = |range: Range<usize>| text.get(range).expect("inside");
-            read(text).map(|(name, value)| (part(name), part(value))).collect::<Vec<_>>()
+            find_pairs(text).map(|(name, value)| (part(name), part(value))).collect::<Vec<_>>()
         };
         assert_eq!(pairs("at 3: name=Ann Lee id=4"), [("name", "Ann Lee"), ("id", "4")]);
         assert_eq!(pairs("?a=1&full-name=Ann"), [("a", "1"), ("full-name", "Ann")]);

@@ -17,7 +17,7 @@ pub(super) struct RowLiteral {
 
 /// Parses the row or array at `start`, if there is one. A single word in parentheses is treated as
 /// prose.
-pub(super) fn read(text: &str, start: usize) -> Option<RowLiteral> {
+pub(super) fn parse_row_literal(text: &str, start: usize) -> Option<RowLiteral> {
     let bytes = text.as_bytes();
     let (close, least) = match bytes.get(start)? {
         b'(' => (b')', 2),
@@ -59,7 +59,7 @@ fn field_end(bytes: &[u8], mut at: usize) -> Option<usize> {
 }
 
 /// Returns true if a field looks impersonal: an id, an amount, a status or an empty value.
-pub(super) fn is_plain(field: &str) -> bool {
+pub(super) fn looks_impersonal(field: &str) -> bool {
     let digits = field.bytes().filter(u8::is_ascii_digit).count();
     let number = field.bytes().all(|b| b.is_ascii_digit() || b == b'.')
         || field
@@ -80,12 +80,12 @@ mod tests {
     use super::*;
 
     fn fields(text: &str) -> Option<Vec<&str>> {
-        let row = read(text, 0)?;
+        let row = parse_row_literal(text, 0)?;
         Some(row.fields.into_iter().map(|range| text.get(range).expect("inside")).collect())
     }
 
     #[test]
-    fn rows_are_read_as_the_server_prints_them() {
+    fn row_and_array_literals_are_parsed_but_prose_is_not() {
         let row = fields(r#"(1,"Ann ""A"" Lee",,"{""a"": 1}",t) and more"#).expect("a row");
         assert_eq!(row, ["1", r#""Ann ""A"" Lee""#, "", r#""{""a"": 1}""#, "t"]);
         assert_eq!(fields(r#"{1,"a \" b"}"#), Some(vec!["1", r#""a \" b""#]));
@@ -95,14 +95,14 @@ mod tests {
     }
 
     #[test]
-    fn ids_and_states_are_plain() {
+    fn ids_amounts_and_statuses_count_as_impersonal() {
         for plain in
             ["", "4711", "-12.50", "paid", "t", "NULL", "9b2fd2a2-0f6e-4b0e-a6a7-4b1b6e0c1f00"]
         {
-            assert!(is_plain(plain), "{plain}");
+            assert!(looks_impersonal(plain), "{plain}");
         }
         for told in ["Ann", "123-45-6789", "123456789", "1987-04-12", "a@b", "\"Ann Lee\""] {
-            assert!(!is_plain(told), "{told}");
+            assert!(!looks_impersonal(told), "{told}");
         }
     }
 }

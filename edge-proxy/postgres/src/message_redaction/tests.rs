@@ -20,7 +20,7 @@ impl ValueDetector for Few {
         }
     }
 
-    fn people(&self, text: &str, each: &mut dyn FnMut(Range<usize>)) {
+    fn find_person_names(&self, text: &str, each: &mut dyn FnMut(Range<usize>)) {
         text.match_indices("Ann Lee").for_each(|(at, name)| each(at..at + name.len()));
     }
 }
@@ -35,7 +35,7 @@ fn masks(columns: &[(&str, &str)]) -> ColumnMasks {
     masks
 }
 
-fn read(text: &str) -> String {
+fn redact(text: &str) -> String {
     let masked = [
         ("name", "pii.name"),
         ("full_name", "pii.name"),
@@ -46,21 +46,21 @@ fn read(text: &str) -> String {
     let tag = "system.sensitive".parse().expect("a tag");
     masks.insert("pg_catalog", "pg_authid", "query", ColumnMask { kind: MaskKind::Redact, tag });
     let hidden = RedactionRules::new(&masks, [0].into());
-    cleared(text, &hidden, &Few(Vec::new())).unwrap_or_else(|| text.to_owned())
+    redact_message(text, &hidden, &Few(Vec::new())).unwrap_or_else(|| text.to_owned())
 }
 
 #[test]
-fn what_looks_like_a_value_that_was_found_is_replaced_too() {
+fn values_in_the_same_format_as_a_detected_one_are_redacted() {
     for (text, seen) in [
         ("it is 123-45-6789,885-00-3575, 1-2 and 14:30", "it is ***,***, 1-2 and 14:30"),
         ("885-00-3575 alone is a number of parts", "885-00-3575 alone is a number of parts"),
     ] {
-        assert_eq!(read(text), seen);
+        assert_eq!(redact(text), seen);
     }
 }
 
 #[test]
-fn values_of_masked_columns_are_replaced_in_any_form() {
+fn masked_column_values_are_redacted_in_every_structured_format() {
     for (text, seen) in [
         (
             r#"{"id":1,"full_name":"Bo","ssn":7,"nick":"b","city":"Rome","name": null}"#,
@@ -78,12 +78,12 @@ fn values_of_masked_columns_are_replaced_in_any_form() {
         (r#"old: (1,"Bo Li",987654321,paid)"#, "old: (1,***,***,paid)"),
         ("{Bo,Li}", "{***,***}"),
     ] {
-        assert_eq!(read(text), seen, "{text}");
+        assert_eq!(redact(text), seen, "{text}");
     }
 }
 
 #[test]
-fn what_gives_itself_away_is_replaced_anywhere() {
+fn detected_values_are_redacted_anywhere_in_a_message() {
     for (text, seen) in [
         ("123-45-6789", "***"),
         ("paid by Ann Lee (123-45-6789) today", "paid by *** (***) today"),
@@ -91,12 +91,12 @@ fn what_gives_itself_away_is_replaced_anywhere() {
         ("416e6e204c6565", "***"),
         ("4,Ann Lee,x", "4,***,x"),
     ] {
-        assert_eq!(read(text), seen, "{text}");
+        assert_eq!(redact(text), seen, "{text}");
     }
 }
 
 #[test]
-fn ordinary_messages_pass() {
+fn messages_without_sensitive_values_are_unchanged() {
     for text in [
         "",
         "4711",
@@ -111,30 +111,30 @@ fn ordinary_messages_pass() {
         "a { b [ c ( d < e \" f",
         "2fd4e1c67a2d28fced849ee1bb76e7391b93eb12",
     ] {
-        assert_eq!(read(text), text);
+        assert_eq!(redact(text), text);
     }
 }
 
 #[test]
-fn what_cannot_be_taken_apart_is_replaced_as_a_whole() {
-    assert_eq!(read(&"[{".repeat(MISREAD_MAX)), MARKER);
-    assert_eq!(read(&"x".repeat(TEXT_BYTES_MAX + 1)), MARKER);
+fn unparsable_or_oversized_text_is_redacted_entirely() {
+    assert_eq!(redact(&"[{".repeat(MISREAD_MAX)), MARKER);
+    assert_eq!(redact(&"x".repeat(TEXT_BYTES_MAX + 1)), MARKER);
     let mut text = "7".to_owned();
     for _ in 0..NESTED_MAX + 3 {
         text = serde_json::json!([text]).to_string();
     }
-    assert!(read(&text).contains(MARKER), "{text}");
-    let everything = cleared("4711", &RedactionRules::everything(), &Few(Vec::new()));
+    assert!(redact(&text).contains(MARKER), "{text}");
+    let everything = redact_message("4711", &RedactionRules::redact_all(), &Few(Vec::new()));
     assert_eq!(everything.as_deref(), Some(MARKER));
 }
 
 #[test]
-fn what_messages_quote_is_left_out() {
+fn quoted_values_in_messages_are_redacted() {
     let text = "SQL statement \"INSERT INTO log VALUES ('Ann', 7, '')\"";
     let seen = "SQL statement \"INSERT INTO log VALUES ('***', 7, '')\"";
-    assert_eq!(without_quoted(text, '\'').as_deref(), Some(seen));
+    assert_eq!(redact_quoted(text, '\'').as_deref(), Some(seen));
     let text = "invalid input syntax for type integer: \"Ann\"";
     let seen = "invalid input syntax for type integer: \"***\"";
-    assert_eq!(without_quoted(text, '"').as_deref(), Some(seen));
-    assert_eq!(without_quoted("PL/pgSQL function f() line 3 at RAISE", '\''), None);
+    assert_eq!(redact_quoted(text, '"').as_deref(), Some(seen));
+    assert_eq!(redact_quoted("PL/pgSQL function f() line 3 at RAISE", '\''), None);
 }

@@ -18,19 +18,19 @@ use crate::policy_gate::StatementEvaluator;
 impl PolicyGate {
     /// Returns the templates that this principal may use in this database now.
     #[must_use]
-    pub fn templates(&self) -> Vec<Arc<ApprovedTemplate>> {
+    pub fn usable_templates(&self) -> Vec<Arc<ApprovedTemplate>> {
         let is_usable = |it: &&Arc<ApprovedTemplate>| {
             it.database == self.evaluator.state.database.name
                 && self.evaluator.now < it.usable_until
                 && it.terms.is_usable_by(self.evaluator.authorization.actor())
         };
-        self.current.approved_templates().iter().filter(is_usable).cloned().collect()
+        self.source.approved_templates().iter().filter(is_usable).cloned().collect()
     }
 }
 
 impl StatementEvaluator {
-    fn analyze<T>(&self, with: impl FnOnce(ImpactContext<'_>) -> T) -> Option<T> {
-        let (masks, sensitive) = (self.scope.masks.as_deref().ok()?, self.sensitive());
+    fn with_impact_context<T>(&self, with: impl FnOnce(ImpactContext<'_>) -> T) -> Option<T> {
+        let (masks, sensitive) = (self.scope.masks.as_deref().ok()?, self.sensitive_columns());
         let tag_of = |column: &ColumnRef| sensitive.tag(column).map(ToString::to_string);
         Some(with(ImpactContext {
             catalog: self.catalog(),
@@ -77,8 +77,9 @@ impl ApprovalSupport for PolicyGate {
         let texts = decisions
             .iter()
             .filter_map(|it| Some((std::str::from_utf8(&it.text).ok()?, &*it.facts)));
-        self.evaluator
-            .analyze(|context| writ_sql::assess_impact(&texts.collect::<Vec<_>>(), context))
+        self.evaluator.with_impact_context(|context| {
+            writ_sql::assess_impact(&texts.collect::<Vec<_>>(), context)
+        })
     }
 
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
@@ -88,11 +89,11 @@ impl ApprovalSupport for PolicyGate {
             );
         }
         let text = String::from_utf8_lossy(&decision.text);
-        let scope = self
-            .evaluator
-            .analyze(|context| writ_sql::dry_run_scope(&text, &decision.facts, context));
+        let scope = self.evaluator.with_impact_context(|context| {
+            writ_sql::dry_run_scope(&text, &decision.facts, context)
+        });
         let scope = scope.ok_or("the requester's masks are not known")??;
-        if decision.guesses > 0 {
+        if decision.guesses_per_row > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
         }
         // A count answers a query, so the requester must be allowed to run that query unapproved.
@@ -104,7 +105,7 @@ impl ApprovalSupport for PolicyGate {
             ..StatementFacts::default()
         };
         let (subject, context) = (
-            self.evaluator.state.inputs().subject(self.evaluator.authorization.actor()),
+            self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor()),
             self.evaluator.authorization.request_context(self.evaluator.now),
         );
         match self
@@ -115,7 +116,7 @@ impl ApprovalSupport for PolicyGate {
                 &subject,
                 &context,
                 &query,
-                &self.evaluator.sensitive().used_by_statement(&query),
+                &self.evaluator.sensitive_columns().used_by_statement(&query),
             )
             .verdict
         {
@@ -124,7 +125,7 @@ impl ApprovalSupport for PolicyGate {
         }
     }
 
-    fn row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
+    fn parse_row_counts(&self, row: &[Option<&[u8]>]) -> Option<RowCounts> {
         parse_row_counts(row, self.evaluator.catalog())
     }
 
@@ -137,10 +138,10 @@ impl ApprovalSupport for PolicyGate {
                 && !self.evaluator.may_name_temporary(decision)
                 && is_template_intact(it, self.evaluator.catalog())
         };
-        self.templates().into_iter().find(covers)
+        self.usable_templates().into_iter().find(covers)
     }
 
-    fn may_use_time(&self, decision: &PostgresDecision) -> bool {
+    fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool {
         writ_sql::may_use_time(
             &String::from_utf8_lossy(&decision.text),
             &decision.facts,

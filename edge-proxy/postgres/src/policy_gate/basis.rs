@@ -14,7 +14,7 @@ use writ_model::{Actor, BasisDigest, Catalog, Decision, Principal, Relation, Sta
 use writ_policy::ColumnSensitivity;
 use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
-use super::{PolicyGate, estimable};
+use super::{PolicyGate, can_estimate};
 use crate::gate::{CatalogView, PostgresDecision};
 use crate::policy_gate::StatementEvaluator;
 use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
@@ -32,9 +32,9 @@ pub(super) struct BasisInputs<'a> {
 }
 
 impl PolicyGate {
-    /// See [`crate::Gate::approved_ahead`].
-    pub(super) fn approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        let all = self.current.approved_ahead();
+    /// See [`crate::Gate::pre_approved_changes`].
+    pub(super) fn usable_changes(&self) -> Vec<Arc<ApprovedChange>> {
+        let all = self.source.pre_approved_changes();
         if all.is_empty() {
             return Vec::new();
         }
@@ -50,18 +50,18 @@ impl PolicyGate {
 
 impl StatementEvaluator {
     /// Returns the session's current decision inputs.
-    pub(super) fn basis_now(&self) -> BasisInputs<'_> {
+    pub(super) fn basis_inputs(&self) -> BasisInputs<'_> {
         BasisInputs {
             policies: &self.state.config.policies,
             actor: self.authorization.actor(),
             catalog: self.catalog(),
             names: &self.sql_names,
-            sensitive: self.sensitive().list(),
+            sensitive: self.sensitive_columns().list(),
         }
     }
 
-    /// See [`crate::Gate::footing`].
-    pub(super) fn footing_of(
+    /// See [`crate::Gate::dependency_digests`].
+    pub(super) fn dependency_digests(
         &self,
         decisions: &[&PostgresDecision],
         seen: CatalogView,
@@ -73,7 +73,7 @@ impl StatementEvaluator {
             facts.defines.extend(of_one.defines.iter().cloned());
         }
         let texts: Vec<&[u8]> = decisions.iter().map(|decision| &*decision.text).collect();
-        let basis = self.basis_now();
+        let basis = self.basis_inputs();
         let (own, shared) = (basis.catalog, &*self.state.catalog);
         // Names are unique within a schema, so a different OID here means that this session
         // replaced the relation.
@@ -92,12 +92,13 @@ impl StatementEvaluator {
             .is_on_main_login
             .then(|| NameContext { temp_relations: Vec::new(), ..basis.names.clone() });
         let names = permanent.as_ref().unwrap_or(basis.names);
-        let digests = BasisInputs { catalog, names, ..basis }.footing(&texts, &facts, without);
+        let digests =
+            BasisInputs { catalog, names, ..basis }.digest_dependencies(&texts, &facts, without);
         DependencyDigests { replaced: self.replaced_creations(decisions), ..digests }
     }
 
     /// See [`crate::Gate::reads_masked`].
-    pub(super) fn has_masks_in(&self, facts: &StatementFacts) -> bool {
+    pub(super) fn reads_masked(&self, facts: &StatementFacts) -> bool {
         let Ok(masks) = &self.scope.masks else { return true };
         facts.reads.iter().any(|read| {
             let relation = self.catalog().relation_by_oid(read.oid);
@@ -108,8 +109,8 @@ impl StatementEvaluator {
         })
     }
 
-    /// See [`crate::Gate::once_defined`].
-    pub(super) fn decision_of_known(&self, decision: &PostgresDecision) -> Decision {
+    /// See [`crate::Gate::decide_as_if_defined`].
+    pub(super) fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
         use writ_model::OpaqueReason as R;
         let mut facts = StatementFacts::clone(&decision.facts);
         let is_new = |function: &String| {
@@ -125,14 +126,14 @@ impl StatementEvaluator {
             return Decision::clone(&decision.policy);
         }
         let context = self.authorization.request_context(self.now);
-        let subject = self.state.inputs().subject(self.authorization.actor());
-        let used = self.sensitive().used_by_statement(&facts);
+        let subject = self.state.policy_inputs().subject(self.authorization.actor());
+        let used = self.sensitive_columns().used_by_statement(&facts);
         self.state.policies.decide(&subject, &context, &facts, &used)
     }
 }
 
 /// Returns a digest of the attributes of the delegation chain that policy can read.
-pub(super) fn of_chain(actor: &Actor) -> BasisDigest {
+pub(super) fn chain_digest(actor: &Actor) -> BasisDigest {
     let mut parts = BasisDigestBuilder::default();
     parts.add_chain(actor);
     parts.digest()
@@ -202,8 +203,8 @@ impl BasisInputs<'_> {
         }
         parts.add_chain(self.actor);
         let reached = find_dependencies(&texts, facts, self.catalog, self.names);
-        describe(self.catalog, &reached, &mut |_, _, _, part| parts.add(part));
-        self.add_sensitive(&reached, &mut parts);
+        visit_dependencies(self.catalog, &reached, &mut |_, _, _, part| parts.add(part));
+        self.add_classifications(&reached, &mut parts);
         parts.digest()
     }
 
@@ -212,7 +213,7 @@ impl BasisInputs<'_> {
     ///
     /// Classifications are excluded. Masks follow them regardless of any approval, and a new table
     /// is classified while a change is running.
-    pub(super) fn footing(
+    pub(super) fn digest_dependencies(
         &self,
         texts: &[&[u8]],
         facts: &StatementFacts,
@@ -223,7 +224,7 @@ impl BasisInputs<'_> {
         let mut parts = pre_approval::DependencyDigestBuilder::default();
         let mut reached = find_dependencies(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
-        describe(self.catalog, &reached, &mut |sort, thing, name, part| {
+        visit_dependencies(self.catalog, &reached, &mut |sort, thing, name, part| {
             parts.add(sort, thing, name, part)
         });
         let NameContext { search_path, role, temp_relations, missing, .. } = self.names;
@@ -239,10 +240,14 @@ impl BasisInputs<'_> {
         for name in temp_relations.iter().filter(is_named) {
             parts.add(DependencyAspect::Lookup, &("temporary", name), "", &"");
         }
-        parts.footing()
+        parts.build()
     }
 
-    fn add_sensitive(&self, reached: &CatalogDependencies<'_>, parts: &mut BasisDigestBuilder) {
+    fn add_classifications(
+        &self,
+        reached: &CatalogDependencies<'_>,
+        parts: &mut BasisDigestBuilder,
+    ) {
         let names: HashSet<(&str, &str)> =
             reached.relations.values().map(|r| (r.schema.as_str(), r.name.as_str())).collect();
         for ColumnSensitivity { column, tag } in self.sensitive {
@@ -254,11 +259,11 @@ impl BasisInputs<'_> {
 
     /// Returns statements that, when prepared, make the server lock the objects that a statement
     /// references. They execute nothing.
-    pub(super) fn locks(&self, decision: &PostgresDecision) -> Vec<String> {
-        if estimable(&decision.facts) {
+    pub(super) fn locking_statements(&self, decision: &PostgresDecision) -> Vec<String> {
+        if can_estimate(&decision.facts) {
             // Parsing a query or DML statement locks everything that it uses, including views and
             // their base relations.
-            return vec![String::from_utf8_lossy(decision.sent()).into_owned()];
+            return vec![String::from_utf8_lossy(decision.sql_to_send()).into_owned()];
         }
         let text = String::from_utf8_lossy(&decision.text);
         let named = named_relations(&text, self.catalog, self.names);
@@ -267,12 +272,16 @@ impl BasisInputs<'_> {
 }
 
 /// Calls `tell` with each part of each dependency.
-fn describe(catalog: &Catalog, reached: &CatalogDependencies<'_>, tell: DependencyVisitor<'_>) {
+fn visit_dependencies(
+    catalog: &Catalog,
+    reached: &CatalogDependencies<'_>,
+    tell: DependencyVisitor<'_>,
+) {
     let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
     let behind = catalog.implicit_code();
     for (oid, relation) in relations {
         let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
-        describe_relation(relation, &thing, tell);
+        visit_relation(relation, &thing, tell);
         let version = behind.versions.relations.get(oid).map_or("", String::as_str);
         let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
         if !code.is_empty() {
@@ -309,12 +318,12 @@ pub fn definitions_digest(sql: &str, search_path: &[String], catalog: &Catalog) 
     let names = NameContext { search_path: search_path.to_vec(), ..NameContext::default() };
     let mut parts = BasisDigestBuilder::default();
     let reached = find_dependencies(&[sql], &StatementFacts::default(), catalog, &names);
-    describe(catalog, &reached, &mut |_, _, _, part| parts.add(part));
+    visit_dependencies(catalog, &reached, &mut |_, _, _, part| parts.add(part));
     parts.digest().0
 }
 
 /// Reports a relation's definition, excluding the planner's row estimate.
-fn describe_relation(relation: &Relation, thing: &dyn Debug, tell: DependencyVisitor<'_>) {
+fn visit_relation(relation: &Relation, thing: &dyn Debug, tell: DependencyVisitor<'_>) {
     let Relation {
         oid,
         schema,

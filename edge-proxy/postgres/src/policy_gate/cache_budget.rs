@@ -16,31 +16,31 @@ pub(super) type SharedCacheUsage = Arc<AtomicUsize>;
 pub(super) struct CacheBudget {
     bytes: usize,
     bytes_max: usize,
-    of_all: SharedCacheUsage,
+    shared_usage: SharedCacheUsage,
 }
 
 impl CacheBudget {
-    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `of_all`.
+    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `shared_usage`.
     pub(super) fn new(bytes_max: usize, of_all: SharedCacheUsage) -> Self {
-        Self { bytes: 0, bytes_max, of_all }
+        Self { bytes: 0, bytes_max, shared_usage: of_all }
     }
 
     /// Returns true if `more` bytes fit in the budget.
-    pub(super) fn has(&self, more: usize) -> bool {
+    pub(super) fn has_room(&self, more: usize) -> bool {
         let bytes = self.bytes.saturating_add(more);
-        let all = self.of_all.load(Ordering::Relaxed).saturating_add(more);
+        let all = self.shared_usage.load(Ordering::Relaxed).saturating_add(more);
         bytes <= BYTES_ALWAYS || (bytes <= self.bytes_max && all <= BYTES_OF_ALL_MAX)
     }
 
     /// Charges `more` bytes to the budget.
-    pub(super) fn take(&mut self, more: usize) {
+    pub(super) fn charge(&mut self, more: usize) {
         self.bytes += more;
-        self.of_all.fetch_add(more, Ordering::Relaxed);
+        self.shared_usage.fetch_add(more, Ordering::Relaxed);
     }
 
     /// Releases all charged bytes.
     pub(super) fn clear(&mut self) {
-        self.of_all.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.shared_usage.fetch_sub(self.bytes, Ordering::Relaxed);
         self.bytes = 0;
     }
 }
@@ -56,17 +56,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_has_some_room_whatever_the_others_take() {
+    fn each_cache_keeps_a_minimum_when_the_shared_budget_is_exhausted() {
         let of_all = SharedCacheUsage::default();
         let most = BYTES_OF_ALL_MAX / 2;
         let mut rooms = [0; 3].map(|_| CacheBudget::new(most, Arc::clone(&of_all)));
-        assert!(rooms[0].has(most) && !rooms[0].has(most + 1), "its own bound");
-        rooms[0].take(most);
-        rooms[1].take(most);
-        assert!(!rooms[0].has(1) && rooms[2].has(BYTES_ALWAYS), "all is taken but for that");
-        assert!(!rooms[2].has(BYTES_ALWAYS + 1));
+        assert!(rooms[0].has_room(most) && !rooms[0].has_room(most + 1), "its own bound");
+        rooms[0].charge(most);
+        rooms[1].charge(most);
+        assert!(
+            !rooms[0].has_room(1) && rooms[2].has_room(BYTES_ALWAYS),
+            "all is taken but for that"
+        );
+        assert!(!rooms[2].has_room(BYTES_ALWAYS + 1));
         rooms[1].clear();
-        assert!(rooms[2].has(most), "control: there is room again");
+        assert!(rooms[2].has_room(most), "control: there is room again");
         drop(rooms);
         assert_eq!(of_all.load(Ordering::Relaxed), 0, "what is gone is not counted");
     }

@@ -12,7 +12,7 @@ use crate::gate::SessionNames;
 const READERS: &str = "admins";
 
 /// Returns the facts for policy evaluation.
-pub(super) fn facts() -> StatementFacts {
+pub(super) fn policy_facts() -> StatementFacts {
     StatementFacts {
         kinds: [StatementKind::Select].into(),
         statements: 1,
@@ -23,7 +23,11 @@ pub(super) fn facts() -> StatementFacts {
 }
 
 /// Returns the query that the server gets instead, or `None` if `actor` may not read the catalog.
-pub(super) fn sent(actor: &Actor, state: &DatabaseState, names: &SessionNames) -> Option<String> {
+pub(super) fn replacement_sql(
+    actor: &Actor,
+    state: &DatabaseState,
+    names: &SessionNames,
+) -> Option<String> {
     let mut all = std::iter::once(&actor.principal).chain(&actor.chain);
     all.all(|principal| principal.groups.iter().any(|group| group.as_str() == READERS))
         .then_some(())?;

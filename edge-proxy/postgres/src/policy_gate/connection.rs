@@ -16,7 +16,7 @@ use crate::gate::{Gate, SessionNames};
 use crate::policy_gate::StatementEvaluator;
 
 /// Returns the denial for a database that was removed from the configuration.
-pub(super) fn database_gone() -> Denial {
+pub(super) fn database_removed_denial() -> Denial {
     Denial {
         reason: "this edge no longer serves the database".into(),
         next_step: "run `writ databases list` to see the available databases".into(),
@@ -26,10 +26,10 @@ pub(super) fn database_gone() -> Denial {
 impl PolicyGate {
     /// Sets the session's initial name resolution state. `own_path` is true if the client set its
     /// own search path.
-    pub fn begin(&mut self, names: &SessionNames, own_path: bool) {
+    pub fn set_initial_names(&mut self, names: &SessionNames, own_path: bool) {
         let (schemas, missing) = match own_path {
             true => (names.login_path.clone(), Vec::new()),
-            false => (names.search_path.clone(), names.missing.clone()),
+            false => (names.search_path.clone(), names.missing_schemas.clone()),
         };
         self.default_path = Arc::new(DefaultSearchPath { schemas, missing });
         self.set_names(SessionNames::clone(names));
@@ -56,7 +56,7 @@ impl PolicyGate {
 impl StatementEvaluator {
     /// Returns true if the SQL to send contains this session's label, so that its decision cannot
     /// be shared.
-    pub(super) fn is_labelled(&self, facts: &StatementFacts) -> bool {
+    pub(super) fn embeds_session_label(&self, facts: &StatementFacts) -> bool {
         self.connection.label.is_some()
             && facts.settings.contains(writ_model::label::APPLICATION_NAME)
     }

@@ -9,37 +9,38 @@ use crate::policy_gate::StatementEvaluator;
 use crate::wire::frame::{self, DescribedColumn};
 
 impl DdlWatch for PolicyGate {
-    fn definitions(&self, own: bool) -> CatalogFreshness {
-        match self.current.definitions(own) {
-            CatalogFreshness::Known if !self.current.is_newest(&self.evaluator.state) => {
+    fn catalog_freshness(&self, own: bool) -> CatalogFreshness {
+        match self.source.catalog_freshness(own) {
+            CatalogFreshness::Known if !self.source.is_newest(&self.evaluator.state) => {
                 CatalogFreshness::Replaced
             }
             known => known,
         }
     }
 
-    fn is_outdated(&self) -> bool {
-        self.evaluator.stale.is_unread()
+    fn is_catalog_outdated(&self) -> bool {
+        self.evaluator.stale.needs_reload()
     }
 
-    fn look_takes(&self) -> DurationMs {
-        self.current.look_takes()
+    fn catalog_check_time(&self) -> DurationMs {
+        self.source.catalog_check_time()
     }
 
-    fn hides_values(&self) -> bool {
-        self.evaluator.hides_data()
+    fn has_masked_data(&self) -> bool {
+        self.evaluator.has_masked_data()
     }
 
-    fn hides_described(&self, description: &[u8]) -> bool {
+    fn describes_masked_column(&self, description: &[u8]) -> bool {
         // A malformed description could refer to any column.
-        frame::row_description(description)
-            .is_none_or(|columns| columns.iter().any(|column| self.evaluator.hides_column(column)))
+        frame::read_row_description(description).is_none_or(|columns| {
+            columns.iter().any(|column| self.evaluator.is_masked_or_unknown(column))
+        })
     }
 }
 
 impl StatementEvaluator {
     /// Returns true if a result column comes directly from a masked or unknown column.
-    fn hides_column(&self, described: &DescribedColumn) -> bool {
+    fn is_masked_or_unknown(&self, described: &DescribedColumn) -> bool {
         let DescribedColumn { table, column, .. } = *described;
         if table < FIRST_USER_OID {
             return false;

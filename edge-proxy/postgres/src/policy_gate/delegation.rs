@@ -13,7 +13,7 @@ pub struct VisibleColumn<'a> {
     /// The column.
     pub column: &'a Column,
     /// The tag because of which the column is masked, or `None` if it is not masked.
-    pub masked: Option<Tag>,
+    pub mask_tag: Option<Tag>,
     /// True if outsiders write the column.
     pub is_untrusted: bool,
 }
@@ -21,7 +21,7 @@ pub struct VisibleColumn<'a> {
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report.
     pub fn collect_columns(&mut self, used: Arc<crate::used_columns::UsedColumns>) {
-        self.evaluator.earlier.get_or_insert_default().used = Some(used);
+        self.evaluator.earlier.get_or_insert_default().used_columns = Some(used);
     }
 
     /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.
@@ -41,7 +41,8 @@ impl PolicyGate {
             through_view: false,
         };
         let context = self.evaluator.authorization.request_context(self.evaluator.now);
-        let subject = self.evaluator.state.inputs().subject(self.evaluator.authorization.actor());
+        let subject =
+            self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor());
         let may_read = |columns: &[Column]| {
             let facts = StatementFacts::select(RelationUse {
                 columns: columns.iter().map(|it| it.name.clone()).collect(),
@@ -55,7 +56,7 @@ impl PolicyGate {
                         &subject,
                         &context,
                         &facts,
-                        &self.evaluator.sensitive().used_by_statement(&facts)
+                        &self.evaluator.sensitive_columns().used_by_statement(&facts)
                     )
                     .verdict,
                 Verdict::Deny(_)
@@ -67,8 +68,8 @@ impl PolicyGate {
             let masked = masks.get(&column.name).map(|mask| mask.tag.clone());
             VisibleColumn {
                 column,
-                masked,
-                is_untrusted: self.evaluator.sensitive().is_untrusted(&place),
+                mask_tag: masked,
+                is_untrusted: self.evaluator.sensitive_columns().is_untrusted(&place),
             }
         };
         let has_all = may_read(&relation.columns);

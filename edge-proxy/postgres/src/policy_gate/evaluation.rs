@@ -28,23 +28,23 @@ impl StatementEvaluator {
     ) -> PostgresDecision {
         let masks = match &self.scope.masks {
             Ok(masks) => masks,
-            Err(denial) => return self.without_masks(text, denial.clone()),
+            Err(denial) => return self.refuse_for_mask_error(text, denial.clone()),
         };
-        let context = self.context_of(text, expected, now);
-        let question = self.question(&context, masks);
+        let context = self.request_context(text, expected, now);
+        let question = self.decision_request(&context, masks);
         let Ok(text) = std::str::from_utf8(text) else {
             let mut facts =
                 opaque_facts(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
             facts.statements = 1;
-            return self.ruled(text, facts, None, &question, expected);
+            return self.decide_on_facts(text, facts, None, &question, expected);
         };
-        if let Some(decision) = self.decide_own_call(text, &question, expected) {
+        if let Some(decision) = self.decide_edge_call(text, &question, expected) {
             return decision;
         }
         let analysis = writ_sql::analyze(text, question.catalog, question.names);
         let mut answered = DecisionSource::default();
         let decided = question.decide_analyzed(text, &analysis, |facts| {
-            let (policy, from) = self.answer(&question, facts);
+            let (policy, from) = self.evaluate_policy(&question, facts);
             answered = from;
             policy
         });
@@ -54,43 +54,51 @@ impl StatementEvaluator {
             && question.names.hints == StatementHints::default();
         if shares
             && let Some(known) =
-                answered.known.filter(|known| is_built_from(known, &decided, masks))
+                answered.cached.filter(|known| matches_cached_decision(known, &decided, masks))
             && let Some(decision) = known.for_text(text, decided.qualified.clone().map(sql_bytes))
         {
-            self.scope.note(&decision, &known);
+            self.scope.note_same_facts(&decision, &known);
             return decision;
         }
-        self.decision(text.as_bytes(), decided, answered.inputs, &question, expected)
+        self.build_decision(text.as_bytes(), decided, answered.inputs, &question, expected)
     }
 
     /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
-    fn decide_own_call(
+    fn decide_edge_call(
         &self,
         text: &str,
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> Option<PostgresDecision> {
-        let (facts, sent, stops) = if let Some(stop) = stop_session::read(text) {
+        let (facts, sent, stops) = if let Some(stop) = stop_session::parse_stop_request(text) {
             let is_own =
                 self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
-            (stop_session::facts(stop), stop_session::sent(stop, is_own), Some(stop))
+            (
+                stop_session::policy_facts(stop),
+                stop_session::replacement_sql(stop, is_own),
+                Some(stop),
+            )
         } else if text == CATALOG_CALL {
-            let sent = catalog_export::sent(self.authorization.actor(), &self.state, &self.names)?;
-            (catalog_export::facts(), sent, None)
+            let sent = catalog_export::replacement_sql(
+                self.authorization.actor(),
+                &self.state,
+                &self.names,
+            )?;
+            (catalog_export::policy_facts(), sent, None)
         } else {
-            let request = RoleCall::read(text)?;
-            (request.facts(), request.sent(&self.state, self.login)?, None)
+            let request = RoleCall::parse(text)?;
+            (request.policy_facts(), request.replacement_sql(&self.state, self.login)?, None)
         };
-        let mut decision = self.ruled(text.as_bytes(), facts, None, question, expected);
+        let mut decision = self.decide_on_facts(text.as_bytes(), facts, None, question, expected);
         decision.qualified = Some(sql_bytes(sent));
-        decision.stops = stops;
+        decision.stop_request = stops;
         Some(decision)
     }
 
     /// Returns a template that applies `decision` to other statements of the same shape. A statement
     /// with different literals is decided from scratch to confirm it, so a cached decision equals a
     /// fresh one (E5).
-    pub(super) fn template(
+    pub(super) fn shape_template(
         &self,
         decision: &PostgresDecision,
         now: Timestamp,
@@ -99,7 +107,7 @@ impl StatementEvaluator {
         let sent = decision.changed_sql().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
         let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.may_match_any());
-        if (matches && decision.reads_masks()) || secrets::may_hold_one(&decision.text) {
+        if (matches && decision.reads_masks()) || secrets::may_contain_secret(&decision.text) {
             return None;
         }
         let assignments = decision.rewritten.is_none() && !decision.redact_binds;
@@ -112,7 +120,7 @@ impl StatementEvaluator {
     }
 
     /// Decides an EXECUTE. `facts` includes the facts of the prepared statements that it runs.
-    pub(super) fn rule_on_facts(
+    pub(super) fn decide_execute(
         &self,
         outer: &PostgresDecision,
         facts: StatementFacts,
@@ -121,12 +129,12 @@ impl StatementEvaluator {
     ) -> PostgresDecision {
         let none = ColumnMasks::default();
         let masks = self.scope.masks.as_deref().unwrap_or(&none);
-        let context = self.context_of(&outer.text, expected, now);
-        let question = self.question(&context, masks);
-        self.ruled(&outer.text, facts, Some(outer), &question, expected)
+        let context = self.request_context(&outer.text, expected, now);
+        let question = self.decision_request(&context, masks);
+        self.decide_on_facts(&outer.text, facts, Some(outer), &question, expected)
     }
 
-    fn context_of(
+    fn request_context(
         &self,
         text: &[u8],
         expected: Option<Option<u64>>,
@@ -134,63 +142,64 @@ impl StatementEvaluator {
     ) -> RequestContext {
         RequestContext {
             rows_expected: expected.flatten(),
-            rows_undone: self.rows_undone(text),
+            rows_undone: self.rolled_back_rows(text),
             ..self.authorization.request_context(now)
         }
     }
 
     /// Builds the decision request for this session.
-    pub(super) fn question<'a>(
+    pub(super) fn decision_request<'a>(
         &'a self,
         context: &'a RequestContext,
         masks: &'a ColumnMasks,
     ) -> DecisionRequest<'a> {
         DecisionRequest {
             policy: self.authorization.policy_context(
-                self.state.inputs(),
+                self.state.policy_inputs(),
                 context,
                 self.connection.label.as_ref(),
             ),
             names: &self.sql_names,
             catalog: self.catalog(),
-            sensitive: self.sensitive(),
+            sensitive: self.sensitive_columns(),
             masks,
-            shared: self.state.contents(),
+            shared: self.state.classified_catalog(),
         }
     }
 
     /// Returns policy's decision on these facts, and its source.
-    fn answer(
+    fn evaluate_policy(
         &self,
         question: &DecisionRequest<'_>,
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
         if let Some(refusal) =
-            self.stale_decision(facts).or_else(|| self.role_refusal(question, facts))
+            self.refuse_if_stale(facts).or_else(|| self.role_refusal(question, facts))
         {
             return (refusal, DecisionSource::default());
         }
         let RequestContext { rows_expected, rows_undone, .. } = question.policy.context;
         // A different estimate or rolled-back row count can change the decision for the same facts.
         let of_text = rows_expected.is_some() || rows_undone.is_some();
-        match self.scope.of_facts(facts).filter(|_| !of_text) {
+        match self.scope.get_by_facts(facts).filter(|_| !of_text) {
             Some(known) => (
                 Decision::clone(&known.policy),
-                DecisionSource { inputs: known.inputs.clone(), known: Some(known) },
+                DecisionSource { inputs: known.inputs.clone(), cached: Some(known) },
             ),
             None => {
                 let PolicyContext { context, policies, .. } = question.policy;
-                let asked = recorded_inputs::encoded(facts, question.sensitive, context, policies);
+                let asked =
+                    recorded_inputs::encode_inputs(facts, question.sensitive, context, policies);
                 (
                     question.evaluate_policy(facts),
-                    DecisionSource { inputs: Some(asked), known: None },
+                    DecisionSource { inputs: Some(asked), cached: None },
                 )
             }
         }
     }
 
     /// Decides on facts alone. The statement keeps the rewrite of `outer`, if that has one.
-    fn ruled(
+    fn decide_on_facts(
         &self,
         text: &[u8],
         facts: StatementFacts,
@@ -198,7 +207,7 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> PostgresDecision {
-        let (answer, answered) = self.answer(question, &facts);
+        let (answer, answered) = self.evaluate_policy(question, &facts);
         // A deployment's guard has read the SQL, which the facts do not replace.
         let guarded = outer.filter(|_| {
             question.policy.context.deployment().is_some()
@@ -211,10 +220,10 @@ impl StatementEvaluator {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             decided.masking = masking.clone();
         }
-        self.decision(text, decided, answered.inputs, question, expected)
+        self.build_decision(text, decided, answered.inputs, question, expected)
     }
 
-    fn decision(
+    fn build_decision(
         &self,
         text: &[u8],
         mut decided: DecisionOutcome,
@@ -222,7 +231,7 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> PostgresDecision {
-        if staleness::made(&decided.decision) {
+        if staleness::is_stale_refusal(&decided.decision) {
             decided.sqlstate = sqlstate::UNAVAILABLE;
         }
         // This build exists to test the second barrier on its own.
@@ -233,7 +242,7 @@ impl StatementEvaluator {
         let redacts = self.state.policies.redacts_record(&decided.decision.rules);
         let by_triggers =
             writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
-        let mut decision = statement_profile::decision(
+        let mut decision = statement_profile::build_decision(
             text,
             decided,
             &by_triggers,
@@ -241,19 +250,19 @@ impl StatementEvaluator {
             question.sensitive,
         );
         if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
-            let mut screen = self.screen(&decision.facts, question.policy.context.now);
+            let mut screen = self.screening_rules(&decision.facts, question.policy.context.now);
             if decision.masking.costs_disabled {
                 screen.get_or_insert_default().adds_costs = true;
             }
-            decision.screen = screen.map(Arc::new);
-            decision.masking.replaces_screened = super::screening::replaced_columns(
+            decision.screening = screen.map(Arc::new);
+            decision.masking.replaces_screened = super::screening::updated_screened_columns(
                 self,
                 &decision.facts,
                 question.policy.context.now,
             );
         }
         decision.inputs = inputs;
-        decision.expected = expected;
+        decision.row_estimate = expected;
         if redacts {
             decision.redact_binds = true;
             decision.common.profile =
@@ -270,13 +279,13 @@ impl StatementEvaluator {
         let [schema, name] = [schema, name].map(|it| it.replace('"', "\"\""));
         let text = format!("TABLE \"{schema}\".\"{name}\"");
         let context = self.authorization.request_context(self.now);
-        let question = self.question(&context, masks);
+        let question = self.decision_request(&context, masks);
         let analysis = writ_sql::analyze(&text, question.catalog, question.names);
         question.evaluate_policy(analysis.facts()).verdict != Verdict::Allow
     }
 
     /// Refuses a statement because the masks could not be evaluated (C5).
-    fn without_masks(&self, text: &[u8], denial: Denial) -> PostgresDecision {
+    fn refuse_for_mask_error(&self, text: &[u8], denial: Denial) -> PostgresDecision {
         let decision = writ_decision::builtin_denial("masks", denial, self.state.config.epoch);
         self.plain_decision(
             text,
@@ -286,7 +295,13 @@ impl StatementEvaluator {
 
     /// Builds a `PostgresDecision` for a statement that uses no relation.
     pub(super) fn plain_decision(&self, text: &[u8], decided: DecisionOutcome) -> PostgresDecision {
-        statement_profile::decision(text, decided, &[], &ColumnMasks::default(), self.sensitive())
+        statement_profile::build_decision(
+            text,
+            decided,
+            &[],
+            &ColumnMasks::default(),
+            self.sensitive_columns(),
+        )
     }
 }
 
@@ -300,12 +315,16 @@ struct DecisionSource {
     /// The inputs to policy evaluation.
     inputs: Option<Arc<EncodedInputs>>,
     /// The cached `PostgresDecision` with the same facts, if the decision came from one.
-    known: Option<Arc<PostgresDecision>>,
+    cached: Option<Arc<PostgresDecision>>,
 }
 
 /// Returns whether `decided` would give the decision `known`, which has the same facts, apart from the text. Every field is named,
 /// so that a new one cannot be left out of the comparison.
-fn is_built_from(known: &PostgresDecision, decided: &DecisionOutcome, masks: &ColumnMasks) -> bool {
+fn matches_cached_decision(
+    known: &PostgresDecision,
+    decided: &DecisionOutcome,
+    masks: &ColumnMasks,
+) -> bool {
     let DecisionOutcome {
         facts,
         decision,
@@ -325,6 +344,7 @@ fn is_built_from(known: &PostgresDecision, decided: &DecisionOutcome, masks: &Co
         && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
             == *masking
         && written_back.is_empty()
-        && known.guesses == masks.guesses_per_row(facts).max(u32::from(*asks_constraints))
-        && (known.sqlstate, known.tries, known.frees_keys) == (*sqlstate, *tries, *frees_keys)
+        && known.guesses_per_row == masks.guesses_per_row(facts).max(u32::from(*asks_constraints))
+        && (known.sqlstate, known.values_tested, known.leaks_after_commit)
+            == (*sqlstate, *tries, *frees_keys)
 }

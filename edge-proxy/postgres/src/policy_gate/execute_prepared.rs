@@ -10,7 +10,7 @@ use crate::gate::PostgresDecision;
 
 /// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
 /// overlooked.
-pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
+pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
     let StatementFacts {
         kinds,
         reads,
@@ -62,17 +62,20 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
 }
 
 /// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).
-pub(super) fn tell_as(decision: &mut PostgresDecision, prepared: &[Option<Arc<PostgresDecision>>]) {
+pub(super) fn inherit_leak_potential(
+    decision: &mut PostgresDecision,
+    prepared: &[Option<Arc<PostgresDecision>>],
+) {
     for before in prepared.iter().flatten() {
-        decision.guesses = decision.guesses.max(before.guesses);
-        decision.tries = decision.tries.max(before.tries);
-        decision.frees_keys |= before.frees_keys;
+        decision.guesses_per_row = decision.guesses_per_row.max(before.guesses_per_row);
+        decision.values_tested = decision.values_tested.max(before.values_tested);
+        decision.leaks_after_commit |= before.leaks_after_commit;
     }
 }
 
 /// Appends the SQL of the prepared statements to the EXECUTE's record (E6). SQL prepared with a
 /// Parse message appears in no other record.
-pub(super) fn record_as(
+pub(super) fn record_prepared_sql(
     decision: &mut PostgresDecision,
     prepared: &[Option<Arc<PostgresDecision>>],
 ) {

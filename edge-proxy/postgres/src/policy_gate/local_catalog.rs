@@ -7,7 +7,7 @@ use writ_model::{Catalog, Relation, Timestamp};
 
 use super::sensitivity::{KnownColumns, holds_rows, sensitive_columns};
 use super::state::DatabaseState;
-use crate::catalog::{LEFT_OUT, ParsedCatalog, parse_catalog_after};
+use crate::catalog::{LEFT_OUT, ParsedCatalog, parse_partial_catalog};
 use crate::gate::LocalCatalogResult;
 
 /// The catalog as seen by the session's own transaction.
@@ -15,25 +15,25 @@ pub(super) struct SessionLocalCatalog {
     pub(super) catalog: Arc<Catalog>,
     pub(super) sensitive: SensitiveColumns,
     /// True if other sessions have created tables that the shared catalog does not have yet.
-    pub(super) has_more: bool,
+    pub(super) has_new_tables: bool,
     /// The shared catalog and classifications at the time this catalog was read.
     shared: (Arc<Catalog>, Arc<KnownColumns>),
     /// The time of the transaction's snapshot, if it is fixed. Catalog queries then miss later DDL
     /// by other sessions, although the server executes against the latest definitions.
-    fixed_at: Option<Timestamp>,
+    snapshot_at: Option<Timestamp>,
 }
 
 impl SessionLocalCatalog {
     /// Parses the result of [`crate::catalog::CATALOG_QUERY`]. Relations that exist only in this
     /// catalog have not been classified.
-    pub(super) fn read(
+    pub(super) fn parse(
         read: LocalCatalogResult<'_>,
         state: &DatabaseState,
     ) -> Result<Self, String> {
         let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
         let shared = &state.catalog;
-        let ParsedCatalog { catalog, own, is_fixed, .. } =
-            parse_catalog_after(text, Some(shared)).map_err(|e| e.to_string())?;
+        let ParsedCatalog { catalog, created_oids: own, has_fixed_snapshot: is_fixed, .. } =
+            parse_partial_catalog(text, Some(shared)).map_err(|e| e.to_string())?;
         // Relations that other sessions have just created are treated as unclassified, as in the
         // shared catalog.
         let is_own = |relation: &Relation| own.contains(&relation.oid);
@@ -49,30 +49,30 @@ impl SessionLocalCatalog {
         };
         let has_more =
             catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
-        let carried = state.known.follow_renames(shared, &catalog);
-        let known = carried.as_ref().unwrap_or(&state.known);
+        let carried = state.known_columns.follow_renames(shared, &catalog);
+        let known = carried.as_ref().unwrap_or(&state.known_columns);
         let list = sensitive_columns(&catalog, known, is_own);
-        let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known));
+        let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known_columns));
         let sensitive = SensitiveColumns::new(list).with_untrusted(&catalog, known);
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,
-            has_more,
+            has_new_tables: has_more,
             shared,
-            fixed_at: is_fixed.then_some(read.begun),
+            snapshot_at: is_fixed.then_some(read.transaction_start),
         })
     }
 
     /// Returns true if other sessions have committed DDL that this transaction's snapshot cannot
     /// see.
-    pub(super) fn cannot_be_told(&self, state: &DatabaseState) -> bool {
-        self.fixed_at.is_some_and(|at| state.defined_at > at)
+    pub(super) fn misses_committed_ddl(&self, state: &DatabaseState) -> bool {
+        self.snapshot_at.is_some_and(|at| state.catalog_changed_at > at)
     }
 
     /// Returns true if the shared catalog or the classifications have changed since this catalog
     /// was read.
     pub(super) fn is_outdated(&self, state: &DatabaseState) -> bool {
         let (catalog, known) = &self.shared;
-        !(Arc::ptr_eq(catalog, &state.catalog) && Arc::ptr_eq(known, &state.known))
+        !(Arc::ptr_eq(catalog, &state.catalog) && Arc::ptr_eq(known, &state.known_columns))
     }
 }

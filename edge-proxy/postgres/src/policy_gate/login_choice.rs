@@ -47,7 +47,7 @@ impl StatementEvaluator {
     }
 
     /// Keeps the writer role's name while the session is on the main login, so that an approval means the same on both.
-    pub(super) fn keep_own_role(&mut self, names: &mut SessionNames) {
+    pub(super) fn keep_writer_role_name(&mut self, names: &mut SessionNames) {
         if self.login == LoginKind::Writer && !self.names.role.is_empty() {
             self.connection.is_on_main_login = names.role != self.names.role;
             names.role.clone_from(&self.names.role);
@@ -57,11 +57,11 @@ impl StatementEvaluator {
     /// If the masks cannot be evaluated, every column counts as hidden.
     fn sees_sensitive_values(&self) -> bool {
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
-        let scope = self.state.scope(key, &self.authorization, self.now);
+        let scope = self.state.get_or_create_scope(key, &self.authorization, self.now);
         scope
             .masks
             .as_deref()
-            .is_ok_and(|masks| !masks_all_sensitive(masks, self.state.sensitive()))
+            .is_ok_and(|masks| !masks_all_sensitive(masks, self.state.sensitive_columns()))
     }
 
     /// Asks policy about creating, altering and dropping a table in each schema.
@@ -72,7 +72,7 @@ impl StatementEvaluator {
             Arc::make_mut(delegated).has_read.clear();
         }
         let no_masks = ColumnMasks::default();
-        let question = self.question(&context, &no_masks);
+        let question = self.decision_request(&context, &no_masks);
         // Policy treats all schemas alike that no rule names.
         let is_named = |schema: &&str| {
             self.state.config.policies.iter().any(|file| file.text.contains(schema))

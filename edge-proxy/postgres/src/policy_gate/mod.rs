@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub use approvals::is_template_intact;
 pub use basis::definitions_digest;
-use connection::database_gone;
+use connection::database_removed_denial;
 use created_relations::CreatedName;
 pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;
@@ -66,7 +66,7 @@ const DECISION_AGE: i64 = 10_000_000;
 
 /// Returns the cache period that `now` falls in. If no rule depends on time, there is a single
 /// endless period.
-fn period(state: &DatabaseState, now: Timestamp) -> i64 {
+fn cache_period(state: &DatabaseState, now: Timestamp) -> i64 {
     let policies = &state.policies;
     // Row estimates change with the data.
     let passes =
@@ -86,17 +86,17 @@ struct ConnectionDetails {
 /// What the gate remembers of the session's earlier statements.
 #[derive(Default)]
 struct EarlierStatements {
-    undone: RolledBackStatements,
+    rolled_back: RolledBackStatements,
     created: Vec<CreatedName>,
-    used: Option<Arc<crate::used_columns::UsedColumns>>,
+    used_columns: Option<Arc<crate::used_columns::UsedColumns>>,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
 }
 
 /// The inputs under which a session decides its statements. The gate keeps them current.
 struct StatementEvaluator {
-    /// See [`ScopeKey::chain`].
-    chain: Arc<BasisDigest>,
+    /// See [`ScopeKey::chain_digest`].
+    chain_digest: Arc<BasisDigest>,
     /// The cache period, for rules that depend on time.
     period: i64,
     state: Arc<DatabaseState>,
@@ -108,18 +108,18 @@ struct StatementEvaluator {
     /// The time of the last refresh.
     now: Timestamp,
     scope: Arc<DecisionScope>,
-    own: Option<SessionLocalCatalog>,
+    local_catalog: Option<SessionLocalCatalog>,
     stale: StaleInputs,
     /// Most sessions never need it.
     earlier: Option<Box<EarlierStatements>>,
-    detect: Option<Arc<dyn ValueDetector>>,
+    detector: Option<Arc<dyn ValueDetector>>,
     connection: ConnectionDetails,
 }
 
 /// Decides one session's statements by policy.
 pub struct PolicyGate {
     evaluator: StatementEvaluator,
-    current: Arc<dyn DatabaseStateSource>,
+    source: Arc<dyn DatabaseStateSource>,
     changes: refresh::InputChanges,
     /// The shape of the statement being decided.
     shape: StatementShape,
@@ -135,18 +135,19 @@ impl PolicyGate {
         names: SessionNames,
         now: Timestamp,
     ) -> Result<Self, Denial> {
-        let state = current.state().ok_or_else(database_gone)?;
-        let authorization = Authorization::connect(state.inputs(), client, current.ledger(), now)?;
-        let detect = current.detect();
+        let state = current.state().ok_or_else(database_removed_denial)?;
+        let authorization =
+            Authorization::connect(state.policy_inputs(), client, current.ledger(), now)?;
+        let detect = current.detector();
         let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
-            current,
+            source: current,
             changes: refresh::InputChanges::default(),
             shape: StatementShape::default(),
             default_path: Arc::default(),
             evaluator: StatementEvaluator {
-                chain: Arc::new(basis::of_chain(authorization.actor())),
-                period: period(&state, now),
+                chain_digest: Arc::new(basis::chain_digest(authorization.actor())),
+                period: cache_period(&state, now),
                 login: LoginKind::Main,
                 state,
                 authorization,
@@ -154,17 +155,17 @@ impl PolicyGate {
                 sql_names: NameContext::default(),
                 now,
                 scope,
-                own: None,
+                local_catalog: None,
                 stale: StaleInputs::default(),
                 earlier: None,
-                detect,
+                detector: detect,
                 connection: ConnectionDetails::default(),
             },
         };
         gate.evaluator.stale = gate.staleness(now);
         gate.evaluator.login = gate.evaluator.needed_login();
         gate.set_names(names);
-        gate.rescope(now);
+        gate.switch_scope(now);
         Ok(gate)
     }
 
@@ -192,10 +193,10 @@ impl PolicyGate {
         &self.evaluator.state
     }
 
-    fn rescope(&mut self, now: Timestamp) {
-        self.changes.stamp += 1;
-        self.evaluator.scope = match &self.evaluator.own {
-            None => self.evaluator.state.scope(
+    fn switch_scope(&mut self, now: Timestamp) {
+        self.changes.version += 1;
+        self.evaluator.scope = match &self.evaluator.local_catalog {
+            None => self.evaluator.state.get_or_create_scope(
                 self.evaluator.scope_key(),
                 &self.evaluator.authorization,
                 now,
@@ -211,7 +212,7 @@ impl PolicyGate {
                 DecisionScope::unshared(masks.map(Arc::new))
             }
         };
-        if self.evaluator.stale.is_behind() {
+        if self.evaluator.stale.affects_decisions() {
             // E5: decisions made while stale must not share a cache with fresh ones.
             self.evaluator.scope = DecisionScope::unshared(self.evaluator.scope.masks.clone());
         }
@@ -219,37 +220,38 @@ impl PolicyGate {
 
     /// Decides `text` without hints, from the cache if possible.
     #[inline]
-    fn rule_shared(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
-        if self.evaluator.rows_undone(text).is_some() {
+    fn decide_cached(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
+        if self.evaluator.rolled_back_rows(text).is_some() {
             return Arc::new(self.evaluator.decide(text, None, now));
         }
-        if let Some(decision) = self.evaluator.scope.known(text) {
+        if let Some(decision) = self.evaluator.scope.get_by_text(text) {
             return decision;
         }
         let has_shape = self.shape.scan(text);
-        if has_shape && let Some(decision) = self.evaluator.scope.of_shape(&self.shape, text) {
+        if has_shape && let Some(decision) = self.evaluator.scope.get_by_shape(&self.shape, text) {
             return decision;
         }
         let decision = Arc::new(self.evaluator.decide(text, None, now));
         // Not cacheable: a rename depends on what the name recently referred to, and stopping a
         // session depends on whether it exists. A copy of the catalog is too large to keep.
-        let is_momentary = !decision.facts.defined.moves.is_empty() || decision.stops.is_some();
+        let is_momentary =
+            !decision.facts.defined.moves.is_empty() || decision.stop_request.is_some();
         if is_momentary
             || text == CATALOG_CALL.as_bytes()
-            || self.evaluator.is_labelled(&decision.facts)
+            || self.evaluator.embeds_session_label(&decision.facts)
         {
             return decision;
         }
-        self.evaluator.scope.remember(&decision);
+        self.evaluator.scope.cache_decision(&decision);
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
         // cached by shape.
         if has_shape
             && decision.facts.opaque.is_empty()
             && !self.evaluator.state.policies.wants_estimates()
         {
-            self.evaluator
-                .scope
-                .note_shape(&self.shape, &decision, || self.evaluator.template(&decision, now));
+            self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
+                self.evaluator.shape_template(&decision, now)
+            });
         }
         decision
     }
@@ -259,7 +261,7 @@ impl StatementEvaluator {
     fn scope_key(&self) -> ScopeKey {
         ScopeKey {
             client: self.authorization.client().clone(),
-            chain: Arc::clone(&self.chain),
+            chain_digest: Arc::clone(&self.chain_digest),
             names: Arc::clone(&self.names),
             read_only: self.authorization.is_read_only(),
             login: self.login,
@@ -270,23 +272,23 @@ impl StatementEvaluator {
     /// Returns the catalog that this session's names are resolved in.
     #[must_use]
     fn catalog(&self) -> &Catalog {
-        self.own.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
+        self.local_catalog.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
     }
 
-    fn sensitive(&self) -> &SensitiveColumns {
-        self.own.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
+    fn sensitive_columns(&self) -> &SensitiveColumns {
+        self.local_catalog.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
     }
 
     /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
     #[inline]
-    fn rows_undone(&self, text: &[u8]) -> Option<u64> {
-        self.earlier.as_ref()?.undone.rows_of(text)
+    fn rolled_back_rows(&self, text: &[u8]) -> Option<u64> {
+        self.earlier.as_ref()?.rolled_back.rows_changed_by(text)
     }
 }
 
 /// Returns true if the planner can estimate a statement: a single query or DML statement, possibly
 /// wrapped in a command that runs it later.
-fn estimable(facts: &StatementFacts) -> bool {
+fn can_estimate(facts: &StatementFacts) -> bool {
     use writ_model::StatementKind as K;
     let plannable = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
     facts.statements == 1 && !facts.kinds.is_empty() && facts.kinds.iter().all(plannable)
@@ -294,22 +296,22 @@ fn estimable(facts: &StatementFacts) -> bool {
 
 impl Gate for PolicyGate {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
-        self.take_newest(now)
+        self.refresh_inputs(now)
     }
 
-    fn stamp(&self) -> DecisionVersion {
-        DecisionVersion(self.changes.stamp)
+    fn version(&self) -> DecisionVersion {
+        DecisionVersion(self.changes.version)
     }
 
     fn take_access_change(&mut self) -> bool {
         std::mem::take(&mut self.changes.has_access_changed)
     }
 
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
-        self.rule_shared(text, now)
+    fn decide(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
+        self.decide_cached(text, now)
     }
 
-    fn rule_with(
+    fn decide_with_hints(
         &mut self,
         text: &[u8],
         hints: StatementHints,
@@ -322,22 +324,26 @@ impl Gate for PolicyGate {
     }
 
     fn basis(&self, decision: &PostgresDecision, executes: &[&[u8]]) -> BasisDigest {
-        self.evaluator.basis_now().digest(&decision.text, executes, &decision.facts)
+        self.evaluator.basis_inputs().digest(&decision.text, executes, &decision.facts)
     }
 
-    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
-        self.approved_changes()
+    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
+        self.usable_changes()
     }
 
-    fn footing(&self, decisions: &[&PostgresDecision], seen: CatalogView) -> DependencyDigests {
-        self.evaluator.footing_of(decisions, seen)
+    fn dependency_digests(
+        &self,
+        decisions: &[&PostgresDecision],
+        seen: CatalogView,
+    ) -> DependencyDigests {
+        self.evaluator.dependency_digests(decisions, seen)
     }
 
     fn reads_masked(&self, facts: &StatementFacts) -> bool {
-        self.evaluator.has_masks_in(facts)
+        self.evaluator.reads_masked(facts)
     }
 
-    fn asking(
+    fn submission_decision(
         &mut self,
         decision: &Arc<PostgresDecision>,
         policy: Decision,
@@ -355,15 +361,15 @@ impl Gate for PolicyGate {
         )
     }
 
-    fn once_defined(&self, decision: &PostgresDecision) -> Decision {
-        self.evaluator.decision_of_known(decision)
+    fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
+        self.evaluator.decide_as_if_defined(decision)
     }
 
-    fn locks(&self, decision: &PostgresDecision) -> Option<Vec<String>> {
-        Some(self.evaluator.basis_now().locks(decision))
+    fn locking_statements(&self, decision: &PostgresDecision) -> Option<Vec<String>> {
+        Some(self.evaluator.basis_inputs().locking_statements(decision))
     }
 
-    fn rule_execute(
+    fn decide_execute(
         &mut self,
         outer: &PostgresDecision,
         prepared: &[Option<Arc<PostgresDecision>>],
@@ -372,7 +378,7 @@ impl Gate for PolicyGate {
         let mut facts = StatementFacts::clone(&outer.facts);
         for decision in prepared {
             match decision {
-                Some(decision) => execute_prepared::merge(&mut facts, &decision.facts),
+                Some(decision) => execute_prepared::merge_facts(&mut facts, &decision.facts),
                 None => {
                     let why = "it was not prepared in this session under this configuration: PREPARE it again";
                     facts.opaque.insert(OpaqueReason::Session(why.into()));
@@ -380,11 +386,12 @@ impl Gate for PolicyGate {
             }
         }
         // The prepared statements were decided with row estimates. Use the largest.
-        let expected = prepared.iter().flatten().filter_map(|decision| decision.expected?).max();
-        let mut decision = self.evaluator.rule_on_facts(outer, facts, expected.map(Some), now);
+        let expected =
+            prepared.iter().flatten().filter_map(|decision| decision.row_estimate?).max();
+        let mut decision = self.evaluator.decide_execute(outer, facts, expected.map(Some), now);
         decision.qualified.clone_from(&outer.qualified);
-        execute_prepared::tell_as(&mut decision, prepared);
-        execute_prepared::record_as(&mut decision, prepared);
+        execute_prepared::inherit_leak_potential(&mut decision, prepared);
+        execute_prepared::record_prepared_sql(&mut decision, prepared);
         Arc::new(decision)
     }
 
@@ -402,7 +409,7 @@ impl Gate for PolicyGate {
         )
     }
 
-    fn hides_rows(&self, schema: &str, relation: &str) -> bool {
+    fn must_redact_rows(&self, schema: &str, relation: &str) -> bool {
         match &self.evaluator.scope.masks {
             Ok(masks) => {
                 writ_sql::rows_are_masked(self.evaluator.catalog(), masks, schema, relation)
@@ -412,31 +419,32 @@ impl Gate for PolicyGate {
         }
     }
 
-    fn rule_as(
+    fn decide_with_names(
         &mut self,
         before: &PostgresDecision,
         names: &Arc<SessionNames>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let (here, stamp) = (Arc::clone(&self.evaluator.names), self.changes.stamp);
+        let (here, stamp) = (Arc::clone(&self.evaluator.names), self.changes.version);
         let is_on_main_login = self.evaluator.connection.is_on_main_login;
         self.set_names(SessionNames::clone(names));
-        let decision = match (before.parameters.clone(), before.expected) {
+        let decision = match (before.parameters.clone(), before.row_estimate) {
             (parameters @ ParameterValues::Bound(_), _) => {
                 let hints = StatementHints { parameters, ..StatementHints::default() };
-                self.rule_with(&before.text, hints, now)
+                self.decide_with_hints(&before.text, hints, now)
             }
-            (_, Some(rows)) => self.rule_expecting(&before.text, rows, now),
-            (_, None) => self.rule(&before.text, now),
+            (_, Some(rows)) => self.decide_with_estimate(&before.text, rows, now),
+            (_, None) => self.decide(&before.text, now),
         };
-        let decision = crate::omitted_masks::with_values(self, decision, &before.parameters, now);
+        let decision =
+            crate::omitted_masks::rewrite_for_values(self, decision, &before.parameters, now);
         self.set_names(SessionNames::clone(&here));
-        (self.changes.stamp, self.evaluator.connection.is_on_main_login) =
+        (self.changes.version, self.evaluator.connection.is_on_main_login) =
             (stamp, is_on_main_login);
         decision
     }
 
-    fn code_may_run(&self, facts: &StatementFacts) -> bool {
+    fn may_run_user_code(&self, facts: &StatementFacts) -> bool {
         let masks = self.evaluator.scope.masks.as_ref();
         masks.is_ok_and(|masks| {
             writ_sql::are_functions_still_safe(
@@ -453,75 +461,75 @@ impl Gate for PolicyGate {
     }
 
     fn set_names(&mut self, mut names: SessionNames) {
-        self.evaluator.keep_own_role(&mut names);
+        self.evaluator.keep_writer_role_name(&mut names);
         self.evaluator.sql_names = NameContext {
             search_path: names.search_path.clone(),
             role: names.role.clone(),
             temp_relations: names.temp_relations.clone(),
-            temp_with_code: names.temp_active.clone(),
+            temp_with_code: names.temp_with_code.clone(),
             standard_conforming_strings: names.standard_conforming_strings,
-            missing: names.missing.clone(),
+            missing: names.missing_schemas.clone(),
             default_path: Arc::clone(&self.default_path),
             hints: StatementHints::default(),
         };
         if names != *self.evaluator.names {
             self.evaluator.names = Arc::new(names);
-            self.rescope(self.evaluator.now);
+            self.switch_scope(self.evaluator.now);
         }
     }
 
-    fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
-        decision.expected.is_none()
+    fn needs_estimate(&self, decision: &PostgresDecision) -> bool {
+        decision.row_estimate.is_none()
             && self.evaluator.state.policies.wants_estimates()
             && !matches!(decision.policy.verdict, Verdict::Deny(_))
-            && estimable(&decision.facts)
+            && can_estimate(&decision.facts)
     }
 
-    fn rule_expecting(
+    fn decide_with_estimate(
         &mut self,
         text: &[u8],
         rows: Option<u64>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
         let decision = Arc::new(self.evaluator.decide(text, Some(rows), now));
-        if !self.evaluator.is_labelled(&decision.facts)
-            && self.evaluator.rows_undone(text).is_none()
+        if !self.evaluator.embeds_session_label(&decision.facts)
+            && self.evaluator.rolled_back_rows(text).is_none()
         {
-            self.evaluator.scope.remember_text(&decision);
+            self.evaluator.scope.cache_by_text(&decision);
         }
         decision
     }
 
-    fn note_undone(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
-        self.evaluator.earlier.get_or_insert_default().undone.note(text, rows);
-        let waits = matches!(self.rule(text, now).policy.verdict, Verdict::Hold(_));
+    fn note_rolled_back(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
+        self.evaluator.earlier.get_or_insert_default().rolled_back.record(text, rows);
+        let waits = matches!(self.decide(text, now).policy.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
-            self.changes.stamp += 1;
+            self.changes.version += 1;
         } else {
-            self.evaluator.earlier.get_or_insert_default().undone.forget(text);
+            self.evaluator.earlier.get_or_insert_default().rolled_back.forget(text);
         }
         waits
     }
 
-    fn detect(&self) -> Option<&dyn ValueDetector> {
-        self.evaluator.detect.as_deref()
+    fn detector(&self) -> Option<&dyn ValueDetector> {
+        self.evaluator.detector.as_deref()
     }
 
-    fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
+    fn redaction_rules(&self) -> Option<Arc<RedactionRules>> {
         self.evaluator
             .scope
-            .hidden_in_messages
-            .get_or_init(|| self.evaluator.hides_in_messages())
+            .redaction_rules
+            .get_or_init(|| self.evaluator.redaction_rules())
             .clone()
     }
 
-    fn columns_taken(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
-        self.evaluator.columns_of(facts)
+    fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
+        self.evaluator.retained_columns(facts)
     }
 
-    fn is_narrower(&self, taken: &RetainedColumn) -> bool {
-        self.evaluator.hides_more(taken)
+    fn is_mask_stricter(&self, taken: &RetainedColumn) -> bool {
+        self.evaluator.is_mask_stricter(taken)
     }
 
     fn counts_usage(&self) -> bool {
@@ -538,18 +546,19 @@ impl Gate for PolicyGate {
         if let Some(delegated) = &self.evaluator.authorization.client().delegated {
             let earlier = self.evaluator.earlier.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
-            earlier.used.iter().for_each(|it| it.note(&decision.text, facts));
+            earlier.used_columns.iter().for_each(|it| it.record_statement(&decision.text, facts));
             if let (None, Ok(masks)) =
                 (self.evaluator.authorization.deployment(), &self.evaluator.scope.masks)
             {
-                let tags = writ_decision::tags_read(facts, self.evaluator.sensitive(), masks);
+                let tags =
+                    writ_decision::tags_read(facts, self.evaluator.sensitive_columns(), masks);
                 self.evaluator.authorization.accounts().remember_tags(&tags, now);
             }
         }
     }
 
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp) {
-        if self.evaluator.sensitive().has_untrusted(relation) {
+        if self.evaluator.sensitive_columns().has_untrusted(relation) {
             self.evaluator
                 .authorization
                 .accounts()
@@ -557,7 +566,7 @@ impl Gate for PolicyGate {
         }
     }
 
-    fn has_read_more(&self, now: Timestamp) -> bool {
+    fn has_read_new_tags(&self, now: Timestamp) -> bool {
         self.evaluator.authorization.accounts().tags_read(now).len()
             > self.evaluator.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
     }
@@ -566,7 +575,7 @@ impl Gate for PolicyGate {
         self.evaluator.authorization.accounts()
     }
 
-    fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
+    fn find_type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
         let domains = &self.evaluator.catalog().implicit_code().domains;
         let of = |oid: u32| domains.iter().find(|domain| domain.types.contains(&oid));
         types
@@ -576,18 +585,21 @@ impl Gate for PolicyGate {
             .map(|domain| domain.name.clone())
     }
 
-    fn own_catalog_has_more(&self) -> bool {
-        self.evaluator.own.as_ref().is_some_and(|own| own.has_more)
+    fn has_unclassified_tables(&self) -> bool {
+        self.evaluator.local_catalog.as_ref().is_some_and(|own| own.has_new_tables)
     }
 
-    fn own_catalog_is_outdated(&self) -> bool {
-        self.evaluator.own.as_ref().is_some_and(|own| own.is_outdated(&self.evaluator.state))
+    fn is_local_catalog_stale(&self) -> bool {
+        self.evaluator
+            .local_catalog
+            .as_ref()
+            .is_some_and(|own| own.is_outdated(&self.evaluator.state))
     }
 
-    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
-        self.evaluator.own =
-            read.map(|read| SessionLocalCatalog::read(read, &self.evaluator.state)).transpose()?;
-        self.rescope(self.evaluator.now);
+    fn set_local_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
+        self.evaluator.local_catalog =
+            read.map(|read| SessionLocalCatalog::parse(read, &self.evaluator.state)).transpose()?;
+        self.switch_scope(self.evaluator.now);
         Ok(())
     }
 }

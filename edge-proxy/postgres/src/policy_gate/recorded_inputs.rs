@@ -7,11 +7,11 @@ use writ_decision::SensitiveColumns;
 use writ_model::{RelationUse, StatementFacts};
 use writ_policy::{Policies, RequestContext};
 
-use super::statement_profile::{column_ref, unquoted};
+use super::statement_profile::{column_ref, redact_quoted_values};
 
 /// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted,
 /// because they would differ for every execution.
-pub(super) fn encoded(
+pub(super) fn encode_inputs(
     facts: &StatementFacts,
     sensitive: &SensitiveColumns,
     context: &RequestContext,
@@ -23,7 +23,7 @@ pub(super) fn encoded(
     let mut recorded = RecordedFacts::new(facts, tags);
     for part in &mut recorded.opaque {
         // Facts are shared by statements with different values, so they must contain none.
-        part.detail = unquoted(&part.detail, facts);
+        part.detail = redact_quoted_values(&part.detail, facts);
     }
     let usage = policies.counts_usage().then_some(context.usage);
     Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {

@@ -9,15 +9,15 @@ use crate::policy_gate::StatementEvaluator;
 
 impl StatementEvaluator {
     /// Returns the redaction rules, or `None` if no data is masked for the principal.
-    pub(super) fn hides_in_messages(&self) -> Option<Arc<RedactionRules>> {
+    pub(super) fn redaction_rules(&self) -> Option<Arc<RedactionRules>> {
         let Ok(masks) = &self.scope.masks else {
             // C5: if the masks cannot be evaluated, redact everything.
-            return Some(Arc::new(RedactionRules::everything()));
+            return Some(Arc::new(RedactionRules::redact_all()));
         };
         if !masks.hides_data() {
             return None;
         }
-        let tags = match self.detect.as_deref() {
+        let tags = match self.detector.as_deref() {
             None => [].into(),
             Some(detect) if self.state.policies.masks_by_tag() => {
                 let (schema, relation, column) = writ_sql::WORK_COLUMN;
@@ -26,7 +26,7 @@ impl StatementEvaluator {
                     relation: relation.to_owned(),
                     column: column.to_owned(),
                 };
-                self.hidden(&[any], detect, self.now)
+                self.masked_tags(&[any], detect, self.now)
             }
             // A value's source column is unknown, so redact every tag that could be masked in any
             // column.

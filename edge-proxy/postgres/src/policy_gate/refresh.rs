@@ -5,16 +5,16 @@ use std::sync::Arc;
 use writ_model::Timestamp;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 
-use super::connection::database_gone;
+use super::connection::database_removed_denial;
 use super::state::DatabaseState;
-use super::{PolicyGate, basis, period};
+use super::{PolicyGate, basis, cache_period};
 use crate::policy_gate::StatementEvaluator;
 
 /// How the inputs to a session's decisions have changed.
 #[derive(Default)]
 pub(super) struct InputChanges {
     /// Increases with every change.
-    pub(super) stamp: u64,
+    pub(super) version: u64,
     /// See [`crate::Gate::take_access_change`].
     pub(super) has_access_changed: bool,
 }
@@ -32,37 +32,37 @@ impl PolicyGate {
     #[must_use]
     pub fn session_terms(&self) -> writ_model::limits::SessionTerms {
         self.evaluator.state.policies.session_terms(
-            &self.evaluator.state.inputs().subject(self.evaluator.authorization.actor()),
+            &self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor()),
             &self.evaluator.authorization.request_context(self.evaluator.now),
         )
     }
 
     /// See [`crate::Gate::refresh`].
     #[inline]
-    pub(super) fn take_newest(&mut self, now: Timestamp) -> Result<(), String> {
+    pub(super) fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), String> {
         if self.evaluator.authorization.client().delegated.is_some()
             && self.evaluator.authorization.renew_delegation(now)?
         {
-            self.rescope(now);
+            self.switch_scope(now);
         }
         // Fast path for messages that arrive together: nothing has changed.
         if now == self.evaluator.now
-            && self.evaluator.stale.is_not()
-            && self.current.is_newest(&self.evaluator.state)
+            && self.evaluator.stale.is_fresh()
+            && self.source.is_newest(&self.evaluator.state)
         {
             return Ok(());
         }
         self.evaluator.now = now;
         let stale = self.staleness(now);
-        let as_before = period(&self.evaluator.state, now) == self.evaluator.period
+        let as_before = cache_period(&self.evaluator.state, now) == self.evaluator.period
             && stale == self.evaluator.stale
             && !self.evaluator.authorization.actor().has_lost_access(now);
-        if as_before && self.current.is_newest(&self.evaluator.state) {
+        if as_before && self.source.is_newest(&self.evaluator.state) {
             return Ok(());
         }
-        let state = self.current.state().ok_or_else(|| database_gone().reason)?;
-        let stale = stale.with(self.current.definitions(false));
-        if as_before && !stale.is_unread() && self.evaluator.goes_on_under(&state) {
+        let state = self.source.state().ok_or_else(|| database_removed_denial().reason)?;
+        let stale = stale.with_freshness(self.source.catalog_freshness(false));
+        if as_before && !stale.needs_reload() && self.evaluator.is_unaffected_by(&state) {
             self.evaluator.state = state;
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl PolicyGate {
         {
             return Err(format!("the {} {change}", self.evaluator.login.as_str()));
         }
-        let period = period(&state, now);
+        let period = cache_period(&state, now);
         self.changes.has_access_changed |= (period != self.evaluator.period
             && state.policies.depends_on_time())
             || state.config.policies != self.evaluator.state.config.policies
@@ -81,12 +81,13 @@ impl PolicyGate {
             self.evaluator.state = state;
         }
         self.evaluator.period = period;
-        if self.evaluator.authorization.renew(self.evaluator.state.inputs(), now)? {
+        if self.evaluator.authorization.renew(self.evaluator.state.policy_inputs(), now)? {
             self.changes.has_access_changed = true;
-            self.evaluator.chain = Arc::new(basis::of_chain(self.evaluator.authorization.actor()));
+            self.evaluator.chain_digest =
+                Arc::new(basis::chain_digest(self.evaluator.authorization.actor()));
         }
         self.evaluator.stale = stale;
-        self.rescope(now);
+        self.switch_scope(now);
         let login = self.evaluator.needed_login();
         if login != self.evaluator.login {
             let login = login.as_str();
@@ -100,9 +101,9 @@ impl PolicyGate {
 
 impl StatementEvaluator {
     /// Returns true if `state` changes none of this session's decision inputs (E5).
-    fn goes_on_under(&self, state: &DatabaseState) -> bool {
+    fn is_unaffected_by(&self, state: &DatabaseState) -> bool {
         state.config.epoch >= self.state.config.epoch
-            && state.decides_as(&self.state)
+            && state.shares_cache_with(&self.state)
             && self.authorization.has_same_actor(&state.config, self.now)
     }
 }

@@ -8,7 +8,7 @@ use crate::policy_gate::StatementEvaluator;
 
 impl StatementEvaluator {
     /// Returns the columns that a statement with these facts reads, with their current masking.
-    pub(super) fn columns_of(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
+    pub(super) fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
         let mut taken = Vec::new();
         for read in &facts.reads {
             let Some(relation) = self.catalog().relation_by_oid(read.oid) else { continue };
@@ -16,8 +16,11 @@ impl StatementEvaluator {
                 taken.push(RetainedColumn {
                     relation: relation.oid,
                     column: column.number,
-                    mask: self.mask_now(relation, &column.name),
-                    sensitive: self.sensitive().tag(&column_ref(relation, &column.name)).is_some(),
+                    mask: self.current_mask(relation, &column.name),
+                    sensitive: self
+                        .sensitive_columns()
+                        .tag(&column_ref(relation, &column.name))
+                        .is_some(),
                 });
             }
         }
@@ -25,20 +28,20 @@ impl StatementEvaluator {
     }
 
     /// Returns true if the column is masked more strictly now than when it was read.
-    pub(super) fn hides_more(&self, taken: &RetainedColumn) -> bool {
+    pub(super) fn is_mask_stricter(&self, taken: &RetainedColumn) -> bool {
         let relation = self.catalog().relation_by_oid(taken.relation);
         let column = relation.and_then(|r| r.columns.iter().find(|c| c.number == taken.column));
         match relation.zip(column) {
             Some((relation, column)) => {
-                let mask = self.mask_now(relation, &column.name);
+                let mask = self.current_mask(relation, &column.name);
                 mask.is_some() && mask != taken.mask
             }
             // The column was dropped, so its current mask cannot be evaluated.
-            None => taken.sensitive && taken.mask.is_none() && self.hides_data(),
+            None => taken.sensitive && taken.mask.is_none() && self.has_masked_data(),
         }
     }
 
-    fn mask_now(&self, relation: &Relation, column: &str) -> Option<ColumnMask> {
+    fn current_mask(&self, relation: &Relation, column: &str) -> Option<ColumnMask> {
         let masks = self.scope.masks.as_ref().ok()?;
         writ_sql::masks_of(self.catalog(), masks, relation).remove(column)
     }
@@ -46,7 +49,7 @@ impl StatementEvaluator {
     /// Returns true if any user column is masked in this session, or if the masks cannot be
     /// evaluated.
     #[must_use]
-    pub(super) fn hides_data(&self) -> bool {
+    pub(super) fn has_masked_data(&self) -> bool {
         self.scope.masks.as_ref().map_or(true, |masks| masks.hides_data())
     }
 }

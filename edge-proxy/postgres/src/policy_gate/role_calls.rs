@@ -24,7 +24,7 @@ pub(super) enum RoleCall<'t> {
 
 impl<'t> RoleCall<'t> {
     /// Reads a statement that is such a call and nothing else.
-    pub(super) fn read(text: &'t str) -> Option<Self> {
+    pub(super) fn parse(text: &'t str) -> Option<Self> {
         let call = text.strip_prefix("SELECT * FROM writ.")?;
         if call == "session_login()" {
             return Some(Self::SessionLogin);
@@ -36,7 +36,7 @@ impl<'t> RoleCall<'t> {
     }
 
     /// Returns the facts for policy evaluation.
-    pub(super) fn facts(self) -> StatementFacts {
+    pub(super) fn policy_facts(self) -> StatementFacts {
         let function = match self {
             Self::Privileges(_) => "writ.role_privileges",
             Self::SessionLogin => "writ.session_login",
@@ -51,11 +51,11 @@ impl<'t> RoleCall<'t> {
     }
 
     /// Returns the query that the server gets instead.
-    pub(super) fn sent(self, state: &DatabaseState, login: LoginKind) -> Option<String> {
+    pub(super) fn replacement_sql(self, state: &DatabaseState, login: LoginKind) -> Option<String> {
         let Self::Privileges(role) = self else {
             return Some(format!("SELECT '{}' AS login, SESSION_USER AS role", login.as_str()));
         };
-        let readable = ReadableColumns::new(&state.catalog, state.sensitive());
+        let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
         let readable = hex_text_expression(&serde_json::to_string(&readable).ok()?);
         let privileges = privileges_query(role, &state.database.username);
         Some(format!("SELECT {readable} AS readable, (\n{privileges}) AS privileges"))
@@ -67,8 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_call_alone_is_answered() {
-        let call = RoleCall::read("SELECT * FROM writ.role_privileges('shop_writer')");
+    fn role_call_is_recognized_only_as_the_entire_statement() {
+        let call = RoleCall::parse("SELECT * FROM writ.role_privileges('shop_writer')");
         assert_eq!(call, Some(RoleCall::Privileges("shop_writer")));
         for text in [
             "SELECT * FROM writ.role_privileges('a'), customers WHERE ('a')",
@@ -78,7 +78,7 @@ mod tests {
             "SELECT * FROM writ.session_login(), customers",
             "SELECT * FROM writ.other('a')",
         ] {
-            assert_eq!(RoleCall::read(text), None, "{text}");
+            assert_eq!(RoleCall::parse(text), None, "{text}");
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct RolledBackStatements(VecDeque<(Box<[u8]>, u64)>);
 impl RolledBackStatements {
     /// Records the rows that `text` changed. SQL that is too long for the decision cache is
     /// ignored.
-    pub(super) fn note(&mut self, text: &[u8], rows: u64) {
+    pub(super) fn record(&mut self, text: &[u8], rows: u64) {
         self.forget(text);
         if text.len() > CACHED_TEXT_BYTES_MAX {
             return;
@@ -32,7 +32,7 @@ impl RolledBackStatements {
 
     /// Returns the number of rows that this exact SQL changed.
     #[inline]
-    pub(super) fn rows_of(&self, text: &[u8]) -> Option<u64> {
+    pub(super) fn rows_changed_by(&self, text: &[u8]) -> Option<u64> {
         if self.0.is_empty() {
             return None;
         }
@@ -45,17 +45,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_texts_are_remembered() {
+    fn only_the_newest_rolled_back_statements_are_remembered() {
         let mut undone = RolledBackStatements::default();
         for n in 0..=TEXTS_MAX {
-            undone.note(n.to_string().as_bytes(), 7);
+            undone.record(n.to_string().as_bytes(), 7);
         }
-        undone.note(b"1", 8);
-        assert_eq!((undone.rows_of(b"0"), undone.rows_of(b"1")), (None, Some(8)));
+        undone.record(b"1", 8);
+        assert_eq!((undone.rows_changed_by(b"0"), undone.rows_changed_by(b"1")), (None, Some(8)));
         assert_eq!(undone.0.len(), TEXTS_MAX);
-        undone.note(&vec![b' '; CACHED_TEXT_BYTES_MAX + 1], 9);
+        undone.record(&vec![b' '; CACHED_TEXT_BYTES_MAX + 1], 9);
         assert_eq!(undone.0.len(), TEXTS_MAX);
         undone.forget(b"1");
-        assert_eq!(undone.rows_of(b"1"), None);
+        assert_eq!(undone.rows_changed_by(b"1"), None);
     }
 }

@@ -13,8 +13,12 @@ use crate::screen::{ScreeningRules, ValueDetector};
 
 impl StatementEvaluator {
     /// Returns the screening for the results of a statement with these facts, if any is needed.
-    pub(super) fn screen(&self, facts: &StatementFacts, now: Timestamp) -> Option<ScreeningRules> {
-        let detect = self.detect.as_deref()?;
+    pub(super) fn screening_rules(
+        &self,
+        facts: &StatementFacts,
+        now: Timestamp,
+    ) -> Option<ScreeningRules> {
+        let detect = self.detector.as_deref()?;
         let mut tables: BTreeMap<u32, BTreeSet<i16>> = BTreeMap::new();
         let mut columns = Vec::new();
         for read in &facts.reads {
@@ -28,8 +32,8 @@ impl StatementEvaluator {
             let screened = tables.entry(relation.oid).or_default();
             for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
                 let name = column_ref(relation, &column.name);
-                if self.sensitive().tag(&name).is_none()
-                    && is_screened(relation, column, &self.state.known)
+                if self.sensitive_columns().tag(&name).is_none()
+                    && is_screened(relation, column, &self.state.known_columns)
                 {
                     screened.insert(column.number);
                     columns.push(name);
@@ -39,19 +43,23 @@ impl StatementEvaluator {
         if columns.is_empty() {
             return None;
         }
-        let hidden = self.hidden(&columns, detect, now);
-        (!hidden.is_empty()).then_some(ScreeningRules { tables, hidden, adds_costs: false })
+        let hidden = self.masked_tags(&columns, detect, now);
+        (!hidden.is_empty()).then_some(ScreeningRules {
+            tables,
+            masked_tags: hidden,
+            adds_costs: false,
+        })
     }
 
     /// Returns the detector's tags that policy would mask in any of these columns.
-    pub(super) fn hidden(
+    pub(super) fn masked_tags(
         &self,
         columns: &[ColumnRef],
         detect: &dyn ValueDetector,
         now: Timestamp,
     ) -> BTreeSet<usize> {
         let ask = || {
-            let subject = self.state.inputs().subject(self.authorization.actor());
+            let subject = self.state.policy_inputs().subject(self.authorization.actor());
             let context = self.authorization.request_context(now);
             let masked = |tag: &writ_model::Tag| {
                 let all: Vec<ColumnSensitivity> = columns
@@ -66,7 +74,7 @@ impl StatementEvaluator {
             tags.filter(|(_, tag)| masked(tag)).map(|(at, _)| at).collect()
         };
         if self.state.policies.masks_by_tag() {
-            self.scope.hidden.get_or_init(ask).clone()
+            self.scope.masked_tags.get_or_init(ask).clone()
         } else {
             ask()
         }
@@ -74,28 +82,29 @@ impl StatementEvaluator {
 }
 
 /// Returns the columns that a statement updates and that are screened for the principal.
-pub(super) fn replaced_columns(
+pub(super) fn updated_screened_columns(
     evaluator: &StatementEvaluator,
     facts: &StatementFacts,
     now: Timestamp,
 ) -> Option<Arc<Vec<ColumnRef>>> {
     let updates =
         [StatementKind::Update, StatementKind::Merge].iter().any(|kind| facts.kinds.contains(kind));
-    let detect = evaluator.detect.as_deref().filter(|_| updates || facts.rows.upserts)?;
+    let detect = evaluator.detector.as_deref().filter(|_| updates || facts.rows.upserts)?;
     let mut columns = Vec::new();
     for write in &facts.writes {
         let Some(relation) = evaluator.catalog().relation(&write.schema, &write.name) else {
             continue;
         };
         let written = relation.columns.iter().filter(|it| write.columns.contains(&it.name));
-        let screened = written.filter(|it| is_screened(relation, it, &evaluator.state.known));
+        let screened =
+            written.filter(|it| is_screened(relation, it, &evaluator.state.known_columns));
         columns.extend(
             screened
                 .map(|it| column_ref(relation, &it.name))
-                .filter(|it| evaluator.sensitive().tag(it).is_none()),
+                .filter(|it| evaluator.sensitive_columns().tag(it).is_none()),
         );
     }
-    (!columns.is_empty() && !evaluator.hidden(&columns, detect, now).is_empty())
+    (!columns.is_empty() && !evaluator.masked_tags(&columns, detect, now).is_empty())
         .then(|| Arc::new(columns))
 }
 

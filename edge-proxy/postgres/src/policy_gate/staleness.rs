@@ -24,33 +24,33 @@ pub(super) struct StaleInputs {
     /// True if the catalog is stale.
     catalog: bool,
     /// True if DDL has run through this edge since the catalog was last read.
-    unread: bool,
+    needs_reload: bool,
 }
 
 impl StaleInputs {
     /// Returns true if staleness affects decisions.
-    pub(super) fn is_behind(self) -> bool {
+    pub(super) fn affects_decisions(self) -> bool {
         self.configuration.is_some() || self.catalog
     }
 
     /// Returns true if nothing is stale.
-    pub(super) fn is_not(self) -> bool {
+    pub(super) fn is_fresh(self) -> bool {
         self == Self::default()
     }
 
-    pub(super) fn is_unread(self) -> bool {
-        self.unread
+    pub(super) fn needs_reload(self) -> bool {
+        self.needs_reload
     }
 
     /// Updates `unread` from `definitions`. If the catalog is stale, statements are refused and do
     /// not wait for a reload.
-    pub(super) fn with(self, definitions: CatalogFreshness) -> Self {
-        Self { unread: definitions == CatalogFreshness::Changed && !self.catalog, ..self }
+    pub(super) fn with_freshness(self, definitions: CatalogFreshness) -> Self {
+        Self { needs_reload: definitions == CatalogFreshness::Changed && !self.catalog, ..self }
     }
 }
 
 /// Returns true if the decision is a refusal due to staleness.
-pub(super) fn made(decision: &Decision) -> bool {
+pub(super) fn is_stale_refusal(decision: &Decision) -> bool {
     decision
         .rules
         .iter()
@@ -60,18 +60,23 @@ pub(super) fn made(decision: &Decision) -> bool {
 impl PolicyGate {
     /// Returns the inputs that are stale at `now`.
     pub(super) fn staleness(&self, now: Timestamp) -> StaleInputs {
-        let configuration =
-            self.evaluator.state.inputs().stale_action(|| now.since(self.current.last_heard(now)));
-        let catalog = now.since(self.current.catalog_as_of()) > CATALOG_AGE_MAX;
-        StaleInputs { configuration, catalog, unread: false }
+        let configuration = self
+            .evaluator
+            .state
+            .policy_inputs()
+            .stale_action(|| now.since(self.source.last_contact_at(now)));
+        let catalog = now.since(self.source.catalog_as_of()) > CATALOG_AGE_MAX;
+        StaleInputs { configuration, catalog, needs_reload: false }
     }
 }
 
 impl StatementEvaluator {
     /// Returns a refusal if the statement may not be decided on stale inputs.
-    pub(super) fn stale_decision(&self, facts: &StatementFacts) -> Option<Decision> {
-        if let Some(refusal) =
-            self.stale.configuration.and_then(|it| self.state.inputs().stale_refusal(it, facts))
+    pub(super) fn refuse_if_stale(&self, facts: &StatementFacts) -> Option<Decision> {
+        if let Some(refusal) = self
+            .stale
+            .configuration
+            .and_then(|it| self.state.policy_inputs().stale_refusal(it, facts))
         {
             return Some(refusal);
         }
@@ -81,8 +86,8 @@ impl StatementEvaluator {
             let next = "retry in a moment; if the problem persists, ask the database's owner to check the edge's log";
             return Some(self.stale_refusal(CATALOG, reason, next));
         }
-        if self.own.as_ref().is_some_and(|own| own.cannot_be_told(&self.state))
-            && self.hides_data()
+        if self.local_catalog.as_ref().is_some_and(|own| own.misses_committed_ddl(&self.state))
+            && self.has_masked_data()
             && !facts.kinds.iter().all(ends)
         {
             let reason =
@@ -104,10 +109,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_waits_for_no_reading() {
+    fn stale_catalog_does_not_make_statements_wait_for_a_reload() {
         let now = |catalog| {
-            StaleInputs { catalog, ..StaleInputs::default() }.with(CatalogFreshness::Changed)
+            StaleInputs { catalog, ..StaleInputs::default() }
+                .with_freshness(CatalogFreshness::Changed)
         };
-        assert!(now(false).is_unread() && !now(true).is_unread());
+        assert!(now(false).needs_reload() && !now(true).needs_reload());
     }
 }

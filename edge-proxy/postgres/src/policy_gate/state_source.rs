@@ -19,20 +19,20 @@ pub trait DatabaseStateSource: Send + Sync {
     /// Returns true if `state` is the latest. Called for every statement.
     fn is_newest(&self, state: &Arc<DatabaseState>) -> bool;
     /// Returns the time of the last contact with the control plane, on the same clock as `now`.
-    fn last_heard(&self, now: Timestamp) -> Timestamp;
+    fn last_contact_at(&self, now: Timestamp) -> Timestamp;
     /// Returns the time at which the cached catalog was last confirmed to be current.
     fn catalog_as_of(&self) -> Timestamp;
     /// Returns the freshness of the catalog with respect to DDL run through this edge.
-    fn definitions(&self, own: bool) -> CatalogFreshness;
+    fn catalog_freshness(&self, own: bool) -> CatalogFreshness;
     /// Returns the time that a catalog check took.
-    fn look_takes(&self) -> DurationMs;
+    fn catalog_check_time(&self) -> DurationMs;
     /// Returns the usage ledger.
     fn ledger(&self) -> Arc<UsageLedger>;
     /// Returns the pre-approved changes in this edge's environment.
-    fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>>;
+    fn pre_approved_changes(&self) -> Arc<Vec<Arc<ApprovedChange>>>;
     /// Returns the approved templates in this edge's environment.
     fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>>;
 
     /// Returns the detector for sensitive values in results, or `None` if results are not screened.
-    fn detect(&self) -> Option<Arc<dyn ValueDetector>>;
+    fn detector(&self) -> Option<Arc<dyn ValueDetector>>;
 }

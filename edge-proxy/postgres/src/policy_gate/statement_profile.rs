@@ -17,7 +17,7 @@ use crate::secrets;
 const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Builds the decision on `text`. `by_triggers` are the relations that triggers may write when it runs.
-pub(super) fn decision(
+pub(super) fn build_decision(
     text: &[u8],
     decided: DecisionOutcome,
     by_triggers: &[RelationUse],
@@ -39,8 +39,8 @@ pub(super) fn decision(
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
         kinds: facts.kinds.iter().copied().collect(),
-        reads: uses(&facts.reads, masks, sensitive),
-        writes: uses(&facts.writes, masks, sensitive),
+        reads: recorded_relations(&facts.reads, masks, sensitive),
+        writes: recorded_relations(&facts.writes, masks, sensitive),
         functions: facts.functions.iter().cloned().collect(),
         opaque: facts.opaque.iter().map(opaque_part).collect(),
         decision: DecisionKind::Deny,
@@ -54,29 +54,29 @@ pub(super) fn decision(
         profile.masked_columns = masked_columns(&profile.reads);
     }
     set_recorded_decision(&policy, &mut profile);
-    let touched = touched(&profile);
+    let touched = touched_columns(&profile);
     // E2: columns that analysis cannot identify may be sensitive.
     let redact_binds = touched.iter().any(|c| !c.tag.is_empty())
-        || facts.opaque.iter().any(hides_columns)
-        || moves_real_values(&policy, &facts);
+        || facts.opaque.iter().any(may_use_unlisted_columns)
+        || may_copy_sensitive(&policy, &facts);
     profile.text = recorded_text(text, &facts, redact_binds);
     if redact_binds {
-        unquote(&mut profile, &facts);
+        redact_profile(&mut profile, &facts);
     }
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
-    add_writes(&mut profile.writes, uses(by_triggers, masks, sensitive));
+    merge_writes(&mut profile.writes, recorded_relations(by_triggers, masks, sensitive));
     PostgresDecision {
-        guesses: masks.guesses_per_row(&facts).max(u32::from(asks_constraints)),
+        guesses_per_row: masks.guesses_per_row(&facts).max(u32::from(asks_constraints)),
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),
-        screen: None,
-        tries,
-        frees_keys,
+        screening: None,
+        values_tested: tries,
+        leaks_after_commit: frees_keys,
         parameters: writ_sql::ParameterValues::Unknown,
-        expected: None,
-        written_back: written_back.into(),
-        stops: None,
+        row_estimate: None,
+        mask_write_backs: written_back.into(),
+        stop_request: None,
         ascii: LazyAsciiSql::default(),
         common: StatementDecision {
             text: text.into(),
@@ -92,7 +92,7 @@ pub(super) fn decision(
 }
 
 /// Returns true if a deployment may send sensitive values that it has read to a column that has no tag yet.
-fn moves_real_values(decision: &Decision, facts: &StatementFacts) -> bool {
+fn may_copy_sensitive(decision: &Decision, facts: &StatementFacts) -> bool {
     use StatementKind as K;
     writ_policy::session::deployment::is_deployment_decision(decision)
         && facts
@@ -101,12 +101,15 @@ fn moves_real_values(decision: &Decision, facts: &StatementFacts) -> bool {
             .any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete | K::Merge))
 }
 
-fn unquote(profile: &mut StatementProfile, facts: &StatementFacts) {
-    profile.reason = unquoted(&profile.reason, facts);
-    profile.opaque.iter_mut().for_each(|part| part.detail = unquoted(&part.detail, facts));
+fn redact_profile(profile: &mut StatementProfile, facts: &StatementFacts) {
+    profile.reason = redact_quoted_values(&profile.reason, facts);
+    profile
+        .opaque
+        .iter_mut()
+        .for_each(|part| part.detail = redact_quoted_values(&part.detail, facts));
 }
 
-fn add_writes(writes: &mut Vec<record::RelationUse>, more: Vec<record::RelationUse>) {
+fn merge_writes(writes: &mut Vec<record::RelationUse>, more: Vec<record::RelationUse>) {
     for write in more {
         let is_same = |known: &&mut record::RelationUse| {
             known.schema == write.schema && known.relation == write.relation
@@ -125,7 +128,7 @@ fn add_writes(writes: &mut Vec<record::RelationUse>, more: Vec<record::RelationU
 
 /// Returns true if a statement that is opaque for this reason may use columns that its facts do not
 /// list.
-fn hides_columns(why: &OpaqueReason) -> bool {
+fn may_use_unlisted_columns(why: &OpaqueReason) -> bool {
     use OpaqueReason as R;
     match why {
         R::Syntax(_)
@@ -146,13 +149,13 @@ fn hides_columns(why: &OpaqueReason) -> bool {
 }
 
 /// Removes the values that a message quotes from the statement.
-pub(super) fn unquoted(words: &str, facts: &StatementFacts) -> String {
+pub(super) fn redact_quoted_values(words: &str, facts: &StatementFacts) -> String {
     let of_parser = words.split(" at or near ").next().unwrap_or_default();
-    mistaken(facts).fold(of_parser.to_owned(), |words, name| words.replace(name, "…"))
+    misquoted_values(facts).fold(of_parser.to_owned(), |words, name| words.replace(name, "…"))
 }
 
 /// Returns the unresolved identifiers that look like double-quoted values and not like names.
-fn mistaken(facts: &StatementFacts) -> impl Iterator<Item = &str> {
+fn misquoted_values(facts: &StatementFacts) -> impl Iterator<Item = &str> {
     let unknown = facts.opaque.iter().filter_map(|why| match why {
         OpaqueReason::UnknownColumn(name) | OpaqueReason::UnknownRelation(name) => Some(&**name),
         _ => None,
@@ -171,10 +174,10 @@ fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> Tex
         .kinds
         .iter()
         .any(|k| matches!(k, StatementKind::Role | StatementKind::Server | StatementKind::Unknown));
-    if sets_secret && secrets::names_one(text) {
+    if sets_secret && secrets::has_secret_keyword(text) {
         return TextValue::Redacted;
     }
-    let hides_values = hides_values || secrets::may_hold_one(text);
+    let hides_values = hides_values || secrets::may_contain_secret(text);
     if text.len() > RECORDED_TEXT_BYTES_MAX {
         return TextValue::Digest {
             sha256: Sha256::digest(text).into(),
@@ -193,12 +196,12 @@ fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> Tex
         .and_then(writ_sql::redact_literals)
         .map(|shown| {
             let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
-            mistaken(facts).fold(shown, hide)
+            misquoted_values(facts).fold(shown, hide)
         })
         .map_or(TextValue::Redacted, TextValue::Clear)
 }
 
-fn uses<'a>(
+fn recorded_relations<'a>(
     relations: impl IntoIterator<Item = &'a RelationUse>,
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
@@ -246,7 +249,7 @@ fn opaque_part(reason: &writ_model::OpaqueReason) -> OpaquePart {
     OpaquePart { reason: reason.as_str().to_owned(), detail: reason.detail().to_owned() }
 }
 
-fn touched(profile: &StatementProfile) -> Vec<TouchedColumn> {
+fn touched_columns(profile: &StatementProfile) -> Vec<TouchedColumn> {
     let side = |relations: &[record::RelationUse], written: bool| {
         relations
             .iter()

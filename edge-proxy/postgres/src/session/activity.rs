@@ -14,9 +14,10 @@ impl<G: Gate> Session<G> {
     /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
-        let (doing, decision) = doing(&self.protocol.replies, &self.lease, &self.enforcer);
+        let (doing, decision) =
+            current_activity(&self.protocol.replies, &self.lease, &self.enforcer);
         let shown = decision.and_then(recorded_text);
-        let text = shown.map_or_else(String::new, |text| cut(text, text_bytes_max));
+        let text = shown.map_or_else(String::new, |text| truncate_text(text, text_bytes_max));
         ActivitySnapshot {
             state: doing,
             statement_count: self.enforcer.recorder.statement_count(),
@@ -25,7 +26,7 @@ impl<G: Gate> Session<G> {
     }
 }
 
-fn doing<'s>(
+fn current_activity<'s>(
     replies: &'s ReplyTracker,
     lease: &'s ConnectionLease,
     enforcer: &'s PostgresEnforcer,
@@ -65,7 +66,7 @@ fn recorded_text(decision: &PostgresDecision) -> Option<&[u8]> {
 }
 
 /// Truncates `text` to `bytes_max` bytes, and appends an ellipsis if it was longer.
-fn cut(text: &[u8], bytes_max: usize) -> String {
+fn truncate_text(text: &[u8], bytes_max: usize) -> String {
     let Some(head) = text.get(..bytes_max).filter(|_| text.len() > bytes_max) else {
         return String::from_utf8_lossy(text).into_owned();
     };
@@ -81,13 +82,13 @@ fn cut(text: &[u8], bytes_max: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::cut;
+    use super::truncate_text;
 
     #[test]
-    fn a_text_is_cut_between_characters() {
-        assert_eq!(cut(b"SELECT 1", 8), "SELECT 1");
-        assert_eq!(cut(b"SELECT 12", 8), "SELECT 1…");
-        assert_eq!(cut("SELECT é".as_bytes(), 8), "SELECT …");
-        assert_eq!(cut(b"\xff\xff", 1), "\u{fffd}…");
+    fn text_is_truncated_at_a_character_boundary() {
+        assert_eq!(truncate_text(b"SELECT 1", 8), "SELECT 1");
+        assert_eq!(truncate_text(b"SELECT 12", 8), "SELECT 1…");
+        assert_eq!(truncate_text("SELECT é".as_bytes(), 8), "SELECT …");
+        assert_eq!(truncate_text(b"\xff\xff", 1), "\u{fffd}…");
     }
 }

@@ -16,11 +16,11 @@ use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::approval::pre_approval::judge_change;
+use crate::session::approval::pre_approval::evaluate_change;
 use crate::session::approval::{deployment, dry_run, template};
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::routing;
-use crate::session::masking::rollback_oracle::charge_offered;
+use crate::session::masking::rollback_oracle::charge_upfront_guesses;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
@@ -87,7 +87,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             budgets: gate.budgets(),
             journal: self.cx.journal,
             now: self.cx.now,
-            version: gate.stamp(),
+            version: gate.version(),
             role: &gate.names().role,
             search_path: &gate.names().search_path,
             protocol: self.protocol,
@@ -99,10 +99,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let Self { session, cx, .. } = self;
         let effect = match event {
             AdmissionEvent::Notice(notice) => {
-                return notice.put_in(session.protocol.charset, b'N', &mut cx.out.to_client);
+                return notice.write_encoded(session.protocol.charset, b'N', &mut cx.out.to_client);
             }
             AdmissionEvent::AbandonDryRun => {
-                return dry_run::abandon(&mut session.changes, &mut session.enforcer, cx);
+                return dry_run::abandon_dry_run(&mut session.changes, &mut session.enforcer, cx);
             }
             AdmissionEvent::Sync(seq) => Effect::Sync(seq),
             AdmissionEvent::RequestApproval(request) => Effect::RequestApproval(request),
@@ -117,7 +117,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     #[inline]
     fn check_leak_budget(&self, decision: &PostgresDecision) -> Option<DiagnosticMessage> {
         let Self { session, cx, .. } = self;
-        session.masking.guesses.guessed_enough(decision, &session.gate, cx)
+        session.masking.guesses.check_leak_budget(decision, &session.gate, cx)
     }
 
     fn submitted_change(
@@ -133,8 +133,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let argument =
             |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
         let change = match argument(REQUEST_START) {
-            Some(file) => judge_change(gate, &file, cx.now, login),
-            None => template::judge(gate, &argument(PROPOSAL_START)?, cx.now, enforcer),
+            Some(file) => evaluate_change(gate, &file, cx.now, login),
+            None => template::evaluate_template(gate, &argument(PROPOSAL_START)?, cx.now, enforcer),
         };
         Some(change.map(|change| {
             let policy = Decision {
@@ -142,13 +142,13 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 rules: change.rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
                 ..Decision::clone(&decision.policy)
             };
-            (change, gate.asking(decision, policy))
+            (change, gate.submission_decision(decision, policy))
         }))
     }
 
     fn can_hold(&mut self, decision: &PostgresDecision) -> HoldCheck {
         let Self { session, cx, .. } = self;
-        if session.protocol.replies.has_failed()
+        if session.protocol.replies.is_transaction_failed()
             && !decision.facts.session.contains(&SessionEffect::TransactionEnd)
         {
             // Do not request approval for a statement that the server would reject.
@@ -163,8 +163,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             Some(true) => HoldCheck::DropsNoData,
             // The statement's position in a change depends on whether the earlier statements have run.
             Some(false)
-                if !session.gate.approved_ahead().is_empty()
-                    && !session.protocol.replies.drained(cx) =>
+                if !session.gate.pre_approved_changes().is_empty()
+                    && !session.protocol.replies.poll_drained(cx) =>
             {
                 HoldCheck::Wait
             }
@@ -185,10 +185,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         if shown.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
             shown.statement.insert(0, ' ');
         }
-        shown.statement.insert_str(0, &session.changes.otherwise.shown());
+        shown.statement.insert_str(0, &session.changes.settings.approver_preamble());
         let purpose = match may_reuse {
-            true => session.purpose(decision, bind, &mut shown),
-            false => session.changes.wait_or_leave(
+            true => session.approval_purpose(decision, bind, &mut shown),
+            false => session.changes.purpose_without_change(
                 decision,
                 bind,
                 &mut shown,
@@ -197,7 +197,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 &session.login,
             ),
         };
-        let blocks_others = session.gate.deployment().is_some() && session.changes.locks;
+        let blocks_others = session.gate.deployment().is_some() && session.changes.may_hold_locks;
         HoldPlan {
             purpose,
             approver_view: shown,
@@ -217,7 +217,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         is_recheck: bool,
     ) -> Option<DryRunResult> {
         let Self { session, cx, bind, .. } = self;
-        dry_run::advance(session, decision, *bind, (digest, is_recheck), cx)
+        dry_run::advance_dry_run(session, decision, *bind, (digest, is_recheck), cx)
     }
 
     fn recheck(
@@ -226,7 +226,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         decision: &PostgresDecision,
     ) -> Option<Result<(), String>> {
         let Self { session, cx, protocol, .. } = self;
-        routing::sealed_on_its_login(session, held, decision, *protocol, cx)
+        routing::route_and_recheck(session, held, decision, *protocol, cx)
     }
 
     fn impact(&self, decision: &PostgresDecision) -> Option<Impact> {
@@ -237,7 +237,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     fn on_admitted(&mut self, decision: &PostgresDecision, kind: AdmissionKind) {
         let Self { session, cx, .. } = self;
         if kind != AdmissionKind::Covered {
-            charge_offered(&session.gate, decision, cx);
+            charge_upfront_guesses(&session.gate, decision, cx);
         }
         if kind == AdmissionKind::Approved {
             let portals = &session.protocol.prepared.portals;

@@ -19,7 +19,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::session::PostgresEnforcer;
 use crate::session::login_change::LoginState;
 use crate::session::protocol::ProtocolState;
-use crate::session::running::finish;
+use crate::session::running::finish_statement;
 use crate::wire::frame::BindParameters;
 
 /// The permit and the record that a bound statement keeps for its first Execute.
@@ -31,7 +31,7 @@ pub(crate) type RecordedBinds = VecDeque<(Box<[u8]>, AdmittedBind)>;
 impl<G: Gate> Session<G> {
     /// Admits a Bind. The result has a `RunningStatement` if planning may run user-defined code.
     #[inline]
-    pub(crate) fn admit_bound(
+    pub(crate) fn admit_bind(
         &mut self,
         decision: &Arc<PostgresDecision>,
         bind: BindParameters<'_>,
@@ -42,17 +42,17 @@ impl<G: Gate> Session<G> {
             && facts.may_run_user_code()
             && !matches!(decision.policy.verdict, Verdict::Deny(_));
         if !runs && !routing::is_admitted_at_bind(&self.login, decision, &self.gate) {
-            return match self.admit_prepared(decision, cx) {
+            return match self.admit_for_prepare(decision, cx) {
                 AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
                 AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
                 AdmissionOutcome::Wait => AdmissionOutcome::Wait,
             };
         }
-        self.admit_planned(decision, bind, cx)
+        self.admit_and_record_bind(decision, bind, cx)
     }
 
     #[cold]
-    fn admit_planned(
+    fn admit_and_record_bind(
         &mut self,
         decision: &Arc<PostgresDecision>,
         bind: BindParameters<'_>,
@@ -75,18 +75,18 @@ impl<G: Gate> Session<G> {
 
 impl ProtocolState {
     #[inline]
-    pub(crate) fn has_planned(&self) -> bool {
-        !self.planned.is_empty()
+    pub(crate) fn has_recorded_binds(&self) -> bool {
+        !self.recorded_binds.is_empty()
     }
 
     /// Admits the first Execute of a portal whose statement was recorded at Bind.
-    pub(crate) fn take_planned(
+    pub(crate) fn take_recorded_bind(
         &mut self,
         portal: &[u8],
         decision: &Arc<PostgresDecision>,
         cx: &StepContext<'_>,
     ) -> Option<AdmissionOutcome> {
-        let planned = &mut self.planned;
+        let planned = &mut self.recorded_binds;
         let is_it = |(name, (_, run)): &(Box<[u8]>, AdmittedBind)| {
             **name == *portal && Arc::ptr_eq(&run.decision, decision)
         };
@@ -99,28 +99,28 @@ impl ProtocolState {
     /// At the end of a series, writes the outcomes of statements that were recorded at Bind and
     /// never executed.
     #[inline]
-    pub(crate) fn finish_bound(
+    pub(crate) fn finish_unexecuted_binds(
         &mut self,
         gate: &impl Gate,
         login: &mut LoginState,
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        if self.has_planned() {
-            self.finish_planned(gate, login, enforcer, cx);
+        if self.has_recorded_binds() {
+            self.drain_recorded_binds(gate, login, enforcer, cx);
         }
     }
 
     #[cold]
-    fn finish_planned(
+    fn drain_recorded_binds(
         &mut self,
         gate: &impl Gate,
         login: &mut LoginState,
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        while let Some((_, (_, run))) = self.planned.pop_front() {
-            finish(gate, &run, true, &mut self.prepared, login, enforcer, cx);
+        while let Some((_, (_, run))) = self.recorded_binds.pop_front() {
+            finish_statement(gate, &run, true, &mut self.prepared, login, enforcer, cx);
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct SeriesProgress {
 impl SeriesProgress {
     #[inline]
     pub(crate) fn note_completed(&mut self, facts: &StatementFacts) {
-        self.has_written |= may_change(facts);
+        self.has_written |= may_change_data(facts);
         self.has_ended_transaction |= facts.session.contains(&SessionEffect::TransactionEnd);
     }
 }
@@ -41,7 +41,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
         .usage
         .meter
         .as_ref()
-        .map_or(&ImplicitTransaction::No, |meter| &meter.engine.wrap)
+        .map_or(&ImplicitTransaction::No, |meter| &meter.engine.implicit_tx)
     {
         ImplicitTransaction::No => {}
         ImplicitTransaction::Commit(_) => {
@@ -50,7 +50,7 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
                 .replies
                 .pending
                 .iter()
-                .filter_map(PendingReply::run)
+                .filter_map(PendingReply::running_statement)
                 .all(|run| run.sqlstate.is_none());
         }
         ImplicitTransaction::Begin(_)
@@ -62,10 +62,12 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
     let mut is_idle = replies.transaction == TransactionStatus::Idle || has_ended_transaction;
     replies.copy_in != CopyInState::Running
         && replies.pending.iter().any(|pending| {
-            let run = pending.run().filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
+            let run = pending
+                .running_statement()
+                .filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
             let facts = run.map(|run| &run.decision.facts);
             let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
-            has_written |= facts.is_some_and(|it| may_change(it));
+            has_written |= facts.is_some_and(|it| may_change_data(it));
             // An open transaction may have earlier changes.
             let is_rollback =
                 has(SessionEffect::Undo) && facts.is_some_and(|it| it.statements == 1);
@@ -81,12 +83,14 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
 #[must_use]
 pub fn has_queued_change<G: Gate>(session: &Session<G>) -> bool {
     let later = session.protocol.replies.pending.iter().skip_while(|it| !ends_series(it)).skip(1);
-    let mut facts = later.filter_map(PendingReply::run).map(|run| &run.decision.facts);
+    let mut facts =
+        later.filter_map(PendingReply::running_statement).map(|run| &run.decision.facts);
     may_commit(session)
-        && facts.any(|it| may_change(it) || it.session.contains(&SessionEffect::TransactionEnd))
+        && facts
+            .any(|it| may_change_data(it) || it.session.contains(&SessionEffect::TransactionEnd))
 }
 
-fn may_change(facts: &StatementFacts) -> bool {
+fn may_change_data(facts: &StatementFacts) -> bool {
     facts.may_write() || !facts.opaque.is_empty()
 }
 
@@ -105,11 +109,11 @@ pub fn on_upstream<G: Gate>(
         return (0, true);
     }
     let (mut at, mut completed) =
-        (session.protocol.frames.upstream_pass + session.protocol.frames.upstream_drop, 0);
-    while let FrameScan::Frame(header) = frame::scan(input.get(at..).unwrap_or_default())
-        && at + header.total <= input.len().min(ANSWER_BYTES_MAX)
+        (session.protocol.frames.upstream_forward + session.protocol.frames.upstream_discard, 0);
+    while let FrameScan::Frame(header) = frame::scan_header(input.get(at..).unwrap_or_default())
+        && at + header.total_len <= input.len().min(ANSWER_BYTES_MAX)
     {
-        at += header.total;
+        at += header.total_len;
         match header.tag {
             b'C' => completed = at,
             b'Z' => {
@@ -123,7 +127,7 @@ pub fn on_upstream<G: Gate>(
                 );
             }
             b'E' => {
-                note_failed(&mut session.protocol.replies);
+                note_series_failed(&mut session.protocol.replies);
                 return (0, true);
             }
             b'G' => {
@@ -137,7 +141,7 @@ pub fn on_upstream<G: Gate>(
 }
 
 /// Records that the first query or series in flight has failed.
-fn note_failed(replies: &mut ReplyTracker) {
+fn note_series_failed(replies: &mut ReplyTracker) {
     replies.series.has_written = false;
     for pending in &mut replies.pending {
         if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
@@ -153,7 +157,7 @@ fn note_failed(replies: &mut ReplyTracker) {
 
 /// Returns the error to end the session with in place of `message`, if a change may still commit. The statements'
 /// records get its code too.
-pub(super) fn unknown_outcome<G: Gate>(
+pub(super) fn unknown_outcome_error<G: Gate>(
     session: &mut Session<G>,
     message: &DiagnosticMessage,
 ) -> Option<DiagnosticMessage> {

@@ -17,9 +17,9 @@ mod protocol;
 mod running;
 
 use approval::pre_approval::ChangeTracker;
-pub use approval::settings::is_meaningful;
+pub use approval::settings::can_change_meaning;
 use freshness::{CatalogReloadState, FreshnessTracker};
-pub use masking::running_access::{lost_access, write_grace};
+pub use masking::running_access::{lost_access_reason, write_grace_period};
 use pooling::lease::ConnectionLease;
 pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};
 pub use protocol::client::client_message_bytes_max;
@@ -82,7 +82,7 @@ pub struct Session<G> {
     /// Boxed, because it is rarely used.
     pub(crate) changes: Box<ChangeTracker>,
     pub(crate) login: LoginState,
-    pub(crate) ended: Option<EndReason>,
+    pub(crate) end_reason: Option<EndReason>,
 }
 
 /// Takes the client's messages through the pipeline.
@@ -113,9 +113,9 @@ impl<G: Gate> Session<G> {
             masking: MaskingState::default(),
             changes: Box::default(),
             login: LoginState::default(),
-            ended: None,
+            end_reason: None,
         };
-        session.protocol.note_charset(client_encoding);
+        session.protocol.set_client_encoding(client_encoding);
         session
     }
 
@@ -157,7 +157,7 @@ impl<G: Gate> Session<G> {
         // COPY FROM STDIN would wait for data forever. `drained` sends Flush, without which replies
         // would not arrive.
         if self.protocol.replies.copy_in == CopyInState::Running
-            || self.protocol.replies.drained(cx)
+            || self.protocol.replies.poll_drained(cx)
         {
             self.on_client_closed(cx);
         }
@@ -183,14 +183,14 @@ impl<G: Gate> Session<G> {
     /// Returns true if the approved statement `number` is running, is about to run, or may continue
     /// in a portal.
     #[must_use]
-    pub fn runs_approved(&self, number: u64) -> bool {
+    pub fn is_running_approved(&self, number: u64) -> bool {
         self.enforcer.admission.awaiting_durable().is_some_and(|(_, run)| run.number == number)
             || self
                 .protocol
                 .replies
                 .pending
                 .iter()
-                .any(|pending| pending.run_number() == Some(number))
+                .any(|pending| pending.statement_number() == Some(number))
             || self.protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
     }
 
@@ -200,34 +200,34 @@ impl<G: Gate> Session<G> {
     /// Returns `None` as soon as the record is durable. The statement may then still wait for a
     /// server reply, which a caller that waited only for the journal would never read.
     #[must_use]
-    pub fn awaits_durable(&self) -> Option<u64> {
+    pub fn awaited_record_seq(&self) -> Option<u64> {
         match self.enforcer.admission.awaiting_durable() {
             Some((seq, _)) => Some(seq).filter(|seq| !self.enforcer.recorder.is_durable(*seq)),
             None => self
                 .enforcer
                 .admission
                 .held()
-                .and_then(|_| dry_run::unrecorded_intent(&self.changes, &self.enforcer)),
+                .and_then(|_| dry_run::awaited_intent_seq(&self.changes, &self.enforcer)),
         }
     }
 
     /// Sets the size limit in bytes for a message that has not fully arrived. The caller lowers it
     /// when memory is short. It is never less than [`CONTROL_BYTES_MAX`].
-    pub fn set_message_room(&mut self, bytes: usize) {
-        self.protocol.frames.set_message_room(bytes);
+    pub fn set_message_limit(&mut self, bytes: usize) {
+        self.protocol.frames.set_message_limit(bytes);
     }
 
     /// Returns the reason that the session ended, if it has.
     #[must_use]
-    pub fn ended(&self) -> Option<EndReason> {
-        self.ended
+    pub fn end_reason(&self) -> Option<EndReason> {
+        self.end_reason
     }
 
     /// Returns true if nothing is running and no transaction is open, so that the session can be
     /// closed safely.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.protocol.replies.is_quiet() && !self.enforcer.admission.is_pending()
+        self.protocol.replies.is_idle() && !self.enforcer.admission.is_pending()
     }
 
     /// Reports that the journal is durable up to `seq`. Call [`Session::on_client`] afterwards to
@@ -237,16 +237,16 @@ impl<G: Gate> Session<G> {
     }
 
     /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client`] afterwards.
-    pub fn on_database_fresh(&mut self) {
-        self.freshness.stale.awaiting_database = false;
-        self.freshness.reading = CatalogReloadState::Done;
+    pub fn on_reload_done(&mut self) {
+        self.freshness.stale.awaiting_reload = false;
+        self.freshness.reload = CatalogReloadState::Done;
     }
 
     /// Delivers an update on the approval request of statement `number`. Call
     /// [`Session::on_client`] afterwards.
     pub fn on_approval(&mut self, number: u64, news: ApprovalUpdate, cx: &mut StepContext<'_>) {
         if let Some(notice) = self.enforcer.admission.on_approval(number, news) {
-            notice.put_in(self.protocol.charset, b'N', &mut cx.out.to_client);
+            notice.write_encoded(self.protocol.charset, b'N', &mut cx.out.to_client);
         }
     }
 
@@ -258,7 +258,7 @@ impl<G: Gate> Session<G> {
             return false;
         }
         let Some(event) = self.enforcer.admission.on_cancel() else {
-            return self.protocol.replies.runs_for_client();
+            return self.protocol.replies.runs_client_statement();
         };
         self.engine(ProtocolKind::Simple, None, cx).emit(event);
         self.freshness.is_locking()
@@ -266,13 +266,13 @@ impl<G: Gate> Session<G> {
 
     /// The server's connection ended.
     pub fn on_upstream_closed(&mut self, cx: &mut StepContext<'_>) {
-        if self.ended.is_none() {
+        if self.end_reason.is_none() {
             let message = DiagnosticMessage::fatal(
                 sqlstate::UPSTREAM_UNREACHABLE,
                 "the database closed the connection",
                 "connect again; if the problem persists, contact the database's owner",
             );
-            message.put_in(self.protocol.charset, b'E', &mut cx.out.to_client);
+            message.write_encoded(self.protocol.charset, b'E', &mut cx.out.to_client);
         }
         self.end(EndReason::UpstreamGone, cx);
     }
@@ -280,59 +280,63 @@ impl<G: Gate> Session<G> {
     /// The client's connection ended without a Terminate message.
     pub fn on_client_closed(&mut self, cx: &mut StepContext<'_>) {
         // The client is gone, so this error is never sent.
-        self.lease.call_off(sqlstate::CONNECTION_FAILURE);
+        self.lease.abort_wait(sqlstate::CONNECTION_FAILURE);
         self.end(EndReason::ClientGone, cx);
     }
 
     /// Ends the session with an error that says why.
-    pub fn end_with(
+    pub fn end_with_error(
         &mut self,
         code: SqlState,
         message: &str,
         reason: EndReason,
         cx: &mut StepContext<'_>,
     ) {
-        self.end_saying(&DiagnosticMessage::fatal(code, message, "connect again"), reason, cx);
+        self.end_with_diagnostic(
+            &DiagnosticMessage::fatal(code, message, "connect again"),
+            reason,
+            cx,
+        );
     }
 
     /// Ends the session with this error.
-    pub fn end_saying(
+    pub fn end_with_diagnostic(
         &mut self,
         message: &DiagnosticMessage,
         reason: EndReason,
         cx: &mut StepContext<'_>,
     ) {
-        if self.ended.is_none() {
-            let unknown = closing::unknown_outcome(self, message);
-            unknown.as_ref().unwrap_or(message).put_in(
+        if self.end_reason.is_none() {
+            let unknown = closing::unknown_outcome_error(self, message);
+            unknown.as_ref().unwrap_or(message).write_encoded(
                 self.protocol.charset,
                 b'E',
                 &mut cx.out.to_client,
             );
-            self.lease.call_off(message.code);
+            self.lease.abort_wait(message.code);
         }
         self.end(reason, cx);
     }
 
     pub(crate) fn end(&mut self, reason: EndReason, cx: &mut StepContext<'_>) {
-        if self.ended.is_some() {
+        if self.end_reason.is_some() {
             return;
         }
-        self.ended = Some(reason);
-        self.lease.end_waiting_with_admission(&self.enforcer);
+        self.end_reason = Some(reason);
+        self.lease.clear_wait_if_admitting(&self.enforcer);
         self.abandon_admission("the session ended", cx);
-        self.masking.guesses.leave_guesses(&self.gate, &self.protocol.replies, cx);
+        self.masking.guesses.charge_at_session_end(&self.gate, &self.protocol.replies, cx);
         self.finish_abandoned(cx);
         cx.out.effects.push(Effect::End(reason));
     }
 
-    pub(crate) fn protocol_violation(&mut self, what: &str, cx: &mut StepContext<'_>) {
+    pub(crate) fn end_on_violation(&mut self, what: &str, cx: &mut StepContext<'_>) {
         let message = DiagnosticMessage::fatal(
             sqlstate::PROTOCOL_VIOLATION,
             format!("protocol violation: {what}"),
             "this is a fault of the client's driver; connect again",
         );
-        message.put_in(self.protocol.charset, b'E', &mut cx.out.to_client);
+        message.write_encoded(self.protocol.charset, b'E', &mut cx.out.to_client);
         self.end(EndReason::Protocol, cx);
     }
 }
@@ -340,7 +344,7 @@ impl<G: Gate> Session<G> {
 impl ReplyTracker {
     /// Returns true if the server is running a client statement. Otherwise a cancel would hit
     /// nothing, or one of the edge's probes.
-    fn runs_for_client(&self) -> bool {
+    fn runs_client_statement(&self) -> bool {
         let front = self.pending.front();
         front
             .is_some_and(|front| !matches!(front, PendingReply::Own { .. } | PendingReply::OwnSync))

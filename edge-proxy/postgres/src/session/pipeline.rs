@@ -19,7 +19,7 @@ use crate::session::RequestHandler;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
-use crate::session::protocol::client_encoding::unsure_name;
+use crate::session::protocol::client_encoding::refuse_ambiguous_name;
 use crate::wire::frame;
 
 /// The result of checking that a statement's limits can be enforced.
@@ -44,26 +44,26 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     type Permit;
 
     /// Returns the statement or portal name that the message defines, if any.
-    fn new_name(&self) -> &[u8] {
+    fn defined_name(&self) -> &[u8] {
         b""
     }
 
     /// Returns true if no pending reply can affect this message. A simple query waits for all
     /// replies. An extended-query message waits only for those that affect its name.
-    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
 
     /// Returns true if the name resolution state and the configuration are current.
-    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
 
     /// Decides the message. Returns `Err` with a refusal, or `None` if the decision is pending.
-    fn ruled(
+    fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<Self::Ruled, Arc<PostgresDecision>>>;
 
     /// Checks that the message's limits can be enforced.
-    fn bounds(
+    fn check_limits(
         &self,
         session: &mut Session<G>,
         ruled: &mut Self::Ruled,
@@ -71,7 +71,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     ) -> LimitCheck;
 
     /// Obtains approval if it is required, and writes the intent (C4, E6).
-    fn admitted(
+    fn admit(
         &self,
         session: &mut Session<G>,
         ruled: &Self::Ruled,
@@ -92,7 +92,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
 
 impl<G: Gate> RequestHandler<'_, G> {
     /// Handles a complete Query, Parse, Bind, Execute or FunctionCall message.
-    pub(crate) fn client_request(
+    pub(crate) fn on_statement_message(
         &mut self,
         tag: u8,
         whole: &[u8],
@@ -101,45 +101,47 @@ impl<G: Gate> RequestHandler<'_, G> {
         let body = frame::body(whole);
         let taken = match tag {
             b'Q' => {
-                frame::query_text(body).map(|text| self.take_through(QueryMessage(text), whole, cx))
+                frame::query_text(body).map(|text| self.run_pipeline(QueryMessage(text), whole, cx))
             }
-            b'P' => frame::parse(body).map(|parse| self.take_through(parse, whole, cx)),
-            b'B' => frame::bind(body).map(|bind| self.take_through(bind, whole, cx)),
-            b'E' => ExecuteMessage::read(body).map(|execute| self.take_through(execute, whole, cx)),
-            _ => frame::function_call(body).map(|call| self.take_through(call, whole, cx)),
+            b'P' => frame::read_parse(body).map(|parse| self.run_pipeline(parse, whole, cx)),
+            b'B' => frame::read_bind(body).map(|bind| self.run_pipeline(bind, whole, cx)),
+            b'E' => {
+                ExecuteMessage::parse(body).map(|execute| self.run_pipeline(execute, whole, cx))
+            }
+            _ => frame::read_function_call(body).map(|call| self.run_pipeline(call, whole, cx)),
         };
-        taken.unwrap_or_else(|| self.malformed(tag, cx))
+        taken.unwrap_or_else(|| self.reject_malformed(tag, cx))
     }
 
     /// Runs a request through the pipeline.
-    fn take_through<R: StatementMessage<G>>(
+    fn run_pipeline<R: StatementMessage<G>>(
         &mut self,
         request: R,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
-        if !request.new_name().is_ascii() {
-            let refused = unsure_name(&mut self.session.gate);
+        if !request.defined_name().is_ascii() {
+            let refused = refuse_ambiguous_name(&mut self.session.gate);
             return self.refuse_series(&refused, ProtocolKind::Parse, cx);
         }
         // No pending reply can affect the message,
-        if !request.is_settled(self.session, cx) {
+        if !request.is_unblocked(self.session, cx) {
             return MessageOutcome::Wait;
         }
         // and names, definitions and the encoding are those that the server has now.
-        if !(request.is_fresh(self.session, cx)
-            && self.session.freshness.is_defined(&self.session.gate, cx))
+        if !(request.ensure_fresh(self.session, cx)
+            && self.session.freshness.ensure_catalog_current(&self.session.gate, cx))
         {
             return MessageOutcome::Wait;
         }
         // The gate decides on exactly these bytes,
-        let mut ruled = match request.ruled(self.session, cx) {
+        let mut ruled = match request.decide(self.session, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
             Some(Ok(ruled)) => ruled,
         };
         // and the statement's limits can be enforced.
-        match request.bounds(self.session, &mut ruled, cx) {
+        match request.check_limits(self.session, &mut ruled, cx) {
             LimitCheck::Kept => {}
             LimitCheck::Wait => return MessageOutcome::Wait,
             LimitCheck::Refused(refused) => {
@@ -147,11 +149,11 @@ impl<G: Gate> RequestHandler<'_, G> {
             }
         }
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
-        match request.admitted(self.session, &ruled, cx) {
+        match request.admit(self.session, &ruled, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
             AdmissionOutcome::Refuse(run) => send_refused(
                 &mut self.session.protocol,
-                tag_of(whole),
+                frame_tag(whole),
                 run,
                 &mut self.session.freshness,
                 &mut self.session.lease,
@@ -175,7 +177,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         match self.session.admit(refused, R::PROTOCOL, None, cx) {
             AdmissionOutcome::Refuse(run) => send_refused(
                 &mut self.session.protocol,
-                tag_of(whole),
+                frame_tag(whole),
                 run,
                 &mut self.session.freshness,
                 &mut self.session.lease,
@@ -187,10 +189,10 @@ impl<G: Gate> RequestHandler<'_, G> {
     }
 
     #[cold]
-    pub(crate) fn malformed(&mut self, tag: u8, cx: &mut StepContext<'_>) -> MessageOutcome {
+    pub(crate) fn reject_malformed(&mut self, tag: u8, cx: &mut StepContext<'_>) -> MessageOutcome {
         let is_series = !matches!(tag, b'Q' | b'F');
         // What was sent before a Query is answered first.
-        if is_series || self.session.protocol.replies.drained(cx) {
+        if is_series || self.session.protocol.replies.poll_drained(cx) {
             let name = match tag {
                 b'Q' => "Query",
                 b'P' => "Parse",
@@ -200,7 +202,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 b'C' => "Close",
                 _ => "FunctionCall",
             };
-            self.session.protocol_violation(&format!("a malformed {name} message"), cx);
+            self.session.end_on_violation(&format!("a malformed {name} message"), cx);
         }
         MessageOutcome::Wait
     }
@@ -224,6 +226,6 @@ pub(crate) fn send_refused(
     }
 }
 
-fn tag_of(whole: &[u8]) -> u8 {
+fn frame_tag(whole: &[u8]) -> u8 {
     whole.first().copied().unwrap_or_default()
 }

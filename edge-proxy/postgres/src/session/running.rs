@@ -17,15 +17,17 @@ impl<G: Gate> Session<G> {
     /// Records every statement still in flight as cancelled when the session ends.
     pub(crate) fn finish_abandoned(&mut self, cx: &mut StepContext<'_>) {
         // The error that ended the session is also the running statement's error.
-        let put_out =
-            matches!(self.ended, Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained));
-        self.protocol.finish_bound(&self.gate, &mut self.login, &mut self.enforcer, cx);
+        let put_out = matches!(
+            self.end_reason,
+            Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained)
+        );
+        self.protocol.finish_unexecuted_binds(&self.gate, &mut self.login, &mut self.enforcer, cx);
         while let Some(pending) = self.protocol.replies.pending.pop_front() {
-            if let Some(mut run) = pending.into_run() {
+            if let Some(mut run) = pending.into_running() {
                 if put_out {
                     run.note_error(sqlstate::ADMIN_SHUTDOWN.0.as_bytes());
                 }
-                finish(
+                finish_statement(
                     &self.gate,
                     &run,
                     true,
@@ -40,7 +42,7 @@ impl<G: Gate> Session<G> {
 }
 
 /// Writes the outcome of `run`.
-pub(crate) fn finish(
+pub(crate) fn finish_statement(
     gate: &impl Gate,
     run: &RunningStatement,
     cancelled: bool,
@@ -52,6 +54,6 @@ pub(crate) fn finish(
     enforcer.finish(run, cancelled, gate.budgets(), cx.journal, cx.now);
     if !cancelled && run.error_code().is_none() {
         prepared.note_deallocated(&run.decision.facts, login);
-        cx.out.effects.extend(run.decision.stops.map(Effect::Stop));
+        cx.out.effects.extend(run.decision.stop_request.map(Effect::Stop));
     }
 }

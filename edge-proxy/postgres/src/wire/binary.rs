@@ -19,40 +19,40 @@ const DIMENSIONS_MAX: usize = 6;
 
 /// Returns the value in PostgreSQL's text format, or `None` if the type is unknown or the bytes are
 /// not a valid value of it.
-pub(crate) fn text(oid: u32, bytes: &[u8]) -> Option<String> {
+pub(crate) fn to_text(oid: u32, bytes: &[u8]) -> Option<String> {
     let mut out = String::new();
-    put(oid, bytes, &mut out)?;
+    write_value(oid, bytes, &mut out)?;
     Some(out)
 }
 
-fn put(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
+fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
     let mut rest = bytes;
     let written = match oid {
         16 => write!(out, "{}", if bytes == [0] { "f" } else { "t" }),
-        20 => write!(out, "{}", i64::from_be_bytes(whole(bytes)?)),
-        21 => write!(out, "{}", i16::from_be_bytes(whole(bytes)?)),
-        23 => write!(out, "{}", i32::from_be_bytes(whole(bytes)?)),
-        26 => write!(out, "{}", u32::from_be_bytes(whole(bytes)?)),
-        700 => write!(out, "{}", f32::from_be_bytes(whole(bytes)?)),
-        701 => write!(out, "{}", f64::from_be_bytes(whole(bytes)?)),
-        1082 => return date(i32::from_be_bytes(whole(bytes)?), out),
-        1083 => write!(out, "{}", time_of_day(i64::from_be_bytes(whole(bytes)?))?),
-        1114 => return timestamp(i64::from_be_bytes(whole(bytes)?), "", out),
-        1184 => return timestamp(i64::from_be_bytes(whole(bytes)?), "+00", out),
+        20 => write!(out, "{}", i64::from_be_bytes(exact_bytes(bytes)?)),
+        21 => write!(out, "{}", i16::from_be_bytes(exact_bytes(bytes)?)),
+        23 => write!(out, "{}", i32::from_be_bytes(exact_bytes(bytes)?)),
+        26 => write!(out, "{}", u32::from_be_bytes(exact_bytes(bytes)?)),
+        700 => write!(out, "{}", f32::from_be_bytes(exact_bytes(bytes)?)),
+        701 => write!(out, "{}", f64::from_be_bytes(exact_bytes(bytes)?)),
+        1082 => return write_date(i32::from_be_bytes(exact_bytes(bytes)?), out),
+        1083 => write!(out, "{}", time_of_day(i64::from_be_bytes(exact_bytes(bytes)?))?),
+        1114 => return write_timestamp(i64::from_be_bytes(exact_bytes(bytes)?), "", out),
+        1184 => return write_timestamp(i64::from_be_bytes(exact_bytes(bytes)?), "+00", out),
         1186 => {
             let micros = i64::from_be_bytes(take_array(&mut rest)?);
             let days = i32::from_be_bytes(take_array(&mut rest)?);
-            let months = i32::from_be_bytes(whole(rest)?);
+            let months = i32::from_be_bytes(exact_bytes(rest)?);
             // ISO 8601 format, which PostgreSQL also accepts.
             let (sign, micros) = (if micros < 0 { "-" } else { "" }, micros.unsigned_abs());
             let (seconds, part) = (micros / 1_000_000, micros % 1_000_000);
             write!(out, "P{months}M{days}DT{sign}{seconds}.{part:06}S")
         }
-        1700 => return numeric(bytes, out),
-        2950 => return uuid(whole(bytes)?, out),
-        3802 => return string(bytes.strip_prefix(&[1])?, out),
-        650 | 869 => return address(bytes, out),
-        18 | 19 | 25 | 114 | 142 | 1042 | 1043 => return string(bytes, out),
+        1700 => return write_numeric(bytes, out),
+        2950 => return write_uuid(exact_bytes(bytes)?, out),
+        3802 => return write_string(bytes.strip_prefix(&[1])?, out),
+        650 | 869 => return write_inet(bytes, out),
+        18 | 19 | 25 | 114 | 142 | 1042 | 1043 => return write_string(bytes, out),
         199
         | 1000
         | 1003
@@ -71,7 +71,7 @@ fn put(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
         | 1187
         | 1231
         | 2951
-        | 3807 => return array(bytes, out),
+        | 3807 => return write_array(bytes, out),
         // Enums, citext and domains over text types are sent as text.
         FIRST_USER_OID.. => {
             let text = std::str::from_utf8(bytes).ok()?;
@@ -82,16 +82,16 @@ fn put(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
     written.ok()
 }
 
-fn whole<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
+fn exact_bytes<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }
 
-fn string(bytes: &[u8], out: &mut String) -> Option<()> {
+fn write_string(bytes: &[u8], out: &mut String) -> Option<()> {
     out.push_str(std::str::from_utf8(bytes).ok()?);
     Some(())
 }
 
-fn date(days: i32, out: &mut String) -> Option<()> {
+fn write_date(days: i32, out: &mut String) -> Option<()> {
     match days {
         i32::MAX => out.push_str("infinity"),
         i32::MIN => out.push_str("-infinity"),
@@ -108,7 +108,7 @@ fn time_of_day(micros: i64) -> Option<Time> {
     (0 <= micros && day < Duration::DAY).then(|| Time::MIDNIGHT + day)
 }
 
-fn timestamp(micros: i64, zone: &str, out: &mut String) -> Option<()> {
+fn write_timestamp(micros: i64, zone: &str, out: &mut String) -> Option<()> {
     match micros {
         i64::MAX => out.push_str("infinity"),
         i64::MIN => out.push_str("-infinity"),
@@ -127,9 +127,9 @@ fn timestamp(micros: i64, zone: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Renders a `numeric`. Its digits are in base 10,000, and the first is multiplied by 10,000 to the
+/// Renders a `write_numeric`. Its digits are in base 10,000, and the first is multiplied by 10,000 to the
 /// power of `weight`.
-fn numeric(bytes: &[u8], out: &mut String) -> Option<()> {
+fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     const NEGATIVE: u16 = 0x4000;
     let mut rest = bytes;
     let count = u16::from_be_bytes(take_array(&mut rest)?);
@@ -139,9 +139,9 @@ fn numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     match sign {
         0 => {}
         NEGATIVE => out.push('-'),
-        0xC000 => return string(b"NaN", out),
-        0xD000 => return string(b"Infinity", out),
-        0xF000 => return string(b"-Infinity", out),
+        0xC000 => return write_string(b"NaN", out),
+        0xD000 => return write_string(b"Infinity", out),
+        0xF000 => return write_string(b"-Infinity", out),
         _ => return None,
     }
     if rest.len() != usize::from(count) * 2 {
@@ -167,7 +167,7 @@ fn numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     Some(())
 }
 
-fn uuid(bytes: [u8; 16], out: &mut String) -> Option<()> {
+fn write_uuid(bytes: [u8; 16], out: &mut String) -> Option<()> {
     for (index, byte) in bytes.iter().enumerate() {
         if matches!(index, 4 | 6 | 8 | 10) {
             out.push('-');
@@ -177,11 +177,11 @@ fn uuid(bytes: [u8; 16], out: &mut String) -> Option<()> {
     Some(())
 }
 
-fn address(bytes: &[u8], out: &mut String) -> Option<()> {
+fn write_inet(bytes: &[u8], out: &mut String) -> Option<()> {
     let [_family, bits, is_network, _length, address @ ..] = bytes else { return None };
     let all = match address.len() {
-        4 => write!(out, "{}", Ipv4Addr::from(whole::<4>(address)?)).map(|()| 32),
-        16 => write!(out, "{}", Ipv6Addr::from(whole::<16>(address)?)).map(|()| 128),
+        4 => write!(out, "{}", Ipv4Addr::from(exact_bytes::<4>(address)?)).map(|()| 32),
+        16 => write!(out, "{}", Ipv6Addr::from(exact_bytes::<16>(address)?)).map(|()| 128),
         _ => return None,
     };
     if *is_network == 1 || *bits != all.ok()? {
@@ -190,7 +190,7 @@ fn address(bytes: &[u8], out: &mut String) -> Option<()> {
     Some(())
 }
 
-fn array(bytes: &[u8], out: &mut String) -> Option<()> {
+fn write_array(bytes: &[u8], out: &mut String) -> Option<()> {
     let mut rest = bytes;
     let dimensions = usize::try_from(i32::from_be_bytes(take_array(&mut rest)?)).ok()?;
     let _has_nulls: [u8; 4] = take_array(&mut rest)?;
@@ -206,12 +206,12 @@ fn array(bytes: &[u8], out: &mut String) -> Option<()> {
     if lengths.is_empty() {
         out.push_str("{}");
     } else {
-        elements(oid, &lengths, &mut rest, out)?;
+        write_dimension(oid, &lengths, &mut rest, out)?;
     }
     rest.is_empty().then_some(())
 }
 
-fn elements(oid: u32, lengths: &[usize], rest: &mut &[u8], out: &mut String) -> Option<()> {
+fn write_dimension(oid: u32, lengths: &[usize], rest: &mut &[u8], out: &mut String) -> Option<()> {
     let (count, inner) = lengths.split_first()?;
     out.push('{');
     for index in 0..*count {
@@ -219,16 +219,16 @@ fn elements(oid: u32, lengths: &[usize], rest: &mut &[u8], out: &mut String) -> 
             out.push(',');
         }
         if inner.is_empty() {
-            element(oid, rest, out)?;
+            write_element(oid, rest, out)?;
         } else {
-            elements(oid, inner, rest, out)?;
+            write_dimension(oid, inner, rest, out)?;
         }
     }
     out.push('}');
     Some(())
 }
 
-fn element(oid: u32, rest: &mut &[u8], out: &mut String) -> Option<()> {
+fn write_element(oid: u32, rest: &mut &[u8], out: &mut String) -> Option<()> {
     let length = i32::from_be_bytes(take_array(rest)?);
     if length == -1 {
         out.push_str("NULL");
@@ -236,7 +236,7 @@ fn element(oid: u32, rest: &mut &[u8], out: &mut String) -> Option<()> {
     }
     let (value, behind) = rest.split_at_checked(usize::try_from(length).ok()?)?;
     *rest = behind;
-    let value = text(oid, value)?;
+    let value = to_text(oid, value)?;
     let is_plain = |c: char| !matches!(c, '{' | '}' | ',' | '"' | '\\') && !c.is_whitespace();
     if !value.is_empty() && value.chars().all(is_plain) && !value.eq_ignore_ascii_case("null") {
         out.push_str(&value);
@@ -250,16 +250,16 @@ fn element(oid: u32, rest: &mut &[u8], out: &mut String) -> Option<()> {
 mod tests {
     use super::*;
 
-    fn of(oid: u32, hex: &str) -> Option<String> {
+    fn hex_to_text(oid: u32, hex: &str) -> Option<String> {
         let byte = |at| u8::from_str_radix(hex.get(at..at + 2).expect("pairs"), 16).expect("hex");
         let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-        text(oid, &bytes)
+        to_text(oid, &bytes)
     }
 
     /// The bytes are the output of PostgreSQL 17's `int8send`, `numeric_send` and so on for the
     /// expected value.
     #[test]
-    fn values_are_as_the_server_writes_them() {
+    fn binary_values_render_in_postgres_text_format() {
         for (oid, hex, expected) in [
             (16, "01", "t"),
             (20, "00000000000004d2", "1234"),
@@ -300,12 +300,12 @@ mod tests {
             (1009, "000000010000000000000019000000010000000100000003612c62", "{\"a,b\"}"),
             (50_000, "676f6c64", "gold"),
         ] {
-            assert_eq!(of(oid, hex).as_deref(), Some(expected), "{oid} {hex}");
+            assert_eq!(hex_to_text(oid, hex).as_deref(), Some(expected), "{oid} {hex}");
         }
     }
 
     #[test]
-    fn what_is_no_value_of_its_type_is_not_read() {
+    fn invalid_bytes_and_unsupported_types_are_not_rendered() {
         for (oid, hex) in [
             (20, "0001"),
             (1700, "0002000000000002000c"),
@@ -316,7 +316,7 @@ mod tests {
             (17, "00ff"),
             (50_000, "0001"),
         ] {
-            assert_eq!(of(oid, hex), None, "{oid} {hex}");
+            assert_eq!(hex_to_text(oid, hex), None, "{oid} {hex}");
         }
     }
 }

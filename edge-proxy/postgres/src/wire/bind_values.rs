@@ -20,7 +20,7 @@ impl BindValues for BindParameters<'_> {
     fn for_each(&self, mut visit: impl FnMut(BindValueRef<'_>)) {
         let mut index = 0;
         frame::walk_values(self.tail, |binary, value| {
-            let readable = |bytes| binary::text(self.type_at(index), bytes);
+            let readable = |bytes| binary::to_text(self.type_at(index), bytes);
             let readable = value.filter(|_| binary).and_then(readable);
             index += 1;
             let value = match value {

@@ -12,7 +12,7 @@ pub struct FrameHeader {
     /// The message type.
     pub tag: u8,
     /// The whole frame's length, header included.
-    pub total: usize,
+    pub total_len: usize,
 }
 
 /// The result of scanning the start of a buffer.
@@ -29,7 +29,7 @@ pub enum FrameScan {
 /// Reads the header at the start of `input`.
 #[must_use]
 #[inline]
-pub fn scan(input: &[u8]) -> FrameScan {
+pub fn scan_header(input: &[u8]) -> FrameScan {
     let Some((head, _)) = input.split_first_chunk::<HEADER_BYTES>() else {
         return FrameScan::Incomplete;
     };
@@ -37,7 +37,7 @@ pub fn scan(input: &[u8]) -> FrameScan {
     let length = i32::from_be_bytes([a, b, c, d]);
     match usize::try_from(length) {
         Ok(length) if (4..FRAME_BYTES_MAX).contains(&length) => {
-            FrameScan::Frame(FrameHeader { tag, total: length + 1 })
+            FrameScan::Frame(FrameHeader { tag, total_len: length + 1 })
         }
         _ => FrameScan::Malformed(length),
     }
@@ -56,7 +56,7 @@ pub fn take_cstr<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Like [`take_cstr`], but uses a vectorized search, which is faster for long strings such as SQL.
-fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_long_cstr<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     take_before(memchr::memchr(0, rest)?, rest)
 }
 
@@ -85,14 +85,14 @@ pub struct DescribedColumn {
     /// The column's number in that relation.
     pub column: i16,
     /// The OID of the column's type.
-    pub kind: u32,
+    pub type_oid: u32,
     /// True if values are sent in binary format.
     pub is_binary: bool,
 }
 
 /// Parses the body of a RowDescription. Returns `None` if it is malformed.
 #[must_use]
-pub fn row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
+pub fn read_row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
     let mut rest = body;
     let count = u16::from_be_bytes(take_array(&mut rest)?);
     let mut columns = Vec::with_capacity(usize::from(count));
@@ -104,7 +104,7 @@ pub fn row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
         // Size and modifier.
         take_array::<6>(&mut rest)?;
         let is_binary = u16::from_be_bytes(take_array(&mut rest)?) == BINARY;
-        columns.push(DescribedColumn { table, column, kind, is_binary });
+        columns.push(DescribedColumn { table, column, type_oid: kind, is_binary });
     }
     Some(columns)
 }
@@ -114,7 +114,7 @@ pub fn row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
 #[must_use]
 pub fn query_text(body: &[u8]) -> Option<&[u8]> {
     let mut rest = body;
-    let text = take_text(&mut rest)?;
+    let text = take_long_cstr(&mut rest)?;
     rest.is_empty().then_some(text)
 }
 
@@ -131,10 +131,10 @@ pub struct ParseMessage<'a> {
 
 /// Reads a Parse message's body.
 #[must_use]
-pub fn parse(body: &[u8]) -> Option<ParseMessage<'_>> {
+pub fn read_parse(body: &[u8]) -> Option<ParseMessage<'_>> {
     let mut rest = body;
     let name = take_name(&mut rest)?;
-    let text = take_text(&mut rest)?;
+    let text = take_long_cstr(&mut rest)?;
     let types = rest;
     let count = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
     (rest.len() == count * 4).then_some(ParseMessage { name, text, types })
@@ -163,7 +163,7 @@ pub struct BindMessage<'a> {
 
 /// Parses a Bind message's body. Values are checked for length but not decoded.
 #[must_use]
-pub fn bind(body: &[u8]) -> Option<BindMessage<'_>> {
+pub fn read_bind(body: &[u8]) -> Option<BindMessage<'_>> {
     let mut rest = body;
     let portal = take_name(&mut rest)?;
     let statement = take_name(&mut rest)?;
@@ -248,7 +248,7 @@ pub struct FunctionCall {
 
 /// Reads a FunctionCall message's body.
 #[must_use]
-pub fn function_call(body: &[u8]) -> Option<FunctionCall> {
+pub fn read_function_call(body: &[u8]) -> Option<FunctionCall> {
     let mut rest = body;
     let oid = u32::from_be_bytes(take_array(&mut rest)?);
     let values = rest;
@@ -264,7 +264,7 @@ pub fn function_call(body: &[u8]) -> Option<FunctionCall> {
 
 /// An Execute message's parts: the portal and the row limit.
 #[must_use]
-pub fn execute(body: &[u8]) -> Option<(&[u8], i32)> {
+pub fn read_execute(body: &[u8]) -> Option<(&[u8], i32)> {
     let mut rest = body;
     let portal = take_name(&mut rest)?;
     let limit = i32::from_be_bytes(take_array(&mut rest)?);
@@ -273,7 +273,7 @@ pub fn execute(body: &[u8]) -> Option<(&[u8], i32)> {
 
 /// A Describe or Close message's parts: `S` or `P`, and the name.
 #[must_use]
-pub fn target(body: &[u8]) -> Option<(u8, &[u8])> {
+pub fn read_target(body: &[u8]) -> Option<(u8, &[u8])> {
     let mut rest = body;
     let [what] = take_array(&mut rest)?;
     let name = take_name(&mut rest)?;
@@ -298,7 +298,7 @@ pub fn error_field(body: &[u8], wanted: u8) -> Option<&[u8]> {
 
 /// Returns the columns of a DataRow, with `None` for NULL.
 #[must_use]
-pub fn data_row(body: &[u8]) -> Option<Vec<Option<&[u8]>>> {
+pub fn read_data_row(body: &[u8]) -> Option<Vec<Option<&[u8]>>> {
     let mut rest = body;
     let count = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
     let mut columns = Vec::with_capacity(count.min(64));
@@ -317,7 +317,7 @@ pub fn data_row(body: &[u8]) -> Option<Vec<Option<&[u8]>>> {
 
 /// Returns the row count of a command tag: the last word of `SELECT 5`, `INSERT 0 3` or `DELETE 2`.
 #[must_use]
-pub fn rows_of_tag(tag: &[u8]) -> u64 {
+pub fn tag_row_count(tag: &[u8]) -> u64 {
     let digits = tag.rsplit(|b| *b == b' ').next().unwrap_or_default();
     if digits.is_empty() || digits.len() > 19 || !digits.iter().all(u8::is_ascii_digit) {
         return 0;
@@ -330,23 +330,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_bounded() {
-        assert_eq!(scan(b"Q\0\0\0"), FrameScan::Incomplete);
-        assert_eq!(scan(b"Q\0\0\0\x04"), FrameScan::Frame(FrameHeader { tag: b'Q', total: 5 }));
-        assert_eq!(scan(b"Q\0\0\0\x03"), FrameScan::Malformed(3));
-        assert_eq!(scan(b"Q\xff\xff\xff\xff"), FrameScan::Malformed(-1));
-        assert_eq!(scan(b"Q\x7f\xff\xff\xff"), FrameScan::Malformed(i32::MAX));
+    fn frame_length_out_of_range_is_malformed() {
+        assert_eq!(scan_header(b"Q\0\0\0"), FrameScan::Incomplete);
+        assert_eq!(
+            scan_header(b"Q\0\0\0\x04"),
+            FrameScan::Frame(FrameHeader { tag: b'Q', total_len: 5 })
+        );
+        assert_eq!(scan_header(b"Q\0\0\0\x03"), FrameScan::Malformed(3));
+        assert_eq!(scan_header(b"Q\xff\xff\xff\xff"), FrameScan::Malformed(-1));
+        assert_eq!(scan_header(b"Q\x7f\xff\xff\xff"), FrameScan::Malformed(i32::MAX));
     }
 
     #[test]
-    fn a_query_is_one_text() {
+    fn query_body_must_be_exactly_one_terminated_string() {
         assert_eq!(query_text(b"select 1\0"), Some(&b"select 1"[..]));
         assert_eq!(query_text(b"select 1\0; drop table t\0"), None);
         assert_eq!(query_text(b"select 1"), None);
     }
 
     #[test]
-    fn bind_values_are_walked_to_the_end() {
+    fn all_bind_values_are_visited_and_truncation_is_rejected() {
         let tail = b"\0\x01\0\x01\0\x02\0\0\0\x02hi\xff\xff\xff\xff\0\0";
         let mut seen = Vec::new();
         assert_eq!(walk_values(tail, |binary, value| seen.push((binary, value))), Some(2));
@@ -356,27 +359,27 @@ mod tests {
     }
 
     #[test]
-    fn function_calls_read_like_binds() {
+    fn function_call_arguments_parse_like_bind_values() {
         let body = b"\0\0\x03\xba\0\x01\0\x01\0\x01\0\0\0\x02hi\0\x01";
-        let call = function_call(body).expect("a call");
+        let call = read_function_call(body).expect("a call");
         assert_eq!((call.oid, call.arguments), (954, 1));
         let mut seen = Vec::new();
         assert_eq!(walk_values(&call.tail, |binary, value| seen.push((binary, value))), Some(1));
         assert_eq!(seen, vec![(true, Some(&b"hi"[..]))]);
-        assert_eq!(function_call(&body[..body.len() - 1]), None);
-        assert_eq!(function_call(&[&body[..], b"\0"].concat()), None);
+        assert_eq!(read_function_call(&body[..body.len() - 1]), None);
+        assert_eq!(read_function_call(&[&body[..], b"\0"].concat()), None);
     }
 
     #[test]
-    fn command_tags_count_rows() {
-        assert_eq!(rows_of_tag(b"SELECT 5"), 5);
-        assert_eq!(rows_of_tag(b"INSERT 0 3"), 3);
-        assert_eq!(rows_of_tag(b"CREATE TABLE"), 0);
-        assert_eq!(rows_of_tag(b"X 99999999999999999999"), 0);
+    fn row_count_is_parsed_from_the_command_tag() {
+        assert_eq!(tag_row_count(b"SELECT 5"), 5);
+        assert_eq!(tag_row_count(b"INSERT 0 3"), 3);
+        assert_eq!(tag_row_count(b"CREATE TABLE"), 0);
+        assert_eq!(tag_row_count(b"X 99999999999999999999"), 0);
     }
 
     #[test]
-    fn error_fields_are_found() {
+    fn error_fields_are_looked_up_by_type() {
         let body = b"SERROR\0C42501\0Mno\0\0";
         assert_eq!(error_field(body, b'C'), Some(&b"42501"[..]));
         assert_eq!(error_field(body, b'D'), None);

@@ -17,17 +17,17 @@ const STATEMENT_LOOKUP_ROUTINE: &str = "FetchPreparedStatement";
 /// Encodes a message as an ErrorResponse or a NoticeResponse.
 pub trait DiagnosticFrame {
     /// Appends it as a frame with `tag`: `E` or `N`.
-    fn put(&self, tag: u8, out: &mut BytesMut);
-    /// Like `put`, but in the client's encoding.
-    fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut);
+    fn write_frame(&self, tag: u8, out: &mut BytesMut);
+    /// Like `write_frame`, but in the client's encoding.
+    fn write_encoded(&self, charset: Charset, tag: u8, out: &mut BytesMut);
 }
 
 impl DiagnosticFrame for DiagnosticMessage {
-    fn put(&self, tag: u8, out: &mut BytesMut) {
-        self.put_in(Charset::UTF8, tag, out);
+    fn write_frame(&self, tag: u8, out: &mut BytesMut) {
+        self.write_encoded(Charset::UTF8, tag, out);
     }
 
-    fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
+    fn write_encoded(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
         let field = |code: u8, text: &str, out: &mut BytesMut| {
             out.put_u8(code);
             cstr(&charset.encode(text), out);
@@ -127,7 +127,7 @@ pub fn close(what: u8, name: &[u8], out: &mut BytesMut) {
 }
 
 /// Appends a frame without a body: Sync, Flush, Terminate.
-pub fn bare(tag: u8, out: &mut BytesMut) {
+pub fn empty_frame(tag: u8, out: &mut BytesMut) {
     framed(tag, out, |_| {});
 }
 
@@ -148,14 +148,14 @@ pub struct ErrorRedaction {
     /// The treatment of positions. Positions in rewritten SQL would reveal the rewrite.
     pub positions: ErrorPositions,
     /// True to replace the DETAIL, because it quotes a row with masked columns.
-    pub row: bool,
+    pub redacts_row: bool,
 }
 
 /// The replacement for a DETAIL that quotes such a row.
 const ROW_NOT_SHOWN: &[u8] = b"The row is not shown: some of its columns are masked for you.";
 
 /// Appends an ErrorResponse with this body, minus the parts in `left_out`.
-pub fn error_without(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) {
+pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) {
     framed(b'E', out, |out| {
         let mut rest = body;
         while let Some([code]) = crate::wire::frame::take_array(&mut rest) {
@@ -163,7 +163,7 @@ pub fn error_without(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) 
                 break;
             }
             let Some(value) = crate::wire::frame::take_cstr(&mut rest) else { break };
-            let value = if code == b'D' && left_out.row { ROW_NOT_SHOWN } else { value };
+            let value = if code == b'D' && left_out.redacts_row { ROW_NOT_SHOWN } else { value };
             match (left_out.positions, code) {
                 (ErrorPositions::LeftOut, b'P' | b'p' | b'q') => {}
                 (ErrorPositions::At(position), b'P') => {
@@ -186,10 +186,10 @@ mod tests {
     use crate::wire::frame::{body, error_field};
 
     #[test]
-    fn messages_carry_their_fields() {
+    fn error_frame_has_its_fields_without_nul_bytes_or_empty_ones() {
         let mut out = BytesMut::new();
         let message = DiagnosticMessage::error(writ_model::sqlstate::REFUSED, "no\0pe", "ask");
-        message.put(b'E', &mut out);
+        message.write_frame(b'E', &mut out);
         assert_eq!(error_field(body(&out), b'C'), Some(&b"42501"[..]));
         assert_eq!(error_field(body(&out), b'M'), Some(&b"nope"[..]));
         assert_eq!(error_field(body(&out), b'H'), Some(&b"ask"[..]));
@@ -197,29 +197,29 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_in_the_clients_encoding() {
+    fn error_frame_uses_the_client_encoding() {
         let mut out = BytesMut::new();
         let latin1 = Charset::from_name("LATIN1").expect("known");
         let message = DiagnosticMessage::error(writ_model::sqlstate::REFUSED, "no é", "");
-        message.put_in(latin1, b'E', &mut out);
+        message.write_encoded(latin1, b'E', &mut out);
         assert_eq!(error_field(body(&out), b'M'), Some(&b"no \xe9"[..]));
     }
 
     #[test]
-    fn positions_are_left_out() {
+    fn error_redaction_removes_the_position() {
         let mut out = BytesMut::new();
-        let left_out = ErrorRedaction { positions: ErrorPositions::LeftOut, row: false };
-        error_without(b"SERROR\0C42703\0P17\0Mx\0Dd\0\0", left_out, &mut out);
+        let left_out = ErrorRedaction { positions: ErrorPositions::LeftOut, redacts_row: false };
+        redacted_error(b"SERROR\0C42703\0P17\0Mx\0Dd\0\0", left_out, &mut out);
         assert_eq!(error_field(body(&out), b'P'), None);
         assert_eq!(error_field(body(&out), b'M'), Some(&b"x"[..]));
         assert_eq!(error_field(body(&out), b'D'), Some(&b"d"[..]));
     }
 
     #[test]
-    fn a_row_is_left_out() {
+    fn error_redaction_replaces_the_failing_row_detail() {
         let mut out = BytesMut::new();
-        let left_out = ErrorRedaction { positions: ErrorPositions::At(12), row: true };
-        error_without(b"SERROR\0C23514\0P17\0DFailing row contains (7).\0\0", left_out, &mut out);
+        let left_out = ErrorRedaction { positions: ErrorPositions::At(12), redacts_row: true };
+        redacted_error(b"SERROR\0C23514\0P17\0DFailing row contains (7).\0\0", left_out, &mut out);
         assert_eq!(error_field(body(&out), b'P'), Some(&b"12"[..]));
         assert_eq!(error_field(body(&out), b'D'), Some(ROW_NOT_SHOWN));
     }

@@ -84,7 +84,7 @@ impl Random {
     }
 }
 
-fn variable(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
 
@@ -95,9 +95,9 @@ fn replay(name: &str, mutants: u64) {
     for (path, input) in &inputs {
         run(target, path, input);
     }
-    let seed = variable("WRIT_FUZZ_SEED", 0x5eed);
+    let seed = env_number("WRIT_FUZZ_SEED", 0x5eed);
     let mut random = Random(seed.max(1));
-    for count in 1..=mutants * variable("WRIT_FUZZ_TIMES", 1) {
+    for count in 1..=mutants * env_number("WRIT_FUZZ_TIMES", 1) {
         run(target, &format!("mutant {count} of {name}"), &random.mutant(&inputs));
     }
 }
@@ -106,7 +106,7 @@ fn replay(name: &str, mutants: u64) {
 const NOTICED_WITHIN: u64 = 3_000;
 
 /// Returns true if the model detects the fault injected in `faulty`.
-fn is_noticed(name: &str, faulty: fn(&[u8])) -> bool {
+fn detects_fault(name: &str, faulty: fn(&[u8])) -> bool {
     let inputs = corpus(name);
     let mut random = Random(0x5eed);
     let fails = |input: &[u8]| catch_unwind(|| faulty(input)).is_err();
@@ -114,42 +114,42 @@ fn is_noticed(name: &str, faulty: fn(&[u8])) -> bool {
 }
 
 #[test]
-fn a_pool_that_is_at_fault_is_noticed() {
-    assert!(is_noticed("pooling", fuzzing::forgetful), "what others prepared is forgotten");
-    assert!(is_noticed("pooling", fuzzing::leaky), "what was not given back is given on");
+fn pooling_fuzzer_detects_injected_pool_faults() {
+    assert!(detects_fault("pooling", fuzzing::forgetful), "what others prepared is forgotten");
+    assert!(detects_fault("pooling", fuzzing::leaky), "what was not given back is given on");
 }
 
 #[test]
-fn decisions() {
+fn decisions_target_passes_seeds_and_mutants() {
     replay("decisions", 100);
 }
 
 #[test]
-fn frames() {
+fn frames_target_passes_seeds_and_mutants() {
     replay("frames", 100_000);
 }
 
 #[test]
-fn pooling() {
+fn pooling_target_passes_seeds_and_mutants() {
     replay("pooling", 3_000);
 }
 
 #[test]
-fn results() {
+fn results_target_passes_seeds_and_mutants() {
     replay("results", 30_000);
 }
 
 #[test]
-fn session() {
+fn session_target_passes_seeds_and_mutants() {
     replay("session", 3_000);
 }
 
 #[test]
-fn startup() {
+fn startup_target_passes_seeds_and_mutants() {
     replay("startup", 100_000);
 }
 
 #[test]
-fn statements() {
+fn statements_target_passes_seeds_and_mutants() {
     replay("statements", 20_000);
 }

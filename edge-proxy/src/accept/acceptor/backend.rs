@@ -28,13 +28,13 @@ pub(super) fn principal_parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec
     }
     if gate.login() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
-        let without_key = MaskKey::planner_parameters(gate.hides_values());
+        let without_key = MaskKey::planner_parameters(gate.has_masked_data());
         let login =
             format!("{} {:?}", gate.login().as_str(), gate.state().roles.version(gate.login()));
         return without_key.chain([(LOGIN.to_owned(), login)]).collect();
     }
     let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
-    mask_key.startup_parameters(gate.hides_values()).chain(role).collect()
+    mask_key.startup_parameters(gate.has_masked_data()).chain(role).collect()
 }
 
 /// Checks that the server reports the expected role, in case an intermediary dropped or changed the

@@ -201,12 +201,12 @@ impl ClientAcceptor {
             UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
             UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
         };
-        writ_edge_postgres::login_change::begin(&mut core, login_kind);
+        writ_edge_postgres::login_change::set_initial_login(&mut core, login_kind);
         core.set_rate(rate);
         if let Ok(asked) = ClientParameters::read(&startup) {
             asked
                 .semantic_settings()
-                .for_each(|(name, value)| core.note_begun_otherwise(name, value));
+                .for_each(|(name, value)| core.note_startup_setting(name, value));
         }
         let parts =
             SessionTaskParts { session: core, client: stream, link, main_login, database: served };
@@ -306,7 +306,7 @@ impl ClientAcceptor {
         login.finish_step(LoginTraceStep::Connection);
         let database_role = greeting.names.role.clone();
         backend::verify_role(&gate, &database_role, served)?;
-        gate.begin(&greeting.names, own_path);
+        gate.set_initial_names(&greeting.names, own_path);
         let profile = admitted.profile(origin, gate.actor(), application, database_role);
         Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile })
     }

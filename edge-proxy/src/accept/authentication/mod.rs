@@ -157,12 +157,12 @@ impl AuthExchange<'_> {
         if let Some(shown) = self.try_certificate_login()? {
             return Ok(VerifiedIdentity::new(shown, LoginMethod::Certificate));
         }
-        let ask = AuthenticationRequest::of(
+        let ask = AuthenticationRequest::for_user(
             self.user,
             self.channel_binding,
             self.oauth_issuer()?.is_some(),
         );
-        self.send(&ask.message()).await?;
+        self.send(&ask.encode()).await?;
         let proven = match &ask {
             AuthenticationRequest::Token => self.authenticate_token().await?,
             AuthenticationRequest::Sasl(offered) => self.authenticate_sasl(offered).await?,
@@ -291,8 +291,8 @@ impl AuthExchange<'_> {
         offered: &[&'static str],
     ) -> Result<VerifiedIdentity, ClientRefusal> {
         let body = self.read_sasl_response().await?;
-        let SaslInitial { mechanism, response: first } = SaslInitial::read(body.expose())?;
-        let method = login::chosen(offered, mechanism).ok_or_else(|| {
+        let SaslInitial { mechanism, response: first } = SaslInitial::parse(body.expose())?;
+        let method = login::chosen_login_method(offered, mechanism).ok_or_else(|| {
             ClientRefusal::new(
                 sqlstate::PROTOCOL_VIOLATION,
                 "client selected an invalid SASL authentication mechanism",
@@ -316,7 +316,7 @@ impl AuthExchange<'_> {
         let passwords = known.and_then(|id| config.passwords.get(&id));
         let mock_salts = config.mock_salts.as_ref().unwrap_or(&self.authenticator.mock_salt_key);
         Ok(match passwords.filter(|passwords| !passwords.keys.is_empty()) {
-            Some(passwords) => ScramVerifier::of(passwords),
+            Some(passwords) => ScramVerifier::from_passwords(passwords),
             None => ScramVerifier::mock(mock_salts, self.user),
         })
     }
@@ -330,11 +330,11 @@ impl AuthExchange<'_> {
         (self.authenticator.random)(&mut nonce);
         let exchange =
             ExpectClientFirst::new(&self.scram_verifier()?, self.channel_binding.clone(), &nonce);
-        let (exchange, challenge) = exchange.first(mechanism, first)?;
+        let (exchange, challenge) = exchange.on_client_first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
         let last = self.read_sasl_response().await?;
         self.throttle_login(LoginFailureKind::Password).await?;
-        let proven = exchange.last(&self.scram_verifier()?, self.user, last.expose());
+        let proven = exchange.on_client_final(&self.scram_verifier()?, self.user, last.expose());
         let proven = proven.map_err(|refused| {
             if refused.code == sqlstate::BAD_PASSWORD {
                 self.record_failure(LoginFailureKind::Password);
@@ -348,7 +348,7 @@ impl AuthExchange<'_> {
     }
 
     async fn authenticate_bearer(&mut self, first: &[u8]) -> Result<VerifiedToken, ClientRefusal> {
-        let token = oauthbearer::first(first)?;
+        let token = oauthbearer::parse_client_first(first)?;
         if let Some(token) = token {
             let verified = self.verify_token(&token).await?.ok();
             if let Some(token) = verified.filter(|token| self.user_matches(token.principal())) {
@@ -357,10 +357,10 @@ impl AuthExchange<'_> {
         }
         // Every failure gets the same reply, which tells the client where to get a new token.
         let Some(issuer) = self.oauth_issuer()? else { return Err(expected_sasl_refusal()) };
-        let failure = oauthbearer::failure(&issuer);
+        let failure = oauthbearer::failure_response(&issuer);
         self.send(&login::sasl_continue(&failure)).await?;
         let last = self.read_sasl_response().await?;
-        Err(oauthbearer::last(self.user, last.expose()).into())
+        Err(oauthbearer::final_error(self.user, last.expose()).into())
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), ClientRefusal> {

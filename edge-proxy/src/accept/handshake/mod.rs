@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use writ_edge_postgres::wire::startup::{
     ENCRYPTION_DECLINED, StartupAction, StartupMessage, StartupNegotiation, TLS_ACCEPTED,
-    is_alpn_ours, is_direct_tls,
+    is_direct_tls, is_postgres_alpn,
 };
 use writ_edge_postgres::wire::write::DiagnosticFrame;
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
@@ -47,7 +47,7 @@ pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Hand
     let mut stream = ClientStream::Plain(tcp);
     if direct_tls {
         stream = accept_tls(stream, tls).await?;
-        if !is_alpn_ours(stream.alpn()) {
+        if !is_postgres_alpn(stream.alpn()) {
             // Closed either way; the client may have gone before it could be told.
             let _ = stream.shutdown().await;
             return Ok(HandshakeOutcome::Nothing(
@@ -66,7 +66,7 @@ pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Hand
             }
             StartupAction::Decline => send(&mut stream, ENCRYPTION_DECLINED).await?,
             StartupAction::Session(startup) => {
-                if let Some(negotiation) = startup.negotiation() {
+                if let Some(negotiation) = startup.negotiation_message() {
                     send(&mut stream, &negotiation).await?;
                 }
                 return Ok(HandshakeOutcome::Session(stream, startup));
@@ -88,7 +88,7 @@ async fn read_startup_packet(
 ) -> io::Result<StartupAction> {
     let mut received = Vec::new();
     loop {
-        let count = match preamble.next(&received) {
+        let count = match preamble.next_action(&received) {
             StartupAction::Read(count) => count,
             next => return Ok(next),
         };
@@ -120,7 +120,7 @@ pub async fn close_with_error(
     message: &DiagnosticMessage,
 ) -> io::Result<()> {
     let mut out = BytesMut::new();
-    message.put(b'E', &mut out);
+    message.write_frame(b'E', &mut out);
     send(stream, &out).await?;
     stream.shutdown().await?;
     let mut nothing = tokio::io::sink();

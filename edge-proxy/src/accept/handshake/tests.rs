@@ -116,7 +116,7 @@ async fn every_protocol_version_works_over_plain_negotiated_and_direct_tls() {
             client.write_all(&packet(3, minor, DANA)).await.expect("sent");
             client.flush().await.expect("sent");
             let (mut stream, startup) = edge.session().await;
-            assert_eq!(startup.asked.minor, minor);
+            assert_eq!(startup.requested.minor, minor);
             assert_eq!(stream.is_tls(), link != "plain", "{link}");
             assert_eq!(startup.get("user"), Some("dana"));
             send(&mut stream, b"R").await.expect("sent");

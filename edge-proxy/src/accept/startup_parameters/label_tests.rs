@@ -20,7 +20,7 @@ async fn log_application_names(server: &Postgres) {
 async fn connect_labelled(server: &Postgres, label: LabelMode, client: &str) -> UpstreamConnection {
     let startup = StartupMessage {
         parameters: vec![("options".into(), format!("-c Application_Name={client}"))],
-        asked: ProtocolVersion::OLDEST,
+        requested: ProtocolVersion::OLDEST,
         unknown_options: vec![],
     };
     let who = "user:alice@corp".parse().expect("an id");

@@ -1,7 +1,7 @@
 //! Validates a client's startup parameters, and builds the ones that the edge sends to the
 //! database.
 
-use writ_edge_postgres::is_meaningful;
+use writ_edge_postgres::can_change_meaning;
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, sanitize_client_name};
 use writ_model::{PrincipalId, SessionId, sqlstate};
@@ -79,7 +79,7 @@ impl ClientParameters {
     /// Returns the settings that can make the same SQL behave differently than in other sessions.
     pub(crate) fn semantic_settings(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
-        all.filter(|(name, _)| is_meaningful(name))
+        all.filter(|(name, _)| can_change_meaning(name))
     }
 
     /// Returns true if the client set `search_path`.
@@ -194,7 +194,7 @@ mod tests {
         let parameters = parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
         ClientParameters::read(&StartupMessage {
             parameters: parameters.collect(),
-            asked: ProtocolVersion::OLDEST,
+            requested: ProtocolVersion::OLDEST,
             unknown_options: vec![],
         })
     }

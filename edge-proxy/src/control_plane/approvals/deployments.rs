@@ -312,7 +312,7 @@ async fn build_report(
         tokio::time::sleep(CHECK_EVERY).await;
         served.refresh().await;
     }
-    Ok(after.report(before, &followed.used_columns, problems()))
+    Ok(after.report_changes(before, &followed.used_columns, problems()))
 }
 
 /// Reads the definitions, and samples the sensitive columns and those that may be copies of them.
@@ -345,7 +345,7 @@ async fn read_snapshot(
             snapshot.add_samples(&columns, &rows);
         }
     }
-    for (columns, query) in snapshot.source_searches(used) {
+    for (columns, query) in snapshot.source_search_queries(used) {
         if let Ok(rows) = connection.query(&query).await {
             snapshot.add_samples(&columns, &rows);
         }

@@ -333,8 +333,8 @@ fn change_from_proto(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
         principal: principal.parse().ok()?,
         database: database.parse().ok()?,
         statements: DigestList::from_bytes(&statements)?.0,
-        footing: DependencyDigests::from(&DigestList::from_bytes(&footing)?),
-        used: used.into_iter().collect(),
+        dependencies: DependencyDigests::from(&DigestList::from_bytes(&footing)?),
+        used_positions: used.into_iter().collect(),
         usable_until: Timestamp(usable_until_micros),
     })
 }
@@ -479,7 +479,7 @@ impl DatabaseHandle {
             excess: self.roles.excess.lock().clone(),
         };
         let state = match self.state.load_full() {
-            Some(before) => state.after(&before, self.watch.as_of()),
+            Some(before) => state.with_predecessor(&before, self.watch.as_of()),
             None => state,
         };
         self.state.store(Some(Arc::new(state)));
@@ -552,7 +552,7 @@ impl DatabaseStateSource for DatabaseHandle {
             && self.state.load().as_ref().is_some_and(|newest| Arc::ptr_eq(newest, state))
     }
 
-    fn last_heard(&self, now: Timestamp) -> Timestamp {
+    fn last_contact_at(&self, now: Timestamp) -> Timestamp {
         self.last_contact.load().by(now)
     }
 
@@ -560,15 +560,15 @@ impl DatabaseStateSource for DatabaseHandle {
         self.watch.as_of()
     }
 
-    fn definitions(&self, own: bool) -> CatalogFreshness {
+    fn catalog_freshness(&self, own: bool) -> CatalogFreshness {
         self.ddl_tracker.freshness(own)
     }
 
-    fn look_takes(&self) -> DurationMs {
+    fn catalog_check_time(&self) -> DurationMs {
         self.watch.check_duration()
     }
 
-    fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
+    fn pre_approved_changes(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
         self.changes.load_full()
     }
 
@@ -580,7 +580,7 @@ impl DatabaseStateSource for DatabaseHandle {
         Arc::clone(&self.ledger)
     }
 
-    fn detect(&self) -> Option<Arc<dyn ValueDetector>> {
+    fn detector(&self) -> Option<Arc<dyn ValueDetector>> {
         Some(Arc::clone(&self.detector))
     }
 }

@@ -34,7 +34,7 @@ fn is_unread(text: &str) -> bool {
 
 async fn read_after(upstream: &mut UpstreamConnection, before: &ParsedCatalog) -> ParsedCatalog {
     let catalog = Arc::new(before.catalog.clone());
-    read_catalog(upstream, Some(catalog), &before.unread).await.expect("a catalog")
+    read_catalog(upstream, Some(catalog), &before.omitted).await.expect("a catalog")
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
     other.query(MADE).await.expect("made");
     let before =
         read_catalog(&mut edge, None, &DefinitionOids::default()).await.expect("a catalog");
-    assert!(before.unread.is_empty());
+    assert!(before.omitted.is_empty());
 
     other
         .query(
@@ -62,11 +62,11 @@ async fn catalog_read_skips_locked_definitions_and_updates_the_rest() {
     assert_eq!(view(&now.catalog, "kept"), view(&before.catalog, "kept"));
     assert_eq!(body(&now.catalog, "counted"), body(&before.catalog, "counted"));
     assert!(is_unread(view(&now.catalog, "changed")));
-    assert_eq!((now.unread.views.len(), now.unread.functions.len()), (2, 1));
+    assert_eq!((now.omitted.views.len(), now.omitted.functions.len()), (2, 1));
 
     other.query("ROLLBACK").await.expect("let go");
     let after = read_after(&mut edge, &now).await;
-    assert!(after.unread.is_empty() && view(&after.catalog, "changed").contains("ssn"));
+    assert!(after.omitted.is_empty() && view(&after.catalog, "changed").contains("ssn"));
 }
 
 /// A definition is printed with the current names. One that was printed before a rename may refer
@@ -104,7 +104,7 @@ async fn untraceable_lock_marks_all_view_definitions_unread() {
     other.query(lock).await.expect("locked");
     let now = read_after(&mut edge, &before).await;
     assert_eq!(body(&now.catalog, "f"), "SELECT 2");
-    assert_eq!((now.unread.views.len(), now.unread.functions.len()), (3, 1));
+    assert_eq!((now.omitted.views.len(), now.omitted.functions.len()), (3, 1));
     for name in ["kept", "changed", "large"] {
         assert_eq!(view(&now.catalog, name), view(&before.catalog, name));
     }

@@ -2,8 +2,8 @@
 
 use writ_edge_postgres::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, CATALOG_QUERY, DROP_MARK, NAMES_QUERY, NameResolutionRow,
-    OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog,
-    parse_catalog_after, parse_names,
+    OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog, parse_names,
+    parse_partial_catalog,
 };
 use writ_model::Catalog;
 
@@ -43,8 +43,8 @@ async fn names_query_reports_the_sessions_settings_despite_shadowing() {
     );
     assert_eq!((row.role.as_str(), row.standard_conforming_strings), ("dana", false));
     assert_eq!(row.temp_relations, ["or\"ders", "seen"]);
-    assert_eq!(row.temp_active, ["seen"]);
-    assert_eq!(row.missing, ["nowhere"]);
+    assert_eq!(row.temp_with_code, ["seen"]);
+    assert_eq!(row.missing_schemas, ["nowhere"]);
     // Where what is made without a schema is temporary, the path begins with that, however it was written.
     for (path, temporary) in [("PG_Temp, public", true), ("public, pg_temp", false)] {
         upstream.query(&format!("SET search_path = {path}")).await.expect("set");
@@ -139,7 +139,7 @@ async fn session_reads_its_own_ddl_despite_other_sessions_locks() {
     .await
     .expect("defined");
     let told = query_one(&mut own, &OWN_CATALOG_QUERY).await;
-    let now = parse_catalog_after(&told, Some(&before)).expect("a catalog").catalog;
+    let now = parse_partial_catalog(&told, Some(&before)).expect("a catalog").catalog;
     let view = |catalog: &Catalog, name: &str| {
         let found = catalog.relations().iter().find(|relation| relation.name == name);
         found.and_then(|found| found.definition.clone()).unwrap_or_default()
@@ -177,9 +177,9 @@ async fn names_query_lists_temporary_tables_that_run_user_code() {
         .expect("a session");
     let mut row = names(&mut upstream).await;
     assert!(row.temp_relations.contains(&"plain".to_owned()), "control");
-    row.temp_active.sort_unstable();
+    row.temp_with_code.sort_unstable();
     assert_eq!(
-        row.temp_active,
+        row.temp_with_code,
         [
             "by_above",
             "by_array",

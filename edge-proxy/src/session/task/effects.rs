@@ -30,7 +30,7 @@ impl SessionTask {
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         if self.supervisor.closing.is_none()
-            && let Some(reason) = writ_edge_postgres::lost_access(&mut self.session, &mut cx)
+            && let Some(reason) = writ_edge_postgres::lost_access_reason(&mut self.session, &mut cx)
         {
             self.begin_closing(shutdown_error(reason), EndReason::Revoked);
         }
@@ -56,7 +56,7 @@ impl SessionTask {
         let Some((message, reason)) = self.supervisor.closing.as_deref() else { return };
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        self.session.end_saying(message, *reason, &mut cx);
+        self.session.end_with_diagnostic(message, *reason, &mut cx);
     }
 
     /// Handles one mailbox event.
@@ -82,8 +82,8 @@ impl SessionTask {
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Approval(number, news) => self.on_approval(number, news),
-            SessionEvent::DatabaseFresh => self.session.on_database_fresh(),
-            SessionEvent::DatabaseUnread => self.session.on_database_unread(),
+            SessionEvent::DatabaseFresh => self.session.on_reload_done(),
+            SessionEvent::DatabaseUnread => self.session.on_reload_failed(),
             SessionEvent::Revoked => {
                 let text = "access was revoked for this session's principal or its credentials";
                 self.begin_closing(shutdown_error(text.to_owned()), EndReason::Revoked);
@@ -96,12 +96,14 @@ impl SessionTask {
                 let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
                 self.supervisor.report_activity(self.session.id().clone(), activity, &answers);
             }
-            SessionEvent::Recheck => match writ_edge_postgres::write_grace(&self.session, now) {
-                Some(grace) => self
-                    .supervisor
-                    .send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded),
-                None => self.recheck_access(),
-            },
+            SessionEvent::Recheck => {
+                match writ_edge_postgres::write_grace_period(&self.session, now) {
+                    Some(grace) => self
+                        .supervisor
+                        .send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded),
+                    None => self.recheck_access(),
+                }
+            }
             SessionEvent::GraceEnded => self.recheck_access(),
             SessionEvent::Drain => self.supervisor.draining = true,
             SessionEvent::Resume => self.supervisor.draining = false,
@@ -147,7 +149,7 @@ impl SessionTask {
                 if !self.supervisor.services.sessions.stop_own_session(principal, stop, now) {
                     let mut cx =
                         StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-                    self.session.on_nobody_stopped(stop.process_id, &mut cx);
+                    self.session.on_stop_target_missing(stop.process_id, &mut cx);
                 }
             }
             Effect::Redefining => self.ddl_guard = Some(self.database.ddl_tracker().mark_ending()),
@@ -166,7 +168,7 @@ impl SessionTask {
                 self.supervisor.end_reason = Some(reason);
                 let now = self.supervisor.now();
                 let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-                self.session.note_unrun(&self.client.inbox, &mut cx);
+                self.session.record_abandoned_wait(&self.client.inbox, &mut cx);
             }
         }
     }

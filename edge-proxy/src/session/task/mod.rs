@@ -182,7 +182,7 @@ impl SessionTask {
 
     /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
     fn next_wakeup(&mut self) -> impl Future<Output = SessionWakeup> {
-        let recorded = self.session.awaits_durable();
+        let recorded = self.session.awaited_record_seq();
         std::future::poll_fn(move |cx| {
             // Check the mailbox first. A busy session always has I/O ready, which must not delay a
             // revocation.
@@ -269,13 +269,18 @@ impl SessionTask {
             self.supervisor.note_activity(now);
         }
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        let is_over = !self.session.keeps_answer() && self.session.ended().is_none();
+        let is_over = !self.session.is_withholding_result() && self.session.end_reason().is_none();
         if self.link.peer_mut().is_some_and(|side| side.eof) && is_over {
             self.session.on_upstream_closed(&mut cx);
-        } else if self.client.eof && self.session.ended().is_none() {
+        } else if self.client.eof && self.session.end_reason().is_none() {
             self.session.on_client_eof(&mut cx);
         } else if self.supervisor.draining && self.session.is_idle() {
-            self.session.end_with(sqlstate::ADMIN_SHUTDOWN, DRAINED, EndReason::Drained, &mut cx);
+            self.session.end_with_error(
+                sqlstate::ADMIN_SHUTDOWN,
+                DRAINED,
+                EndReason::Drained,
+                &mut cx,
+            );
         }
         for effect in std::mem::take(&mut self.outbox.effects) {
             self.execute_effect(effect);
@@ -290,7 +295,8 @@ impl SessionTask {
         }
         let is_held = self.session.is_held();
         self.dry_run.take_if(|_| !is_held);
-        self.supervisor.update_hold_tracking(is_held, |number| self.session.runs_approved(number));
+        self.supervisor
+            .update_hold_tracking(is_held, |number| self.session.is_running_approved(number));
         if self.session.statement_count() > before {
             let took = self.supervisor.now().0.saturating_sub(now.0);
             self.journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));

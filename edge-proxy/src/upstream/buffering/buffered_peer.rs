@@ -147,11 +147,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
     /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
     /// be inspected whole.
     fn inbox_limit(&self) -> usize {
-        match writ_edge_postgres::wire::frame::scan(&self.inbox) {
+        match writ_edge_postgres::wire::frame::scan_header(&self.inbox) {
             writ_edge_postgres::wire::frame::FrameScan::Frame(header)
-                if header.total <= writ_edge_postgres::client_message_bytes_max(header.tag) =>
+                if header.total_len <= writ_edge_postgres::client_message_bytes_max(header.tag) =>
             {
-                header.total.max(BACKLOG_BYTES_MAX)
+                header.total_len.max(BACKLOG_BYTES_MAX)
             }
             _ => BACKLOG_BYTES_MAX,
         }

@@ -47,7 +47,7 @@ const STATEMENTS_MAX: usize = 24;
 /// Returns a state with empty caches.
 fn fresh() -> Arc<DatabaseState> {
     static BASE: OnceLock<Arc<DatabaseState>> = OnceLock::new();
-    let DatabaseState { config, policies, database, catalog, known, .. } =
+    let DatabaseState { config, policies, database, catalog, known_columns: known, .. } =
         &**BASE.get_or_init(state);
     let (config, policies, catalog) = (config.clone(), policies.clone(), catalog.clone());
     Arc::new(DatabaseState::new(config, policies, database.clone(), catalog, (**known).clone()))
@@ -74,6 +74,10 @@ pub fn decisions(data: &[u8]) {
             text += choices.one_of(LITERALS[classes / 3_usize.pow(n) % 3]);
             text += part;
         }
-        assert_eq!(session.rule(text.as_bytes(), NOW), gate().rule(text.as_bytes(), NOW), "{text}");
+        assert_eq!(
+            session.decide(text.as_bytes(), NOW),
+            gate().decide(text.as_bytes(), NOW),
+            "{text}"
+        );
     }
 }

@@ -25,12 +25,12 @@ pub fn frames(data: &[u8]) {
 
 /// Checks that a header is parsed as soon as it is complete, regardless of the bytes after it.
 fn headers(data: &[u8]) {
-    let whole = frame::scan(data);
+    let whole = frame::scan_header(data);
     for end in 0..data.len().min(HEADER_BYTES + 3) {
-        let found = frame::scan(&data[..end]);
+        let found = frame::scan_header(&data[..end]);
         assert_eq!(found, if end < HEADER_BYTES { FrameScan::Incomplete } else { whole });
     }
-    if let FrameScan::Frame(FrameHeader { tag, total }) = whole {
+    if let FrameScan::Frame(FrameHeader { tag, total_len: total }) = whole {
         assert!((HEADER_BYTES..=FRAME_BYTES_MAX).contains(&total));
         let length = u32::try_from(total - 1).expect("32 bits").to_be_bytes();
         assert_eq!([&[tag][..], &length].concat(), data[..HEADER_BYTES]);
@@ -52,35 +52,35 @@ fn bodies(body: &[u8]) {
     if let Some(text) = frame::query_text(body) {
         assert_eq!([text, nul].concat(), body);
     }
-    if let Some(parts) = frame::parse(body) {
+    if let Some(parts) = frame::read_parse(body) {
         let whole = [parts.name, nul, parts.text, nul, parts.types].concat();
         same_or_cut(&[parts.name], &whole, body);
     }
-    if let Some(parts) = frame::bind(body) {
+    if let Some(parts) = frame::read_bind(body) {
         let whole = [parts.portal, nul, parts.statement, nul, parts.tail].concat();
         same_or_cut(&[parts.portal, parts.statement], &whole, body);
         values(parts.tail);
     }
-    if let Some((portal, limit)) = frame::execute(body) {
+    if let Some((portal, limit)) = frame::read_execute(body) {
         same_or_cut(&[portal], &[portal, nul, &limit.to_be_bytes()].concat(), body);
     }
-    if let Some((what, name)) = frame::target(body) {
+    if let Some((what, name)) = frame::read_target(body) {
         same_or_cut(&[name], &[&[what][..], name, nul].concat(), body);
     }
-    if let Some(call) = frame::function_call(body) {
+    if let Some(call) = frame::read_function_call(body) {
         assert_eq!(call.oid.to_be_bytes(), body[..4]);
         assert_eq!(frame::walk_values(&call.tail, |_, _| {}), Some(call.arguments));
         // One more count: of the results' formats.
         assert_eq!(call.tail.len() + 4, body.len() + 2);
     }
-    if let Some(columns) = frame::data_row(body) {
+    if let Some(columns) = frame::read_data_row(body) {
         let bytes: usize = columns.iter().map(|c| 4 + c.map_or(0, <[u8]>::len)).sum();
         assert_eq!(bytes + 2, body.len());
     }
     for code in *b"CMDst" {
         let _ = frame::error_field(body, code);
     }
-    let _ = frame::rows_of_tag(body);
+    let _ = frame::tag_row_count(body);
     for more in [&body[..body.len().saturating_sub(1)], &[body, nul].concat()] {
         only_one_length_is_right(body, more);
     }
@@ -94,12 +94,12 @@ fn only_one_length_is_right(body: &[u8], other: &[u8]) {
     }
     let both = |one: bool, other: bool| assert!(!(one && other), "{body:?}");
     both(frame::query_text(body).is_some(), frame::query_text(other).is_some());
-    both(frame::parse(body).is_some(), frame::parse(other).is_some());
-    both(frame::bind(body).is_some(), frame::bind(other).is_some());
-    both(frame::execute(body).is_some(), frame::execute(other).is_some());
-    both(frame::target(body).is_some(), frame::target(other).is_some());
-    both(frame::function_call(body).is_some(), frame::function_call(other).is_some());
-    both(frame::data_row(body).is_some(), frame::data_row(other).is_some());
+    both(frame::read_parse(body).is_some(), frame::read_parse(other).is_some());
+    both(frame::read_bind(body).is_some(), frame::read_bind(other).is_some());
+    both(frame::read_execute(body).is_some(), frame::read_execute(other).is_some());
+    both(frame::read_target(body).is_some(), frame::read_target(other).is_some());
+    both(frame::read_function_call(body).is_some(), frame::read_function_call(other).is_some());
+    both(frame::read_data_row(body).is_some(), frame::read_data_row(other).is_some());
 }
 
 fn values(tail: &[u8]) {
@@ -131,15 +131,16 @@ fn from_client(choices: &mut Choices<'_>) {
     same(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
         let waiting = rig.waiting();
-        if let (FrameScan::Frame(header), None) = (frame::scan(waiting), rig.session.ended())
-            && waiting.len() < header.total
+        if let (FrameScan::Frame(header), None) =
+            (frame::scan_header(waiting), rig.session.end_reason())
+            && waiting.len() < header.total_len
         {
             // Data that a statement may ask for stays where it is, however long it says it is.
             let data = header.tag == b'd' && rig.session.is_running();
             // A refusal has its place after the answers to what was sent before.
             let turn = matches!(header.tag, b'Q' | b'F') && !rig.session.is_idle();
             let max = client_message_bytes_max(header.tag);
-            assert!(data || turn || header.total <= max, "{header:?} is waited for");
+            assert!(data || turn || header.total_len <= max, "{header:?} is waited for");
         }
     }
 }
@@ -166,9 +167,11 @@ fn from_server(choices: &mut Choices<'_>) {
     same(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
         let waiting = rig.waiting_of_server();
-        if let (FrameScan::Frame(header), None) = (frame::scan(waiting), rig.session.ended()) {
-            assert!(waiting.len() < header.total, "{header:?} was not looked at");
-            assert!(header.total <= REPLY_BYTES_MAX, "{header:?} is waited for");
+        if let (FrameScan::Frame(header), None) =
+            (frame::scan_header(waiting), rig.session.end_reason())
+        {
+            assert!(waiting.len() < header.total_len, "{header:?} was not looked at");
+            assert!(header.total_len <= REPLY_BYTES_MAX, "{header:?} is waited for");
         }
     }
 }
@@ -183,13 +186,13 @@ fn pieces<'a>(bytes: &'a [u8], sizes: &'a [usize]) -> impl Iterator<Item = &'a [
 }
 
 fn same(one: &mut Rig, other: &mut Rig) {
-    assert_eq!(one.session.ended(), other.session.ended());
+    assert_eq!(one.session.end_reason(), other.session.end_reason());
     assert_eq!(one.to_client(), other.to_client());
     assert_eq!(one.to_server(), other.to_server());
     assert_eq!(one.effects(), other.effects());
     assert_eq!(one.journal.lines, other.journal.lines);
     assert_eq!(one.out.values_screened, other.out.values_screened);
-    if one.session.ended().is_none() {
+    if one.session.end_reason().is_none() {
         assert_eq!(one.waiting(), other.waiting());
         assert_eq!(one.waiting_of_server(), other.waiting_of_server());
     }

@@ -24,16 +24,16 @@ pub fn results(data: &[u8]) {
 /// Screens arbitrary bytes as row descriptions, data rows and COPY data.
 fn anything(choices: &mut Choices<'_>) {
     let tables = [(20_000, [1].into())].into();
-    let screen = ScreeningRules { tables, hidden: BTreeSet::from([0]), adds_costs: false };
+    let screen = ScreeningRules { tables, masked_tags: BTreeSet::from([0]), adds_costs: false };
     let described = usize::from(choices.byte());
-    let plan = ScreeningPlan::of(&screen, choices.bytes(described));
+    let plan = ScreeningPlan::from_description(&screen, choices.bytes(described));
     let binary = choices.flag();
     let bytes = choices.rest();
     for copied in [false, true] {
         let mut message = bytes.to_vec();
         let hide = |message: &mut [u8]| match copied {
-            true => screen::copied(message, binary, &screen, &Secrets::default()),
-            false => screen::row(message, &plan, &screen, &Secrets::default()),
+            true => screen::redact_copy_data(message, binary, &screen, &Secrets::default()),
+            false => screen::redact_row(message, &plan, &screen, &Secrets::default()),
         };
         let count = hide(&mut message);
         assert_eq!(message.len(), bytes.len());
@@ -171,7 +171,7 @@ fn through_a_session(choices: &mut Choices<'_>) {
         return;
     }
     assert_eq!(whole.out.values_screened, results.secrets);
-    assert_eq!(whole.session.ended(), None);
+    assert_eq!(whole.session.end_reason(), None);
     let outcome = format!("outcome s-1 ok {}", results.rows);
     assert_eq!(whole.journal.lines.last(), Some(&outcome));
     let reply = wire::split(&results.reply);

@@ -83,7 +83,7 @@ fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
     let (mut from, mut to) = (0, 0);
     loop {
         let packet = &bytes[from..to];
-        match preamble.next(packet) {
+        match preamble.next_action(packet) {
             StartupAction::Read(count) => {
                 assert!(count > 0 && packet.len() + count <= STARTUP_BYTES_MAX + HEAD_BYTES);
                 let come = count.min(piece).min(bytes.len() - to);
@@ -118,7 +118,7 @@ fn ends(packet: &[u8], next: &StartupAction) {
                 let read: String = parameters.map(|(n, v)| format!("{n}\0{v}\0")).collect();
                 assert_eq!([read.as_bytes(), b"\0"].concat(), body);
             } else {
-                assert!(startup.negotiation().is_some(), "what is not known is said");
+                assert!(startup.negotiation_message().is_some(), "what is not known is said");
             }
         }
         StartupAction::Cancel(cancel) => {
@@ -147,12 +147,16 @@ fn proofs(choices: &mut Choices<'_>) {
     let start = choices.one_of(&["n=,r=", "n=dana,r=", "m=1,n=,r=", ""]);
     let length = choices.below(16);
     let first = [header.as_bytes(), start.as_bytes(), choices.bytes(length)].concat();
-    let Ok((awaits, challenge)) = awaits.first(mechanism, &first) else { return };
+    let Ok((awaits, challenge)) = awaits.on_client_first(mechanism, &first) else { return };
     let nonce = challenge.split(',').next().expect("a nonce");
     assert!(nonce.starts_with("r=") && nonce.len() > NONCE_BYTES, "{challenge}");
     let binding = choices.one_of(&["c=biws", "c=eSws", "c=", ""]);
     let proof = [",p=", ",x=1,p=", ""][choices.below(3)];
     let rest = choices.rest();
     let last = [binding.as_bytes(), b",", nonce.as_bytes(), proof.as_bytes(), rest].concat();
-    assert!(awaits.last(&nobodys, "dana", &last).is_err(), "proven by {}", last.escape_ascii());
+    assert!(
+        awaits.on_client_final(&nobodys, "dana", &last).is_err(),
+        "proven by {}",
+        last.escape_ascii()
+    );
 }

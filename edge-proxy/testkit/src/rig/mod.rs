@@ -141,7 +141,7 @@ impl Rig {
         let seq = self.journal.seq;
         self.step(|session, _| session.on_durable(seq));
         // Who only waits for the disk reads no answer of the server's.
-        assert!(self.session.awaits_durable().is_none_or(|next| next > seq));
+        assert!(self.session.awaited_record_seq().is_none_or(|next| next > seq));
         self
     }
 

@@ -277,17 +277,17 @@ impl WordGate {
                 .ends_with("mask")
                 .then(|| format!("masked by {}", self.epoch).into_bytes().into_boxed_slice()),
             qualified: None,
-            screen: shown.contains("screened").then(|| {
-                Arc::new(ScreeningRules { hidden: [0].into(), ..ScreeningRules::default() })
+            screening: shown.contains("screened").then(|| {
+                Arc::new(ScreeningRules { masked_tags: [0].into(), ..ScreeningRules::default() })
             }),
             parameters: writ_sql::ParameterValues::Unknown,
-            guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
-            frees_keys: matches!(word.as_str(), "free" | "offer"),
-            expected: None,
+            guesses_per_row: u32::from(matches!(word.as_str(), "guess" | "offer")),
+            leaks_after_commit: matches!(word.as_str(), "free" | "offer"),
+            row_estimate: None,
             // `guess 40`
-            tries: shown.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or(1),
-            written_back: Box::default(),
-            stops: None,
+            values_tested: shown.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or(1),
+            mask_write_backs: Box::default(),
+            stop_request: None,
             ascii: LazyAsciiSql::default(),
             common: StatementDecision {
                 text: text.into(),
@@ -314,19 +314,19 @@ impl ApprovalSupport for WordGate {
 }
 
 impl DdlWatch for WordGate {
-    fn definitions(&self, _own: bool) -> CatalogFreshness {
+    fn catalog_freshness(&self, _own: bool) -> CatalogFreshness {
         self.watched.definitions
     }
-    fn is_outdated(&self) -> bool {
+    fn is_catalog_outdated(&self) -> bool {
         self.watched.definitions == CatalogFreshness::Changed
     }
-    fn look_takes(&self) -> writ_model::DurationMs {
+    fn catalog_check_time(&self) -> writ_model::DurationMs {
         self.watched.look_takes
     }
-    fn hides_values(&self) -> bool {
+    fn has_masked_data(&self) -> bool {
         self.watched.hides
     }
-    fn hides_described(&self, _description: &[u8]) -> bool {
+    fn describes_masked_column(&self, _description: &[u8]) -> bool {
         self.watched.described
     }
 }
@@ -337,10 +337,10 @@ impl Gate for WordGate {
         self.footing = self.watched.footing.take().unwrap_or_else(|| self.footing.clone());
         Ok(())
     }
-    fn stamp(&self) -> DecisionVersion {
+    fn version(&self) -> DecisionVersion {
         DecisionVersion(self.stamp)
     }
-    fn rule(&mut self, text: &[u8], _now: Timestamp) -> Arc<PostgresDecision> {
+    fn decide(&mut self, text: &[u8], _now: Timestamp) -> Arc<PostgresDecision> {
         let word = String::from_utf8_lossy(text).split(' ').next().unwrap_or_default().to_owned();
         let word = if self.refuses_all { "deny".to_owned() } else { word };
         self.decision(text, verdict(&word), sqlstate::REFUSED)
@@ -349,16 +349,20 @@ impl Gate for WordGate {
         let epoch = u8::try_from(decision.policy.epoch.0).expect("few epochs");
         self.basis.unwrap_or(BasisDigest([epoch; 32]))
     }
-    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
+    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
         self.approved.clone()
     }
-    fn footing(&self, _decisions: &[&PostgresDecision], _seen: CatalogView) -> DependencyDigests {
+    fn dependency_digests(
+        &self,
+        _decisions: &[&PostgresDecision],
+        _seen: CatalogView,
+    ) -> DependencyDigests {
         self.footing.clone()
     }
-    fn locks(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
+    fn locking_statements(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
         self.locks.clone()
     }
-    fn rule_execute(
+    fn decide_execute(
         &mut self,
         outer: &PostgresDecision,
         prepared: &[Option<Arc<PostgresDecision>>],
@@ -380,7 +384,7 @@ impl Gate for WordGate {
         let denial = Denial { reason: what.into(), next_step: next_step.into() };
         self.decision(b"", Verdict::Deny(denial), code)
     }
-    fn hides_rows(&self, _schema: &str, relation: &str) -> bool {
+    fn must_redact_rows(&self, _schema: &str, relation: &str) -> bool {
         relation == "masked"
     }
     fn names(&self) -> &Arc<SessionNames> {
@@ -389,23 +393,23 @@ impl Gate for WordGate {
     fn set_names(&mut self, names: SessionNames) {
         self.names = Arc::new(names);
     }
-    fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
+    fn find_type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
         types.collect::<Vec<_>>().contains(&TYPE_WITH_CODE).then(|| "known_email".to_owned())
     }
-    fn own_catalog_is_outdated(&self) -> bool {
+    fn is_local_catalog_stale(&self) -> bool {
         false
     }
 
-    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
+    fn set_local_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
         match read {
             Some(read) if !read.json.starts_with(b"{") => Err("not the catalog".into()),
             _ => Ok(()),
         }
     }
-    fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
-        decision.text.starts_with(b"expect") && decision.expected.is_none()
+    fn needs_estimate(&self, decision: &PostgresDecision) -> bool {
+        decision.text.starts_with(b"expect") && decision.row_estimate.is_none()
     }
-    fn rule_expecting(
+    fn decide_with_estimate(
         &mut self,
         text: &[u8],
         rows: Option<u64>,
@@ -414,13 +418,13 @@ impl Gate for WordGate {
         let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
         let mut decision = Arc::into_inner(self.decision(text, verdict(word), sqlstate::REFUSED))
             .expect("just made");
-        decision.expected = Some(rows);
+        decision.row_estimate = Some(rows);
         Arc::new(decision)
     }
-    fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
+    fn redaction_rules(&self) -> Option<Arc<RedactionRules>> {
         self.hidden_in_messages.clone()
     }
-    fn detect(&self) -> Option<&dyn ValueDetector> {
+    fn detector(&self) -> Option<&dyn ValueDetector> {
         Some(&self.detect)
     }
     fn counts_usage(&self) -> bool {

@@ -55,7 +55,7 @@ impl std::fmt::Debug for ScramVerifier {
 impl ScramVerifier {
     /// Creates a verifier that accepts any of the principal's passwords.
     #[must_use]
-    pub fn of(passwords: &PasswordVerifiers) -> Self {
+    pub fn from_passwords(passwords: &PasswordVerifiers) -> Self {
         let mut keys = [None; PASSWORDS_MAX];
         keys.iter_mut().zip(&passwords.keys).for_each(|(to, from)| {
             let (stored_key, server_key) = (*from.stored_key.expose(), *from.server_key.expose());
@@ -76,13 +76,13 @@ impl ScramVerifier {
 
     /// Returns the server key of the password that `proof` matches. Every slot is checked,
     /// including empty ones, so that timing reveals nothing.
-    fn server_key(&self, proof: &ScramKey, said: &[&[u8]]) -> Option<ScramKey> {
+    fn matching_server_key(&self, proof: &ScramKey, said: &[&[u8]]) -> Option<ScramKey> {
         let mut proven = None;
         for keys in &self.keys {
             let stored_key = keys.map_or([0; KEY_BYTES], |keys| keys.stored_key);
             let mut client_key = *proof;
             client_key.iter_mut().zip(hmac(&stored_key, said)).for_each(|(key, s)| *key ^= s);
-            let known = is_equal(&Sha256::digest(client_key), &stored_key);
+            let known = constant_time_eq(&Sha256::digest(client_key), &stored_key);
             if let Some(keys) = keys.filter(|_| known) {
                 proven = Some(keys.server_key);
             }
@@ -116,7 +116,7 @@ impl ChannelBindingData {
 #[derive(Debug)]
 pub struct ExpectClientFirst {
     salt: [u8; SALT_BYTES],
-    link: ChannelBindingData,
+    channel_binding: ChannelBindingData,
     nonce: String,
 }
 
@@ -127,10 +127,10 @@ pub struct ExpectClientFirst {
 #[derive(Debug)]
 pub struct ExpectClientFinal {
     /// The expected value of the `c=` attribute.
-    binding: String,
+    expected_binding: String,
     nonce: String,
     /// The client-first-message without its header, followed by the server-first-message.
-    so_far: String,
+    auth_message_prefix: String,
 }
 
 /// Proof that a client authenticated. Contains the data for AuthenticationSASLFinal.
@@ -154,47 +154,48 @@ impl ExpectClientFirst {
         link: ChannelBindingData,
         nonce: &[u8; NONCE_BYTES],
     ) -> Self {
-        Self { salt: verifier.salt, link, nonce: STANDARD.encode(nonce) }
+        Self { salt: verifier.salt, channel_binding: link, nonce: STANDARD.encode(nonce) }
     }
 
     /// Parses the client-first-message. Returns the next state and the server-first-message.
-    pub fn first(
+    pub fn on_client_first(
         self,
         mechanism: &str,
         message: &[u8],
     ) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
-        let Self { salt, link, nonce } = self;
+        let Self { salt, channel_binding: link, nonce } = self;
         let end_point = match (mechanism, &link) {
             (SCRAM, _) => None,
             (SCRAM_PLUS, ChannelBindingData::EndPoint(hash)) => Some(hash.as_slice()),
             _ => {
-                return Err(refusal(
+                return Err(fatal_error(
                     sqlstate::PROTOCOL_VIOLATION,
                     "client selected an invalid SASL authentication mechanism",
                     "",
                 ));
             }
         };
-        let text = text(message)?;
+        let text = validate_message_text(message)?;
         let (header, bare) = split_header(text)?;
-        check_flag(header, end_point.is_some(), &link)?;
+        check_binding_flag(header, end_point.is_some(), &link)?;
         let mut attributes = bare.split(',');
         match attributes.next() {
             Some(first) if first.starts_with("m=") => {
-                return Err(refusal(
+                return Err(fatal_error(
                     sqlstate::NOT_SUPPORTED,
                     "client requires an unsupported SCRAM extension",
                     "",
                 ));
             }
             Some(first) if first.starts_with("n=") => {}
-            _ => return Err(malformed("Attribute expected, but another one was found.")),
+            _ => return Err(malformed_error("Attribute expected, but another one was found.")),
         }
         let clients = attributes.next().and_then(|second| second.strip_prefix("r="));
         let clients = clients.filter(|nonce| is_printable(nonce));
-        let clients = clients.ok_or_else(|| malformed("The nonce is missing or not printable."))?;
+        let clients =
+            clients.ok_or_else(|| malformed_error("The nonce is missing or not printable."))?;
         if !attributes.all(is_extension) {
-            return Err(malformed("Malformed attribute after the nonce."));
+            return Err(malformed_error("Malformed attribute after the nonce."));
         }
         let nonce = format!("{clients}{nonce}");
         let salt = STANDARD.encode(salt);
@@ -202,51 +203,54 @@ impl ExpectClientFirst {
         let binding = [header.as_bytes(), end_point.unwrap_or_default()].concat();
         let so_far = format!("{bare},{answer}");
         let binding = STANDARD.encode(binding);
-        Ok((ExpectClientFinal { binding, nonce, so_far }, answer))
+        Ok((
+            ExpectClientFinal { expected_binding: binding, nonce, auth_message_prefix: so_far },
+            answer,
+        ))
     }
 }
 
 impl ExpectClientFinal {
     /// Parses the client-final-message and checks its proof against `verifier`. `user` is used only
     /// in the error message.
-    pub fn last(
+    pub fn on_client_final(
         self,
         verifier: &ScramVerifier,
         user: &str,
         message: &[u8],
     ) -> Result<ScramSuccess, DiagnosticMessage> {
-        let text = text(message)?;
+        let text = validate_message_text(message)?;
         let (unproven, proof) = text
             .rsplit_once(",p=")
-            .ok_or_else(|| malformed("The proof is missing or is not the last attribute."))?;
-        let proof: ScramKey =
-            decode(proof).ok_or_else(|| malformed("Malformed proof in client-final-message."))?;
+            .ok_or_else(|| malformed_error("The proof is missing or is not the last attribute."))?;
+        let proof: ScramKey = decode_base64(proof)
+            .ok_or_else(|| malformed_error("Malformed proof in client-final-message."))?;
         let mut attributes = unproven.split(',');
         let binding = attributes.next().and_then(|first| first.strip_prefix("c="));
-        let binding = binding.ok_or_else(|| malformed("The channel binding is missing."))?;
+        let binding = binding.ok_or_else(|| malformed_error("The channel binding is missing."))?;
         let nonce = attributes.next().and_then(|second| second.strip_prefix("r="));
-        let nonce = nonce.ok_or_else(|| malformed("The nonce is missing."))?;
+        let nonce = nonce.ok_or_else(|| malformed_error("The nonce is missing."))?;
         if !attributes.all(is_extension) {
-            return Err(malformed("Malformed attribute after the nonce."));
+            return Err(malformed_error("Malformed attribute after the nonce."));
         }
-        if !is_equal(binding.as_bytes(), self.binding.as_bytes()) {
-            return Err(refusal(
+        if !constant_time_eq(binding.as_bytes(), self.expected_binding.as_bytes()) {
+            return Err(fatal_error(
                 sqlstate::AUTHENTICATION,
                 "SCRAM channel binding check failed",
                 "The client's channel binding data does not match this connection.",
             ));
         }
-        if !is_equal(nonce.as_bytes(), self.nonce.as_bytes()) {
-            return Err(refusal(
+        if !constant_time_eq(nonce.as_bytes(), self.nonce.as_bytes()) {
+            return Err(fatal_error(
                 sqlstate::PROTOCOL_VIOLATION,
                 "invalid SCRAM response",
                 "Nonce does not match.",
             ));
         }
-        let said = [self.so_far.as_bytes(), b",", unproven.as_bytes()];
-        let Some(server_key) = verifier.server_key(&proof, &said) else {
+        let said = [self.auth_message_prefix.as_bytes(), b",", unproven.as_bytes()];
+        let Some(server_key) = verifier.matching_server_key(&proof, &said) else {
             let text = format!("password authentication failed for user \"{user}\"");
-            return Err(refusal(sqlstate::BAD_PASSWORD, text, ""));
+            return Err(fatal_error(sqlstate::BAD_PASSWORD, text, ""));
         };
         Ok(ScramSuccess(format!("v={}", STANDARD.encode(hmac(&server_key, &said)))))
     }
@@ -254,24 +258,24 @@ impl ExpectClientFinal {
 
 /// Splits a message into its GS2 header (`n,,`, `y,,` or `p=…,,`) and the rest.
 fn split_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
-    let flag = text.find(',').ok_or_else(|| malformed("Comma expected."))?;
+    let flag = text.find(',').ok_or_else(|| malformed_error("Comma expected."))?;
     let (_, rest) = text.split_at_checked(flag + 1).unwrap_or((text, ""));
     if rest.starts_with('a') {
-        return Err(refusal(
+        return Err(fatal_error(
             sqlstate::NOT_SUPPORTED,
             "client uses authorization identity, but it is not supported",
             "",
         ));
     }
     if !rest.starts_with(',') {
-        return Err(malformed("Unexpected attribute in client-first-message."));
+        return Err(malformed_error("Unexpected attribute in client-first-message."));
     }
-    text.split_at_checked(flag + 2).ok_or_else(|| malformed("Comma expected."))
+    text.split_at_checked(flag + 2).ok_or_else(|| malformed_error("Comma expected."))
 }
 
 /// Checks the channel binding flag against the mechanism. This detects a downgrade attack that
 /// strips the offer of channel binding.
-fn check_flag(
+fn check_binding_flag(
     header: &str,
     plus: bool,
     link: &ChannelBindingData,
@@ -279,36 +283,38 @@ fn check_flag(
     let flag = header.trim_end_matches(',');
     match (flag.split_once('='), flag) {
         (Some(("p", kind)), _) if plus && kind == END_POINT => Ok(()),
-        (Some(("p", _)), _) if plus => {
-            Err(refusal(sqlstate::PROTOCOL_VIOLATION, "unsupported SCRAM channel-binding type", ""))
-        }
-        (Some(("p", _)), _) => Err(malformed(
+        (Some(("p", _)), _) if plus => Err(fatal_error(
+            sqlstate::PROTOCOL_VIOLATION,
+            "unsupported SCRAM channel-binding type",
+            "",
+        )),
+        (Some(("p", _)), _) => Err(malformed_error(
             "The client selected SCRAM-SHA-256 without channel binding, but the SCRAM message includes channel binding \
              data.",
         )),
-        (None, "n" | "y") if plus => Err(malformed(
+        (None, "n" | "y") if plus => Err(malformed_error(
             "The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data.",
         )),
-        (None, "y") if *link != ChannelBindingData::Unbound => Err(refusal(
+        (None, "y") if *link != ChannelBindingData::Unbound => Err(fatal_error(
             sqlstate::AUTHENTICATION,
             "SCRAM channel binding negotiation error",
             "The client supports SCRAM channel binding but thinks the server does not. However, this server does \
              support channel binding.",
         )),
         (None, "n" | "y") => Ok(()),
-        _ => Err(malformed("Unexpected channel-binding flag.")),
+        _ => Err(malformed_error("Unexpected channel-binding flag.")),
     }
 }
 
-fn text(message: &[u8]) -> Result<&str, DiagnosticMessage> {
+fn validate_message_text(message: &[u8]) -> Result<&str, DiagnosticMessage> {
     if message.is_empty() {
-        return Err(malformed("The message is empty."));
+        return Err(malformed_error("The message is empty."));
     }
     if message.len() > MESSAGE_BYTES_MAX {
-        return Err(malformed("The message is too long."));
+        return Err(malformed_error("The message is too long."));
     }
     let text = std::str::from_utf8(message).ok().filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| malformed("The message is not valid UTF-8 or contains a zero byte."))
+    text.ok_or_else(|| malformed_error("The message is not valid UTF-8 or contains a zero byte."))
 }
 
 /// Returns true if the nonce consists of printable characters other than a comma (RFC 5802).
@@ -321,7 +327,7 @@ fn is_extension(attribute: &str) -> bool {
     matches!(attribute.as_bytes(), [letter, b'=', _, ..] if letter.is_ascii_alphabetic())
 }
 
-fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
+fn decode_base64<const N: usize>(text: &str) -> Option<[u8; N]> {
     STANDARD.decode(text).ok()?.try_into().ok()
 }
 
@@ -333,15 +339,15 @@ fn hmac(key: &[u8], parts: &[&[u8]]) -> ScramKey {
 }
 
 /// Compares hashes in constant time, so that the lengths do not leak either.
-fn is_equal(left: &[u8], right: &[u8]) -> bool {
+fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
     let hashed = |bytes| CtOutput::<Sha256>::new(Sha256::digest(bytes));
     hashed(left) == hashed(right)
 }
 
-fn malformed(detail: &'static str) -> DiagnosticMessage {
-    refusal(sqlstate::PROTOCOL_VIOLATION, "malformed SCRAM message", detail)
+fn malformed_error(detail: &'static str) -> DiagnosticMessage {
+    fatal_error(sqlstate::PROTOCOL_VIOLATION, "malformed SCRAM message", detail)
 }
 
-fn refusal(code: SqlState, message: impl Into<String>, detail: &str) -> DiagnosticMessage {
+fn fatal_error(code: SqlState, message: impl Into<String>, detail: &str) -> DiagnosticMessage {
     DiagnosticMessage { detail: detail.to_owned(), ..DiagnosticMessage::fatal(code, message, "") }
 }

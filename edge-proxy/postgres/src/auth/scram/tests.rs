@@ -12,17 +12,19 @@ const NONCE: &[u8; NONCE_BYTES] = b"eighteen bytes, ok";
 const CERTIFICATE: &[u8] = &[7; 32];
 
 fn verifier() -> ScramVerifier {
-    ScramVerifier::of(&parsed(&scram_sha_256(PASSWORD)).expect("as PostgreSQL keeps it"))
+    ScramVerifier::from_passwords(
+        &parse_verifier(&scram_sha_256(PASSWORD)).expect("as PostgreSQL keeps it"),
+    )
 }
 
 /// Reads `SCRAM-SHA-256$4096:salt$StoredKey:ServerKey`, salt and keys in base64.
-fn parsed(text: &str) -> Option<PasswordVerifiers> {
+fn parse_verifier(text: &str) -> Option<PasswordVerifiers> {
     let rest = text.strip_prefix("SCRAM-SHA-256$4096:")?;
     let (salt, keys) = rest.split_once('$')?;
     let (stored_key, server_key) = keys.split_once(':')?;
-    let key = |text| decode(text).map(Secret::new);
+    let key = |text| decode_base64(text).map(Secret::new);
     let keys = PasswordKeys { stored_key: key(stored_key)?, server_key: key(server_key)? };
-    Some(PasswordVerifiers { salt: decode(salt)?, keys: vec![keys] })
+    Some(PasswordVerifiers { salt: decode_base64(salt)?, keys: vec![keys] })
 }
 
 fn mock_salts(byte: u8) -> Secret<ScramKey> {
@@ -43,19 +45,19 @@ fn log_in(
 ) -> Result<(), DiagnosticMessage> {
     let mut client = ScramSha256::new(password, binding);
     let exchange = ExpectClientFirst::new(verifier, link, NONCE);
-    let (exchange, answer) = exchange.first(mechanism, client.message())?;
+    let (exchange, answer) = exchange.on_client_first(mechanism, client.message())?;
     client.update(answer.as_bytes()).expect("an answer that a client takes");
-    let proven = exchange.last(verifier, "robot", client.message())?;
+    let proven = exchange.on_client_final(verifier, "robot", client.message())?;
     client.finish(proven.message().as_bytes()).expect("the server proves itself too");
     Ok(())
 }
 
-fn bound(hash: &[u8]) -> ChannelBinding {
+fn tls_binding(hash: &[u8]) -> ChannelBinding {
     ChannelBinding::tls_server_end_point(hash.to_vec())
 }
 
 /// The password's verifier, made without the code under test.
-fn derived(password: &[u8], salt: [u8; SALT_BYTES]) -> PasswordVerifiers {
+fn derive_verifier(password: &[u8], salt: [u8; SALT_BYTES]) -> PasswordVerifiers {
     let mac = |key: &[u8], text: &[u8]| -> ScramKey {
         let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key");
         mac.update(text);
@@ -73,27 +75,28 @@ fn derived(password: &[u8], salt: [u8; SALT_BYTES]) -> PasswordVerifiers {
 }
 
 #[test]
-fn the_example_of_rfc_7677_is_answered_as_it_says() {
-    let salt = decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("a salt");
+fn exchange_matches_the_rfc_7677_example() {
+    let salt = decode_base64("W22ZaJ0SNY7soEsUEjb6gQ==").expect("a salt");
     let nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0".to_owned();
-    let verifier = ScramVerifier::of(&derived(b"pencil", salt));
-    let exchange = ExpectClientFirst { salt, link: ChannelBindingData::Unbound, nonce };
+    let verifier = ScramVerifier::from_passwords(&derive_verifier(b"pencil", salt));
+    let exchange = ExpectClientFirst { salt, channel_binding: ChannelBindingData::Unbound, nonce };
     let (exchange, answer) =
-        exchange.first(SCRAM, b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").expect("an answer");
+        exchange.on_client_first(SCRAM, b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO").expect("an answer");
     let both = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
     assert_eq!(answer, format!("r={both},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"));
     let last = format!("c=biws,r={both},p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
-    let proven = exchange.last(&verifier, "user", last.as_bytes()).expect("the right proof");
+    let proven =
+        exchange.on_client_final(&verifier, "user", last.as_bytes()).expect("the right proof");
     assert_eq!(proven.message(), "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
 }
 
 #[test]
-fn a_real_client_gets_in_with_its_password_alone() {
+fn real_client_logs_in_only_with_the_right_password() {
     let ways = [
         (ChannelBindingData::Unbound, SCRAM, ChannelBinding::unsupported as fn() -> _),
         (ChannelBindingData::Unbound, SCRAM, ChannelBinding::unrequested),
         (end_point(), SCRAM, ChannelBinding::unsupported),
-        (end_point(), SCRAM_PLUS, || bound(CERTIFICATE)),
+        (end_point(), SCRAM_PLUS, || tls_binding(CERTIFICATE)),
     ];
     for (link, mechanism, binding) in ways {
         log_in(&verifier(), link.clone(), mechanism, binding(), PASSWORD).expect("let in");
@@ -104,33 +107,33 @@ fn a_real_client_gets_in_with_its_password_alone() {
 }
 
 #[test]
-fn another_connection_and_a_withheld_offer_are_found() {
+fn channel_binding_mismatch_and_downgrade_are_rejected() {
     let said = |link, mechanism, binding| {
         let refused = log_in(&verifier(), link, mechanism, binding, PASSWORD).expect_err("refused");
         (refused.code.0, refused.message)
     };
     let check = ("28000", "SCRAM channel binding check failed".to_owned());
-    assert_eq!(said(end_point(), SCRAM_PLUS, bound(&[8; 32])), check, "somebody between");
-    assert_eq!(said(end_point(), SCRAM_PLUS, bound(&[7; 31])), check);
+    assert_eq!(said(end_point(), SCRAM_PLUS, tls_binding(&[8; 32])), check, "somebody between");
+    assert_eq!(said(end_point(), SCRAM_PLUS, tls_binding(&[7; 31])), check);
     let negotiation = ("28000", "SCRAM channel binding negotiation error".to_owned());
     assert_eq!(said(end_point(), SCRAM, ChannelBinding::unrequested()), negotiation);
     let malformed = ("08P01", "malformed SCRAM message".to_owned());
-    assert_eq!(said(end_point(), SCRAM, bound(CERTIFICATE)), malformed);
+    assert_eq!(said(end_point(), SCRAM, tls_binding(CERTIFICATE)), malformed);
     assert_eq!(said(end_point(), SCRAM_PLUS, ChannelBinding::unsupported()), malformed);
     assert_eq!(said(end_point(), SCRAM_PLUS, ChannelBinding::unrequested()), malformed);
     let mechanism =
         ("08P01", "client selected an invalid SASL authentication mechanism".to_owned());
-    assert_eq!(said(ChannelBindingData::Unbound, SCRAM_PLUS, bound(CERTIFICATE)), mechanism);
-    assert_eq!(said(end_point(), "SCRAM-SHA-1", bound(CERTIFICATE)), mechanism);
+    assert_eq!(said(ChannelBindingData::Unbound, SCRAM_PLUS, tls_binding(CERTIFICATE)), mechanism);
+    assert_eq!(said(end_point(), "SCRAM-SHA-1", tls_binding(CERTIFICATE)), mechanism);
     assert_eq!(ChannelBindingData::Unbound.mechanisms(), [SCRAM]);
     assert_eq!(end_point().mechanisms(), [SCRAM_PLUS, SCRAM]);
 }
 
 #[test]
-fn nobody_learns_who_exists() {
+fn unknown_user_is_indistinguishable_from_a_wrong_password() {
     let salt = |verifier: ScramVerifier| {
         let exchange = ExpectClientFirst::new(&verifier, ChannelBindingData::Unbound, NONCE);
-        exchange.first(SCRAM, b"n,,n=,r=abc").expect("an answer").1
+        exchange.on_client_first(SCRAM, b"n,,n=,r=abc").expect("an answer").1
     };
     let mock = |secret, user| salt(ScramVerifier::mock(&mock_salts(secret), user));
     assert_eq!(mock(1, "robot"), mock(1, "robot"), "the same each time");
@@ -150,34 +153,41 @@ fn nobody_learns_who_exists() {
 }
 
 #[test]
-fn either_of_two_passwords_is_right_until_it_is_removed() {
-    let mut passwords = derived(b"the old one", [5; SALT_BYTES]);
-    passwords.keys.extend(derived(b"the new one", [5; SALT_BYTES]).keys);
+fn either_of_two_passwords_is_accepted_until_it_is_removed() {
+    let mut passwords = derive_verifier(b"the old one", [5; SALT_BYTES]);
+    passwords.keys.extend(derive_verifier(b"the new one", [5; SALT_BYTES]).keys);
     let said = |passwords: &PasswordVerifiers, password: &[u8]| {
         let binding = ChannelBinding::unsupported();
-        log_in(&ScramVerifier::of(passwords), ChannelBindingData::Unbound, SCRAM, binding, password)
+        log_in(
+            &ScramVerifier::from_passwords(passwords),
+            ChannelBindingData::Unbound,
+            SCRAM,
+            binding,
+            password,
+        )
     };
     said(&passwords, b"the old one").expect("let in");
     said(&passwords, b"the new one").expect("let in");
     said(&passwords, b"another one").expect_err("neither");
     // Also where it is removed while the client has not answered yet.
-    let before = ScramVerifier::of(&passwords);
+    let before = ScramVerifier::from_passwords(&passwords);
     passwords.keys.remove(0);
     said(&passwords, b"the old one").expect_err("removed");
     said(&passwords, b"the new one").expect("let in");
-    let after = ScramVerifier::of(&passwords);
+    let after = ScramVerifier::from_passwords(&passwords);
     for (password, is_right) in [(&b"the old one"[..], false), (b"the new one", true)] {
         let mut client = ScramSha256::new(password, ChannelBinding::unsupported());
         let exchange = ExpectClientFirst::new(&before, ChannelBindingData::Unbound, NONCE);
-        let (exchange, answer) = exchange.first(SCRAM, client.message()).expect("an answer");
+        let (exchange, answer) =
+            exchange.on_client_first(SCRAM, client.message()).expect("an answer");
         client.update(answer.as_bytes()).expect("an answer that a client takes");
-        let proven = exchange.last(&after, "robot", client.message());
+        let proven = exchange.on_client_final(&after, "robot", client.message());
         assert_eq!(proven.is_ok(), is_right, "{proven:?}");
     }
 }
 
 #[test]
-fn first_messages_that_are_none_are_told_as_the_server_does() {
+fn invalid_client_first_messages_get_postgres_error_codes() {
     let long = format!("n,,n=,r={}", "x".repeat(MESSAGE_BYTES_MAX));
     let table: [(&[u8], &str); 20] = [
         (b"", "08P01"),
@@ -203,7 +213,7 @@ fn first_messages_that_are_none_are_told_as_the_server_does() {
     ];
     let first = |message| {
         ExpectClientFirst::new(&verifier(), ChannelBindingData::Unbound, NONCE)
-            .first(SCRAM, message)
+            .on_client_first(SCRAM, message)
     };
     for (message, code) in table {
         let refused = first(message).expect_err("refused");
@@ -213,7 +223,7 @@ fn first_messages_that_are_none_are_told_as_the_server_does() {
 }
 
 #[test]
-fn last_messages_that_are_none_are_told_as_the_server_does() {
+fn invalid_client_final_messages_get_postgres_errors() {
     let proof = STANDARD.encode([0; KEY_BYTES]);
     let nonce = format!("abc{}", STANDARD.encode(NONCE));
     let table = [
@@ -235,21 +245,23 @@ fn last_messages_that_are_none_are_told_as_the_server_does() {
     ];
     for (message, code, text) in table {
         let exchange = ExpectClientFirst::new(&verifier(), ChannelBindingData::Unbound, NONCE);
-        let (exchange, _) = exchange.first(SCRAM, b"n,,n=,r=abc").expect("an answer");
-        let refused = exchange.last(&verifier(), "robot", message.as_bytes()).expect_err("refused");
+        let (exchange, _) = exchange.on_client_first(SCRAM, b"n,,n=,r=abc").expect("an answer");
+        let refused = exchange
+            .on_client_final(&verifier(), "robot", message.as_bytes())
+            .expect_err("refused");
         assert_eq!((refused.code.0, refused.message.as_str()), (code, text), "{message}");
     }
 }
 
 #[test]
-fn verifiers_are_not_printed() {
+fn verifier_debug_output_hides_its_keys() {
     assert_eq!(format!("{:?}", verifier()), "Verifier(…)");
 }
 
 proptest! {
     /// No client message causes a panic or a successful login.
     #[test]
-    fn no_message_gets_in_without_the_password(
+    fn arbitrary_messages_never_authenticate_or_panic(
         first in prop_oneof![
             Just(b"n,,n=,r=abc".to_vec()),
             "[nyp],[a,]?[nm]=[a-z]{0,3},r=[ -~é]{0,9}".prop_map(String::into_bytes),
@@ -264,10 +276,10 @@ proptest! {
         let mechanism = if plus { SCRAM_PLUS } else { SCRAM };
         let key = |byte| Secret::new([byte; KEY_BYTES]);
         let keys = vec![PasswordKeys { stored_key: key(4), server_key: key(5) }];
-        let known = ScramVerifier::of(&PasswordVerifiers { salt: [3; SALT_BYTES], keys });
-        if let Ok((exchange, answer)) = ExpectClientFirst::new(&known, end_point(), NONCE).first(mechanism, &first) {
+        let known = ScramVerifier::from_passwords(&PasswordVerifiers { salt: [3; SALT_BYTES], keys });
+        if let Ok((exchange, answer)) = ExpectClientFirst::new(&known, end_point(), NONCE).on_client_first(mechanism, &first) {
             prop_assert!(answer.len() <= 2 * MESSAGE_BYTES_MAX);
-            prop_assert!(exchange.last(&known, "robot", &last).is_err());
+            prop_assert!(exchange.on_client_final(&known, "robot", &last).is_err());
         }
     }
 }

@@ -41,22 +41,22 @@ pub struct DatabaseState {
     /// The database's catalog.
     pub catalog: Arc<Catalog>,
     /// The classifications of its columns.
-    pub known: Arc<KnownColumns>,
+    pub known_columns: Arc<KnownColumns>,
     /// The privileges of its restricted role and its writer role.
     pub roles: LimitedRoles,
     /// The time at which the catalog last changed.
-    pub(super) defined_at: Timestamp,
+    pub(super) catalog_changed_at: Timestamp,
     /// Names that recently referred to a different object.
-    former: RecentRenames,
+    recent_renames: RecentRenames,
     sensitive: SensitiveColumns,
-    decided: Arc<ScopeCache>,
+    scope_cache: Arc<ScopeCache>,
 }
 
 /// The decision cache, shared by all states with the same decision inputs.
 #[derive(Default)]
 struct ScopeCache {
     scopes: Mutex<HashMap<ScopeKey, Arc<DecisionScope>>>,
-    remembered: SharedCacheUsage,
+    cache_usage: SharedCacheUsage,
 }
 
 impl DatabaseState {
@@ -77,35 +77,36 @@ impl DatabaseState {
             policies,
             database,
             catalog,
-            known: Arc::new(known),
+            known_columns: Arc::new(known),
             roles: LimitedRoles::default(),
-            defined_at: Timestamp(0),
-            former: RecentRenames::default(),
+            catalog_changed_at: Timestamp(0),
+            recent_renames: RecentRenames::default(),
             sensitive,
-            decided: Arc::default(),
+            scope_cache: Arc::default(),
         }
     }
 
     /// Marks this state as replacing `before` at time `at`. Keeps the cached decisions of `before`
     /// if none of their inputs changed (E5).
     #[must_use]
-    pub fn after(mut self, before: &Self, at: Timestamp) -> Self {
-        self.former = RecentRenames::from_catalog_change(before.contents(), &self.catalog, at);
+    pub fn with_predecessor(mut self, before: &Self, at: Timestamp) -> Self {
+        self.recent_renames =
+            RecentRenames::from_catalog_change(before.classified_catalog(), &self.catalog, at);
         let is_same = Arc::ptr_eq(&self.catalog, &before.catalog);
-        self.defined_at = if is_same { before.defined_at } else { at };
-        if self.known == before.known {
-            self.known = Arc::clone(&before.known);
+        self.catalog_changed_at = if is_same { before.catalog_changed_at } else { at };
+        if self.known_columns == before.known_columns {
+            self.known_columns = Arc::clone(&before.known_columns);
         }
-        if self.rests_on_the_same_as(before) {
-            self.decided = Arc::clone(&before.decided);
+        if self.has_same_inputs(before) {
+            self.scope_cache = Arc::clone(&before.scope_cache);
         }
         self
     }
 
     /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
     /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
-    fn rests_on_the_same_as(&self, before: &Self) -> bool {
-        let Self { config, policies, database, catalog, known, roles, .. } = before;
+    fn has_same_inputs(&self, before: &Self) -> bool {
+        let Self { config, policies, database, catalog, known_columns: known, roles, .. } = before;
         let EdgeConfig {
             environment,
             // Only renames read these, and renames are not cached. The rest of a state derives from
@@ -127,7 +128,7 @@ impl DatabaseState {
         } = &**config;
         Arc::ptr_eq(&self.policies, policies)
             && Arc::ptr_eq(&self.catalog, catalog)
-            && Arc::ptr_eq(&self.known, known)
+            && Arc::ptr_eq(&self.known_columns, known)
             && self.roles == *roles
             && self.database == *database
             && self.config.environment == *environment
@@ -135,8 +136,8 @@ impl DatabaseState {
 
     /// Returns true if this state and `other` share a decision cache.
     #[must_use]
-    pub fn decides_as(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.decided, &other.decided)
+    pub fn shares_cache_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.scope_cache, &other.scope_cache)
     }
 
     /// The environment's rules.
@@ -147,7 +148,7 @@ impl DatabaseState {
 
     /// All sensitive columns, sorted as the catalog is.
     #[must_use]
-    pub fn sensitive(&self) -> &[ColumnSensitivity] {
+    pub fn sensitive_columns(&self) -> &[ColumnSensitivity] {
         self.sensitive.list()
     }
 
@@ -157,22 +158,22 @@ impl DatabaseState {
 
     /// Returns the number of cached scopes.
     #[must_use]
-    pub fn scopes(&self) -> usize {
-        lock(&self.decided.scopes).len()
+    pub fn scope_count(&self) -> usize {
+        lock(&self.scope_cache.scopes).len()
     }
 
     #[inline]
-    pub(super) fn inputs(&self) -> PolicyInputs<'_> {
+    pub(super) fn policy_inputs(&self) -> PolicyInputs<'_> {
         PolicyInputs { config: &self.config, policies: &self.policies, database: &self.database }
     }
 
     /// Returns the shared catalog with its classifications.
-    pub(super) fn contents(&self) -> ClassifiedCatalog<'_> {
+    pub(super) fn classified_catalog(&self) -> ClassifiedCatalog<'_> {
         ClassifiedCatalog {
             catalog: &self.catalog,
-            known: &self.known,
+            known: &self.known_columns,
             sensitive: &self.sensitive,
-            renames: &self.former,
+            renames: &self.recent_renames,
         }
     }
 
@@ -185,8 +186,10 @@ impl DatabaseState {
         sensitive: &[ColumnSensitivity],
         catalog: &Catalog,
     ) -> Result<ColumnMasks, Denial> {
-        let (subject, context) =
-            (self.inputs().subject(authorization.actor()), authorization.request_context(now));
+        let (subject, context) = (
+            self.policy_inputs().subject(authorization.actor()),
+            authorization.request_context(now),
+        );
         let mut masks = writ_decision::masks_for_principal(
             &self.policies,
             &subject,
@@ -201,13 +204,13 @@ impl DatabaseState {
     }
 
     /// Returns the scope for `key`, creating it and its masks on first use.
-    pub(super) fn scope(
+    pub(super) fn get_or_create_scope(
         &self,
         key: ScopeKey,
         authorization: &Authorization,
         now: Timestamp,
     ) -> Arc<DecisionScope> {
-        let mut scopes = lock(&self.decided.scopes);
+        let mut scopes = lock(&self.scope_cache.scopes);
         if let Some(scope) = scopes.get(&key) {
             return Arc::clone(scope);
         }
@@ -216,15 +219,15 @@ impl DatabaseState {
         let is_over = |known: &ScopeKey| {
             let is_same_actor = known.client.principal == key.client.principal
                 && known.client.person() == key.client.person();
-            known.period < key.period || (is_same_actor && known.chain != key.chain)
+            known.period < key.period || (is_same_actor && known.chain_digest != key.chain_digest)
         };
         scopes.retain(|known, _| !is_over(known));
         if scopes.len() >= SCOPES_MAX {
             scopes.clear();
         }
         let masks = self.masks(key.login, authorization, now, self.sensitive.list(), &self.catalog);
-        let masks = masks.map(|masks| kept_once(scopes.values(), masks));
-        let scope = Arc::new(DecisionScope::new(masks, &self.decided.remembered));
+        let masks = masks.map(|masks| intern_masks(scopes.values(), masks));
+        let scope = Arc::new(DecisionScope::new(masks, &self.scope_cache.cache_usage));
         scopes.insert(key, Arc::clone(&scope));
         scope
     }
@@ -232,7 +235,7 @@ impl DatabaseState {
 
 /// Reuses another scope's masks if they are equal. A large database has many masked columns, and
 /// members of the same groups have the same masks.
-fn kept_once<'a>(
+fn intern_masks<'a>(
     mut scopes: impl Iterator<Item = &'a Arc<DecisionScope>>,
     masks: ColumnMasks,
 ) -> Arc<ColumnMasks> {
@@ -247,7 +250,7 @@ pub(super) struct ScopeKey {
     pub(super) client: ConnectingClient,
     /// A digest of the principal and its delegation chain. Groups can change while the cache stays
     /// valid for other principals.
-    pub(super) chain: Arc<BasisDigest>,
+    pub(super) chain_digest: Arc<BasisDigest>,
     pub(super) names: Arc<SessionNames>,
     /// True if the session started read-only. This is set on the server and cannot change.
     pub(super) read_only: bool,
@@ -264,9 +267,9 @@ pub(super) struct ScopeKey {
 pub(super) struct DecisionScope {
     pub(super) masks: Result<Arc<ColumnMasks>, Denial>,
     /// The tags to hide in screened results, if they are the same for all columns.
-    pub(super) hidden: OnceLock<BTreeSet<usize>>,
+    pub(super) masked_tags: OnceLock<BTreeSet<usize>>,
     /// The values to redact from messages sent by code in the database.
-    pub(super) hidden_in_messages: OnceLock<Option<Arc<RedactionRules>>>,
+    pub(super) redaction_rules: OnceLock<Option<Arc<RedactionRules>>>,
     decisions: Mutex<DecisionCache>,
 }
 
@@ -278,14 +281,14 @@ const DECISION_BYTES: usize = 1_024;
 struct DecisionCache {
     /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
     /// there is room.
-    noted: KnownFactsIndex,
+    facts_index: KnownFactsIndex,
     by_text: HashMap<Box<[u8]>, Arc<PostgresDecision>, ahash::RandomState>,
     /// A decision depends on the SQL only through its facts, so statements that differ in literals
     /// share one.
     by_facts: HashMap<Arc<StatementFacts>, Arc<PostgresDecision>, ahash::RandomState>,
     /// A direct-mapped table of the hashes of SQL that was seen once.
-    seen: Vec<u64>,
-    room: CacheBudget,
+    seen_once: Vec<u64>,
+    budget: CacheBudget,
 }
 
 /// An index from SQL to a cached decision on other SQL with identical facts.
@@ -294,7 +297,7 @@ struct KnownFactsIndex {
     texts: HashMap<Box<[u8]>, TextDecision, ahash::RandomState>,
     /// Entries keyed by shape. `None` means that literals may affect the decision.
     shapes: HashMap<Box<[u8]>, Option<Arc<ShapeDecision>>, ahash::RandomState>,
-    room: CacheBudget,
+    budget: CacheBudget,
 }
 
 /// The decision on another statement with the same facts, and this statement's qualified SQL.
@@ -309,7 +312,7 @@ struct ShapeDecision {
 impl KnownFactsIndex {
     fn new(of_all: &SharedCacheUsage) -> Self {
         let room = CacheBudget::new(NOTED_BYTES_MAX, Arc::clone(of_all));
-        Self { texts: HashMap::default(), shapes: HashMap::default(), room }
+        Self { texts: HashMap::default(), shapes: HashMap::default(), budget: room }
     }
 
     fn insert(&mut self, decision: &PostgresDecision, base: &Arc<PostgresDecision>) {
@@ -317,78 +320,79 @@ impl KnownFactsIndex {
         self.make_room(bytes);
         let entry = (Arc::clone(base), decision.qualified.clone());
         if self.texts.insert(decision.text.clone(), entry).is_none() {
-            self.count(bytes);
+            self.charge_entry(bytes);
         }
     }
 
     fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<ShapeDecision>>) {
         // The template is about as large as the decision that it keeps alive.
-        let bytes = shape.len() + base.as_ref().map_or(0, |base| 2 * size_of(&base.decision));
+        let bytes =
+            shape.len() + base.as_ref().map_or(0, |base| 2 * estimated_bytes(&base.decision));
         self.make_room(bytes);
         if self.shapes.insert(shape.into(), base).is_none() {
-            self.count(bytes);
+            self.charge_entry(bytes);
         }
     }
 
     fn make_room(&mut self, bytes: usize) {
-        if !self.room.has(bytes + NOTE_BYTES) {
+        if !self.budget.has_room(bytes + NOTE_BYTES) {
             self.clear();
         }
     }
 
-    fn count(&mut self, bytes: usize) {
-        self.room.take(bytes + NOTE_BYTES);
+    fn charge_entry(&mut self, bytes: usize) {
+        self.budget.charge(bytes + NOTE_BYTES);
     }
 
     fn clear(&mut self) {
         self.texts.clear();
         self.shapes.clear();
-        self.room.clear();
+        self.budget.clear();
     }
 }
 
 impl DecisionCache {
     fn new(of_all: &SharedCacheUsage) -> Self {
         Self {
-            noted: KnownFactsIndex::new(of_all),
+            facts_index: KnownFactsIndex::new(of_all),
             by_text: HashMap::default(),
             by_facts: HashMap::default(),
-            seen: Vec::new(),
-            room: CacheBudget::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
+            seen_once: Vec::new(),
+            budget: CacheBudget::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
         }
     }
 
     /// Returns true if `text` was seen recently, and marks it as seen. SQL that never repeats is
     /// not worth caching.
-    fn seen(&mut self, text: &[u8]) -> bool {
-        if self.seen.is_empty() {
-            self.seen = vec![0; SEEN_TEXTS];
+    fn check_and_mark_seen(&mut self, text: &[u8]) -> bool {
+        if self.seen_once.is_empty() {
+            self.seen_once = vec![0; SEEN_TEXTS];
         }
         let hash = self.by_text.hasher().hash_one(text);
         let place = usize::try_from(hash % SEEN_TEXTS as u64).unwrap_or_default();
-        self.seen.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
+        self.seen_once.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
     }
 
     fn make_room(&mut self, decision: &PostgresDecision) {
-        let size = size_of(decision);
-        if !self.room.has(size) {
+        let size = estimated_bytes(decision);
+        if !self.budget.has_room(size) {
             // The index would keep the evicted decisions alive.
-            self.noted.clear();
+            self.facts_index.clear();
             self.by_text.clear();
             self.by_facts.clear();
-            self.room.clear();
+            self.budget.clear();
         }
-        self.room.take(size);
+        self.budget.charge(size);
     }
 
-    fn keep(&mut self, decision: &Arc<PostgresDecision>) {
+    fn insert_by_text(&mut self, decision: &Arc<PostgresDecision>) {
         self.make_room(decision);
         self.by_text.insert(decision.text.clone(), Arc::clone(decision));
     }
 }
 
 /// Estimates the memory that a `PostgresDecision` uses, in bytes.
-fn size_of(decision: &PostgresDecision) -> usize {
+fn estimated_bytes(decision: &PostgresDecision) -> usize {
     let inputs = decision.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
     let sent = decision.changed_sql().map_or(0, <[u8]>::len);
     3 * decision.text.len() + sent + decision.profile.len_bytes() + inputs + DECISION_BYTES
@@ -397,7 +401,7 @@ fn size_of(decision: &PostgresDecision) -> usize {
 impl DecisionScope {
     fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
         let decisions = Mutex::new(DecisionCache::new(of_all));
-        Self { masks, hidden: OnceLock::new(), hidden_in_messages: OnceLock::new(), decisions }
+        Self { masks, masked_tags: OnceLock::new(), redaction_rules: OnceLock::new(), decisions }
     }
 
     pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {
@@ -405,47 +409,47 @@ impl DecisionScope {
     }
 
     /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
-    pub(super) fn known(&self, text: &[u8]) -> Option<Arc<PostgresDecision>> {
+    pub(super) fn get_by_text(&self, text: &[u8]) -> Option<Arc<PostgresDecision>> {
         let decisions = lock(&self.decisions);
         if let Some(decision) = decisions.by_text.get(text) {
             return Some(Arc::clone(decision));
         }
-        let (base, sent) = decisions.noted.texts.get(text)?.clone();
+        let (base, sent) = decisions.facts_index.texts.get(text)?.clone();
         drop(decisions);
         let decision = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?, sent)?);
         let mut decisions = lock(&self.decisions);
         // Keep half of the cache free for more frequent statements.
-        if decisions.room.has(size_of(&decision) + CACHE_BYTES_MAX / 2) {
-            decisions.keep(&decision);
+        if decisions.budget.has_room(estimated_bytes(&decision) + CACHE_BYTES_MAX / 2) {
+            decisions.insert_by_text(&decision);
         }
         Some(decision)
     }
 
     /// Derives a decision from a cached statement of the same shape, if the shape has a template.
-    pub(super) fn of_shape(
+    pub(super) fn get_by_shape(
         &self,
         shape: &StatementShape,
         text: &[u8],
     ) -> Option<Arc<PostgresDecision>> {
         let mut decisions = lock(&self.decisions);
-        let base = decisions.noted.shapes.get(shape.as_bytes())?.clone()?;
-        let again = decisions.seen(text);
+        let base = decisions.facts_index.shapes.get(shape.as_bytes())?.clone()?;
+        let again = decisions.check_and_mark_seen(text);
         drop(decisions);
         // A secret in a string literal changes what the record may contain.
-        if shape.has_strings() && !base.decision.redact_binds && secrets::may_hold_one(text) {
+        if shape.has_strings() && !base.decision.redact_binds && secrets::may_contain_secret(text) {
             return None;
         }
         let text = std::str::from_utf8(text).ok()?;
         let sent = base.template.apply(shape, text)?.map(super::evaluation::sql_bytes);
         let decision = Arc::new(base.decision.for_other_literals(text, sent)?);
         if again {
-            lock(&self.decisions).keep(&decision);
+            lock(&self.decisions).insert_by_text(&decision);
         }
         Some(decision)
     }
 
     /// Caches `decision` for all statements of its shape, the second time that the shape is seen.
-    pub(super) fn note_shape(
+    pub(super) fn cache_by_shape(
         &self,
         shape: &StatementShape,
         decision: &Arc<PostgresDecision>,
@@ -453,48 +457,52 @@ impl DecisionScope {
     ) {
         let key = shape.as_bytes();
         let mut decisions = lock(&self.decisions);
-        if decisions.noted.shapes.contains_key(key) || !decisions.seen(key) {
+        if decisions.facts_index.shapes.contains_key(key) || !decisions.check_and_mark_seen(key) {
             return;
         }
         drop(decisions);
         let shaped =
             template().map(|template| ShapeDecision { decision: Arc::clone(decision), template });
-        lock(&self.decisions).noted.insert_shape(key, shaped.map(Arc::new));
+        lock(&self.decisions).facts_index.insert_shape(key, shaped.map(Arc::new));
     }
 
     /// Records that the statement of `decision` has the same facts as that of `base`.
-    pub(super) fn note(&self, decision: &PostgresDecision, base: &Arc<PostgresDecision>) {
+    pub(super) fn note_same_facts(
+        &self,
+        decision: &PostgresDecision,
+        base: &Arc<PostgresDecision>,
+    ) {
         if decision.text.len() <= CACHED_TEXT_BYTES_MAX {
-            lock(&self.decisions).noted.insert(decision, base);
+            lock(&self.decisions).facts_index.insert(decision, base);
         }
     }
 
     /// Returns the cached decision for exactly these facts.
-    pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<PostgresDecision>> {
+    pub(super) fn get_by_facts(&self, facts: &StatementFacts) -> Option<Arc<PostgresDecision>> {
         lock(&self.decisions).by_facts.get(facts).cloned()
     }
 
     /// Caches a decision under its exact SQL only.
-    pub(super) fn remember_text(&self, decision: &Arc<PostgresDecision>) {
+    pub(super) fn cache_by_text(&self, decision: &Arc<PostgresDecision>) {
         if decision.text.len() <= CACHED_TEXT_BYTES_MAX {
-            lock(&self.decisions).keep(decision);
+            lock(&self.decisions).insert_by_text(decision);
         }
     }
 
     /// Caches a decision under its facts immediately, and under its SQL the second time that the
     /// SQL is seen.
-    pub(super) fn remember(&self, decision: &Arc<PostgresDecision>) {
+    pub(super) fn cache_decision(&self, decision: &Arc<PostgresDecision>) {
         if decision.text.len() > CACHED_TEXT_BYTES_MAX {
             return;
         }
         let mut decisions = lock(&self.decisions);
         // A different estimate can change the decision for the same facts.
-        if decision.expected.is_none() && !decisions.by_facts.contains_key(&decision.facts) {
+        if decision.row_estimate.is_none() && !decisions.by_facts.contains_key(&decision.facts) {
             decisions.make_room(decision);
             decisions.by_facts.insert(Arc::clone(&decision.facts), Arc::clone(decision));
         }
-        if decisions.seen(&decision.text) {
-            decisions.keep(decision);
+        if decisions.check_and_mark_seen(&decision.text) {
+            decisions.insert_by_text(decision);
         }
     }
 }

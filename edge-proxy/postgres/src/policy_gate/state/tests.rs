@@ -36,14 +36,14 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
         rewritten: None,
         masking: crate::gate::MaskingEffect::default(),
         qualified: None,
-        screen: None,
+        screening: None,
         parameters: writ_sql::ParameterValues::Unknown,
-        frees_keys: false,
-        guesses: 0,
-        expected: None,
-        tries: 1,
-        written_back: Box::default(),
-        stops: None,
+        leaks_after_commit: false,
+        guesses_per_row: 0,
+        row_estimate: None,
+        values_tested: 1,
+        mask_write_backs: Box::default(),
+        stop_request: None,
         ascii: crate::gate::LazyAsciiSql::default(),
         common: StatementDecision {
             text: text.as_bytes().into(),
@@ -65,21 +65,21 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
 }
 
 #[test]
-fn what_is_remembered_of_ever_new_texts_is_bounded() {
+fn decision_cache_stays_bounded_under_unique_statements() {
     let of_all = SharedCacheUsage::default();
     let scope = DecisionScope::new(Ok(Arc::default()), &of_all);
     let (mut most, mut most_noted) = (0, 0);
     for number in 0..TEXTS {
         let text = format!("{number:0>TEXT_BYTES$}");
         let decision = decision(&text);
-        scope.remember(&decision);
-        scope.remember_text(&decision);
-        scope.note(&self::decision(&format!("{text} again")), &decision);
-        assert!(scope.known(text.as_bytes()).is_some(), "control: the newest is there");
+        scope.cache_decision(&decision);
+        scope.cache_by_text(&decision);
+        scope.note_same_facts(&self::decision(&format!("{text} again")), &decision);
+        assert!(scope.get_by_text(text.as_bytes()).is_some(), "control: the newest is there");
         let decisions = lock(&scope.decisions);
         let kept = decisions.by_text.values().chain(decisions.by_facts.values());
-        let bytes: usize = kept.map(|decision| size_of(decision)).sum();
-        let noted: usize = decisions.noted.texts.keys().map(|text| text.len()).sum();
+        let bytes: usize = kept.map(|decision| estimated_bytes(decision)).sum();
+        let noted: usize = decisions.facts_index.texts.keys().map(|text| text.len()).sum();
         (most, most_noted) = (most.max(bytes), most_noted.max(noted));
     }
     assert!((CACHE_BYTES_MAX / 2..=CACHE_BYTES_MAX).contains(&most), "{most} bytes of decisions");
@@ -89,18 +89,21 @@ fn what_is_remembered_of_ever_new_texts_is_bounded() {
 }
 
 #[test]
-fn what_is_too_long_is_not_remembered() {
+fn oversized_sql_is_not_cached() {
     let scope = DecisionScope::unshared(Ok(Arc::default()));
     let text = "x".repeat(CACHED_TEXT_BYTES_MAX + 1);
     let decision = decision(&text);
-    scope.remember(&decision);
-    scope.remember_text(&decision);
-    scope.note(&decision, &decision);
-    assert!(scope.known(text.as_bytes()).is_none() && scope.of_facts(&decision.facts).is_none());
+    scope.cache_decision(&decision);
+    scope.cache_by_text(&decision);
+    scope.note_same_facts(&decision, &decision);
+    assert!(
+        scope.get_by_text(text.as_bytes()).is_none()
+            && scope.get_by_facts(&decision.facts).is_none()
+    );
 }
 
 #[test]
-fn what_many_scopes_remember_together_is_bounded() {
+fn total_cache_size_is_bounded_across_scopes() {
     let of_all = SharedCacheUsage::default();
     let scopes: Vec<DecisionScope> =
         (0..64).map(|_| DecisionScope::new(Ok(Arc::default()), &of_all)).collect();
@@ -109,8 +112,8 @@ fn what_many_scopes_remember_together_is_bounded() {
     for scope in &scopes {
         for number in 0..CACHE_BYTES_MAX / (3 * TEXT_BYTES) {
             let decision = decision(&format!("{number:0>TEXT_BYTES$}"));
-            scope.remember_text(&decision);
-            assert!(scope.known(&decision.text).is_some(), "control: the newest is there");
+            scope.cache_by_text(&decision);
+            assert!(scope.get_by_text(&decision.text).is_some(), "control: the newest is there");
         }
         most = most.max(of_all.load(Ordering::Relaxed));
     }
@@ -120,7 +123,7 @@ fn what_many_scopes_remember_together_is_bounded() {
 }
 
 #[test]
-fn equal_masks_are_kept_once() {
+fn scopes_with_equal_masks_share_one_allocation() {
     let masks = |columns: &[&str]| {
         let mut masks = ColumnMasks::default();
         for column in columns {
@@ -131,7 +134,7 @@ fn equal_masks_are_kept_once() {
         masks
     };
     let scopes = [DecisionScope::unshared(Ok(Arc::new(masks(&["ssn"]))))];
-    let again = |columns| kept_once(scopes.iter(), masks(columns));
+    let again = |columns| intern_masks(scopes.iter(), masks(columns));
     let known = scopes[0].masks.as_ref().expect("masks");
     assert!(Arc::ptr_eq(&again(&["ssn"]), known));
     assert!(!Arc::ptr_eq(&again(&["ssn", "email"]), known), "control");

@@ -26,7 +26,7 @@ use crate::wire::{frame, write};
 
 /// Returns true if the server resolves the statement's names at Bind. Utility statements such as
 /// TRUNCATE resolve them when they run.
-fn is_planned(facts: &StatementFacts) -> bool {
+fn resolves_names_at_bind(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let planned = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
     facts.executes.is_empty() && facts.kinds.iter().all(planned)
@@ -38,14 +38,14 @@ impl<G: Gate> Session<G> {
     ///
     /// The session fails closed. Unknown names stay opaque (E2), an approved statement does not run
     /// unchecked, and nothing is decided on a catalog that is missing the session's own DDL.
-    pub fn on_database_unread(&mut self) {
-        self.freshness.stale.awaiting_database = false;
-        self.freshness.ddl_race.note_unread();
-        if self.freshness.reading == CatalogReloadState::Own {
-            self.freshness.reading = CatalogReloadState::Failed;
+    pub fn on_reload_failed(&mut self) {
+        self.freshness.stale.awaiting_reload = false;
+        self.freshness.ddl_race.note_check_failed();
+        if self.freshness.reload == CatalogReloadState::Own {
+            self.freshness.reload = CatalogReloadState::Failed;
             self.freshness.stale.catalog = true;
         }
-        if let Some(seal) = self.freshness.seal(&mut self.enforcer)
+        if let Some(seal) = self.freshness.recheck_state(&mut self.enforcer)
             && *seal == RecheckState::Reading
         {
             *seal = RecheckState::Failed(
@@ -58,7 +58,7 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
     /// change, and `None` while the check is pending.
-    pub(crate) fn sealed(
+    pub(crate) fn advance_recheck(
         &mut self,
         seal: &mut RecheckState,
         decision: &PostgresDecision,
@@ -67,40 +67,48 @@ impl<G: Gate> StatementDecider<'_, G> {
     ) -> Option<Result<(), String>> {
         match std::mem::take(seal) {
             RecheckState::Open => {
-                let Some(texts) = self.session.gate.locks(decision) else { return Some(Ok(())) };
+                let Some(texts) = self.session.gate.locking_statements(decision) else {
+                    return Some(Ok(()));
+                };
                 // A query or DML statement in a portal holds its locks once its Bind is answered.
-                if !self.session.protocol.replies.drained(cx) {
+                if !self.session.protocol.replies.poll_drained(cx) {
                     return None;
                 }
-                let planned = protocol == ProtocolKind::Execute && is_planned(&decision.facts);
+                let planned =
+                    protocol == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts);
                 let Some(permit) = PreparePermit::new(decision) else {
                     return Some(Err("policy now refuses the statement".to_owned()));
                 };
                 if !planned
-                    && self.session.freshness.lock(permit, &texts, &mut self.session.protocol, cx)
+                    && self.session.freshness.acquire_locks(
+                        permit,
+                        &texts,
+                        &mut self.session.protocol,
+                        cx,
+                    )
                 {
                     *seal = RecheckState::Locking;
                 } else {
                     *seal = RecheckState::Reading;
-                    self.read_definitions(cx);
+                    self.reload_catalog(cx);
                 }
                 None
             }
             RecheckState::Locking => {
                 if self.session.freshness.probe.is_none() {
                     *seal = RecheckState::Reading;
-                    self.read_definitions(cx);
+                    self.reload_catalog(cx);
                 } else {
                     *seal = RecheckState::Locking;
                 }
                 None
             }
             RecheckState::Reading => {
-                let reads = self.session.freshness.stale.awaiting_database
+                let reads = self.session.freshness.stale.awaiting_reload
                     || self.session.freshness.probe.is_some();
                 if reads
                     || (self.session.freshness.stale.catalog
-                        && self.ready_to_rule(None, cx) == DecisionReadiness::Wait)
+                        && self.prepare_to_decide(None, cx) == DecisionReadiness::Wait)
                 {
                     *seal = RecheckState::Reading;
                     return None;
@@ -118,14 +126,14 @@ impl<G: Gate> StatementDecider<'_, G> {
 
     /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
     /// that it cannot be rolled back afterwards.
-    pub(crate) fn seal_for(
+    pub(crate) fn recheck_irreversible(
         &mut self,
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         let Session { gate, protocol, freshness, .. } = self.session;
         if !(ends_transactions(&decision.facts)
-            && protocol.replies.may_be_undone(&decision.facts, gate, freshness))
+            && protocol.replies.may_need_rollback(&decision.facts, gate, freshness))
         {
             return LimitCheck::Kept;
         }
@@ -136,10 +144,10 @@ impl<G: Gate> StatementDecider<'_, G> {
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        let looked = freshness.looked.get_or_insert_default();
-        let mut seal = std::mem::take(&mut looked.seal);
-        let sealed = self.sealed(&mut seal, decision, ProtocolKind::Simple, cx);
-        self.session.freshness.looked.get_or_insert_default().seal = seal;
+        let looked = freshness.rechecks.get_or_insert_default();
+        let mut seal = std::mem::take(&mut looked.recheck);
+        let sealed = self.advance_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
+        self.session.freshness.rechecks.get_or_insert_default().recheck = seal;
         match sealed {
             None => LimitCheck::Wait,
             Some(Ok(())) => LimitCheck::Kept,
@@ -151,13 +159,13 @@ impl<G: Gate> StatementDecider<'_, G> {
     }
 
     /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
-    fn read_definitions(&mut self, cx: &mut StepContext<'_>) {
+    fn reload_catalog(&mut self, cx: &mut StepContext<'_>) {
         let Session { freshness, .. } = self.session;
         if freshness.stale.catalog_in_transaction {
             freshness.stale.catalog = true;
-            let _ = self.ready_to_rule(None, cx);
+            let _ = self.prepare_to_decide(None, cx);
         } else {
-            freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_reload = true;
             cx.out.effects.push(crate::outbox::Effect::RefreshDatabase);
         }
     }
@@ -180,7 +188,7 @@ impl PreparedNames {
 impl FreshnessTracker {
     /// Prepares and closes `texts` to take their locks, which last until the end of the
     /// transaction. Returns true if there are replies to wait for.
-    fn lock(
+    fn acquire_locks(
         &mut self,
         permit: PreparePermit,
         texts: &[String],
@@ -196,31 +204,34 @@ impl FreshnessTracker {
         if texts.is_empty() {
             return false;
         }
-        let out = cx.out.prepare(permit);
+        let out = cx.out.prepare_buffer(permit);
         for text in &texts {
             write::parse(PROBE, text.as_bytes(), &[], out);
             write::close(b'S', PROBE, out);
         }
         // Use Flush, because Sync would end an implicit transaction.
-        write::bare(b'H', out);
+        write::empty_frame(b'H', out);
         let replies = 2 * texts.len();
         protocol
             .replies
             .pending
             .extend((1..=replies).map(|at| PendingReply::Own { last: at == replies }));
-        self.probe = Some(Probe::lock());
+        self.probe = Some(Probe::for_locks());
         true
     }
 
-    fn seal<'s>(&'s mut self, enforcer: &'s mut PostgresEnforcer) -> Option<&'s mut RecheckState> {
+    fn recheck_state<'s>(
+        &'s mut self,
+        enforcer: &'s mut PostgresEnforcer,
+    ) -> Option<&'s mut RecheckState> {
         match enforcer.admission.held_mut() {
             Some(held) => Some(&mut held.recheck),
-            _ => self.looked.as_deref_mut().map(|looked| &mut looked.seal),
+            _ => self.rechecks.as_deref_mut().map(|looked| &mut looked.recheck),
         }
     }
 
     /// Handles a server error while the locks are being taken.
-    pub(crate) fn lock_failed(
+    pub(crate) fn on_lock_error(
         &mut self,
         body: &[u8],
         replies: &mut ReplyTracker,
@@ -229,20 +240,20 @@ impl FreshnessTracker {
     ) {
         let said = frame::error_field(body, b'M').unwrap_or_default();
         let reason = format!("the database reported: {}", String::from_utf8_lossy(said));
-        if let Some(seal) = self.seal(enforcer) {
+        if let Some(seal) = self.recheck_state(enforcer) {
             *seal = RecheckState::Failed(reason);
         }
         // The server skips the rest of the probe until Sync.
         replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
         replies.pending.push_back(PendingReply::OwnSync);
-        write::bare(b'S', cx.out.control());
+        write::empty_frame(b'S', cx.out.control_buffer());
         (replies.series_open, replies.flushed) = (false, true);
     }
 
     /// Returns true if the server is taking locks for a statement, and so may be blocked by other
     /// sessions.
     pub(crate) fn is_locking(&self) -> bool {
-        self.probe.as_ref().is_some_and(Probe::locks)
+        self.probe.as_ref().is_some_and(Probe::takes_locks)
     }
 
     /// Returns true if the locks are held in an implicit transaction, which a Sync from the edge
@@ -254,7 +265,7 @@ impl FreshnessTracker {
     ) -> bool {
         let seal = match enforcer.admission.held() {
             Some(held) => Some(&held.recheck),
-            _ => self.looked.as_deref().map(|looked| &looked.seal),
+            _ => self.rechecks.as_deref().map(|looked| &looked.recheck),
         };
         seal.is_some_and(|seal| {
             matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done)

@@ -11,18 +11,19 @@ use writ_model::{Decision, RuleId, StatementKind, Verdict};
 
 use crate::gate::PostgresDecision;
 use crate::pre_approval::{
-    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, held_by, statement,
+    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, hold_rule_key,
+    statement_digest,
 };
 
 #[derive(Debug)]
 pub(in crate::session) struct ChangeProgress {
     pub(in crate::session) change: Arc<ApprovedChange>,
     /// The progress including the open transaction.
-    pub(in crate::session) now: ChangePosition,
+    pub(in crate::session) current: ChangePosition,
     /// The committed progress.
-    kept: ChangePosition,
+    committed: ChangePosition,
     /// True if the last statement belonged to this change.
-    pub(in crate::session) has_ran: bool,
+    pub(in crate::session) owns_last_statement: bool,
 }
 
 /// A position in a change, with the definitions produced so far.
@@ -31,45 +32,49 @@ pub(in crate::session) struct ChangePosition {
     /// The index of the next statement to run.
     pub(in crate::session) next: usize,
     /// The definitions produced by the statements that have run.
-    left: DependencyDigests,
+    produced: DependencyDigests,
     /// True if a statement may have changed the columns or keys of a table that it does not name, as DROP INDEX does.
-    has_reshaped: bool,
+    may_have_altered: bool,
 }
 
 impl ChangeProgress {
     pub(in crate::session) fn new(change: Arc<ApprovedChange>) -> Self {
         let (now, kept) = (ChangePosition::default(), ChangePosition::default());
-        Self { change, now, kept, has_ran: false }
+        Self { change, current: now, committed: kept, owns_last_statement: false }
     }
 
     /// Keeps the progress and switches to the latest version of the change.
-    pub(in crate::session) fn with(self, change: Arc<ApprovedChange>) -> Self {
+    pub(in crate::session) fn with_change(self, change: Arc<ApprovedChange>) -> Self {
         Self { change, ..self }
     }
 
     /// Commits the progress of the transaction.
-    pub(in crate::session) fn keep(&mut self) {
-        self.kept.clone_from(&self.now);
+    pub(in crate::session) fn commit(&mut self) {
+        self.committed.clone_from(&self.current);
     }
 
     /// Discards the progress of a transaction that was fully or partly rolled back.
-    pub(in crate::session) fn go_back(&mut self) {
-        self.now.clone_from(&self.kept);
-        self.has_ran = false;
+    pub(in crate::session) fn roll_back(&mut self) {
+        self.current.clone_from(&self.committed);
+        self.owns_last_statement = false;
     }
 
-    fn expects(&self, thing: &HalfDigest) -> Option<&HalfDigest> {
-        self.now.left.things.get(thing).or_else(|| self.change.footing.things.get(thing))
+    fn expected_definition(&self, thing: &HalfDigest) -> Option<&HalfDigest> {
+        self.current
+            .produced
+            .definitions
+            .get(thing)
+            .or_else(|| self.change.dependencies.definitions.get(thing))
     }
 
-    pub(in crate::session) fn stands_on(&self, now: &DependencyDigests) -> bool {
+    pub(in crate::session) fn matches_definitions(&self, now: &DependencyDigests) -> bool {
         let may_differ = |thing| {
-            self.now.has_reshaped
-                && matches!(now.sorts.get(thing), Some((DependencyAspect::Shape, _)))
+            self.current.may_have_altered
+                && matches!(now.aspects.get(thing), Some((DependencyAspect::Shape, _)))
         };
-        now.things
-            .iter()
-            .all(|(thing, definition)| self.expects(thing) == Some(definition) || may_differ(thing))
+        now.definitions.iter().all(|(thing, definition)| {
+            self.expected_definition(thing) == Some(definition) || may_differ(thing)
+        })
     }
 
     /// Records the definitions that can be attributed to the statement that `ran`: the objects that
@@ -78,7 +83,7 @@ impl ChangeProgress {
     /// After a commit, other sessions may have run DDL before the catalog was read. An existing
     /// relation must then keep its identity, and no code is attributed to the statement. This does not apply
     /// if the statement needed an approval, because such DDL of others needs one too.
-    pub(in crate::session) fn leave(
+    pub(in crate::session) fn record_definitions(
         &mut self,
         ran: &PostgresDecision,
         now: &DependencyDigests,
@@ -88,7 +93,7 @@ impl ChangeProgress {
         let last =
             |name: &str| name.rsplit('.').next().unwrap_or(name).trim_matches('"').to_owned();
         let defined: BTreeSet<String> = ran.defines.iter().map(|name| last(name)).collect();
-        let is_own = |thing: &HalfDigest| match now.sorts.get(thing) {
+        let is_own = |thing: &HalfDigest| match now.aspects.get(thing) {
             Some((DependencyAspect::Shape, _)) => true,
             Some((DependencyAspect::Identity, name)) => {
                 // A successful CREATE proves that the name was free, whatever it referred to when
@@ -96,7 +101,9 @@ impl ChangeProgress {
                 let creates = ran.kinds.contains(&StatementKind::Create);
                 let is_defined = defined.contains(name) && !now.replaced.contains(name);
                 let is_renamed = was_held && ran.defined.moves.iter().any(|it| it.name == *name);
-                is_renamed || is_defined && (!committed || creates || self.expects(thing).is_none())
+                is_renamed
+                    || is_defined
+                        && (!committed || creates || self.expected_definition(thing).is_none())
             }
             Some((DependencyAspect::Code, name)) => {
                 let is_target =
@@ -106,79 +113,85 @@ impl ChangeProgress {
             Some((DependencyAspect::Lookup, _)) | None => false,
         };
         let left: Vec<(HalfDigest, HalfDigest)> = now
-            .things
+            .definitions
             .iter()
-            .filter(|(thing, definition)| self.expects(thing) != Some(*definition) && is_own(thing))
+            .filter(|(thing, definition)| {
+                self.expected_definition(thing) != Some(*definition) && is_own(thing)
+            })
             .map(|(thing, definition)| (*thing, *definition))
             .collect();
-        self.now.left.things.extend(left);
+        self.current.produced.definitions.extend(left);
         let alters_other = ran.kinds.contains(&StatementKind::Alter)
             && ran.defined.kinds.iter().any(|kind| kind != "table");
-        self.now.has_reshaped |= ran.kinds.contains(&StatementKind::Drop) || alters_other;
+        self.current.may_have_altered |= ran.kinds.contains(&StatementKind::Drop) || alters_other;
     }
 
     /// Returns the positions of these statements if they are next in the change. Each position can
     /// be used once, so a rolled-back statement needs a new approval.
-    pub(in crate::session) fn place_of(&self, statements: &[[u8; 32]]) -> Option<Range<usize>> {
-        let mut places = self.now.next..self.now.next;
+    pub(in crate::session) fn next_positions(
+        &self,
+        statements: &[[u8; 32]],
+    ) -> Option<Range<usize>> {
+        let mut places = self.current.next..self.current.next;
         for statement in statements {
             if self.change.statements.get(places.end) == Some(statement) {
                 places.end += 1;
-            } else if !self.lists(statement) && !frames_transaction(statement) {
+            } else if !self.lists_unordered(statement) && !is_transaction_wrapper(statement) {
                 return None;
             }
         }
-        let ran = |at: usize| u32::try_from(at).is_ok_and(|at| self.change.used.contains(&at));
+        let ran =
+            |at: usize| u32::try_from(at).is_ok_and(|at| self.change.used_positions.contains(&at));
         (!places.is_empty() && !places.clone().any(ran)).then_some(places)
     }
 
     /// Returns true if the change has this statement without a position, such as `SET LOCAL lock_timeout`.
-    pub(in crate::session) fn lists(&self, statement: &[u8; 32]) -> bool {
-        self.change.footing.things.contains_key(&listed(statement).0)
+    pub(in crate::session) fn lists_unordered(&self, statement: &[u8; 32]) -> bool {
+        self.change.dependencies.definitions.contains_key(&unordered_entry(statement).0)
     }
 
     /// Returns true if these rules also held these statements when approval was requested. A
     /// statement that was harmless then may do more now.
-    pub(in crate::session) fn was_held_so(
+    pub(in crate::session) fn was_held_by_rules(
         &self,
         statements: &[[u8; 32]],
         rules: &[RuleId],
     ) -> bool {
         let known = |rule: &RuleId, one: &[u8; 32]| {
-            self.change.footing.things.contains_key(&held_by(one, rule.as_str()))
+            self.change.dependencies.definitions.contains_key(&hold_rule_key(one, rule.as_str()))
         };
         rules.iter().all(|rule| statements.iter().any(|one| known(rule, one)))
     }
 }
 
 /// Returns true for the statements that a tool puts around a file.
-fn frames_transaction(digest: &[u8; 32]) -> bool {
+fn is_transaction_wrapper(digest: &[u8; 32]) -> bool {
     let spellings = ["BEGIN\0", "START\0TRANSACTION\0", "COMMIT\0"]
         .into_iter()
         .flat_map(|it| [it.to_owned(), it.to_lowercase()]);
-    spellings.into_iter().any(|words| statement(&words, &[], &[]) == *digest)
+    spellings.into_iter().any(|words| statement_digest(&words, &[], &[]) == *digest)
 }
 
 /// Returns the `DependencyDigests` entries that record which rules decided these statements. A query string is
 /// decided by the rules of all its statements, also of those that are not held.
-pub(in crate::session) fn held_with(
+pub(in crate::session) fn hold_rule_entries(
     statements: &[[u8; 32]],
     decision: &Decision,
 ) -> Vec<(HalfDigest, HalfDigest)> {
     let rules = || decision.rules.iter();
     let of_one =
-        |one| rules().map(move |rule| (held_by(one, rule.as_str()), HalfDigest::default()));
+        |one| rules().map(move |rule| (hold_rule_key(one, rule.as_str()), HalfDigest::default()));
     statements.iter().flat_map(of_one).collect()
 }
 
 /// Returns the `DependencyDigests` entry which records that a change has this statement, which has no position.
-pub(in crate::session) fn listed(statement: &[u8; 32]) -> (HalfDigest, HalfDigest) {
+pub(in crate::session) fn unordered_entry(statement: &[u8; 32]) -> (HalfDigest, HalfDigest) {
     // No rule id contains a space.
-    (held_by(statement, "is listed"), HalfDigest::default())
+    (hold_rule_key(statement, "is listed"), HalfDigest::default())
 }
 
 /// Returns the `DependencyDigests` entry which records that all statements of a change were shown to its
 /// approvers, so that a session of the writer role runs it on the main login.
-pub(in crate::session) fn on_main_login() -> (HalfDigest, HalfDigest) {
-    listed(&[0; 32])
+pub(in crate::session) fn main_login_entry() -> (HalfDigest, HalfDigest) {
+    unordered_entry(&[0; 32])
 }

@@ -3,15 +3,15 @@
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
-use super::change_progress::{ChangeProgress, on_main_login};
+use super::change_progress::{ChangeProgress, main_login_entry};
 use crate::gate::{CatalogView, Gate, PostgresDecision};
-use crate::pre_approval::statement;
+use crate::pre_approval::statement_digest;
 use crate::session::approval::pre_approval::ChangeTracker;
 use crate::wire::frame::{self, BindParameters};
 
 /// Returns true if a statement has a position in a change. Statements that change nothing may run
 /// in between, in any order.
-pub(in crate::session) fn has_place(facts: &StatementFacts) -> bool {
+pub(in crate::session) fn has_position(facts: &StatementFacts) -> bool {
     // When a change is requested, the temporary table that it drops does not exist yet, so the DROP gets a position.
     let drops_temporary = facts.kinds.contains(&StatementKind::Discard)
         && facts.session.contains(&SessionEffect::Definitions);
@@ -21,7 +21,7 @@ pub(in crate::session) fn has_place(facts: &StatementFacts) -> bool {
 }
 
 /// Returns true if a statement may leave row or relation locks that block other sessions.
-pub(crate) fn stops_others(facts: &StatementFacts) -> bool {
+pub(crate) fn may_block_others(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let stops = |kind: &K| {
         matches!(
@@ -54,7 +54,7 @@ pub(crate) fn stops_others(facts: &StatementFacts) -> bool {
 }
 
 /// Returns the types and values of a Bind message, or empty slices if it has no values.
-fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
+fn bind_types_and_values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
     let BindParameters { tail, types } = bind.unwrap_or_default();
     match frame::walk_values(tail, |_, _| {}) {
         Some(0) | None => (&[], &[]),
@@ -64,7 +64,7 @@ fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
 
 /// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
 /// or a cursor by name.
-pub(in crate::session) fn digests(
+pub(in crate::session) fn statement_digests(
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
 ) -> Option<Vec<[u8; 32]>> {
@@ -72,25 +72,25 @@ pub(in crate::session) fn digests(
         return None;
     }
     let found = writ_sql::normalize_statements(std::str::from_utf8(&decision.text).ok()?).ok()?;
-    let (types, values) = values(bind);
-    let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
+    let (types, values) = bind_types_and_values(bind);
+    let of = |one: writ_sql::NormalizedStatement| statement_digest(&one.words, types, values);
     (!found.is_empty()).then(|| found.into_iter().map(of).collect())
 }
 
 /// Returns true if the session's settings leave a statement's meaning unchanged, or if the approvers saw them.
-pub(crate) fn fits_settings(
+pub(crate) fn are_settings_covered(
     changes: &ChangeTracker,
     progress: &ChangeProgress,
     decision: &PostgresDecision,
     gate: &impl Gate,
 ) -> bool {
-    let settings = &changes.otherwise;
-    settings.keep_meaning(decision, None, || gate.may_use_time(decision))
-        || settings.digest().is_some_and(|it| progress.lists(&it))
+    let settings = &changes.settings;
+    settings.preserves_meaning(decision, None, || gate.may_use_time_settings(decision))
+        || settings.digest().is_some_and(|it| progress.lists_unordered(&it))
 }
 
 pub(crate) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
-    progress.change.footing.things.contains_key(&on_main_login().0)
+    progress.change.dependencies.definitions.contains_key(&main_login_entry().0)
 }
 
 /// Returns true if a statement comes next in an approved change that runs on the main login. A statement
@@ -100,35 +100,35 @@ pub(in crate::session) fn belongs_to_change(
     decision: &PostgresDecision,
     gate: &impl Gate,
 ) -> bool {
-    if !change_tracker.follow_changes(gate) {
+    if !change_tracker.update_progress(gate) {
         return false;
     }
-    let Some(statements) = digests(decision, None) else { return false };
+    let Some(statements) = statement_digests(decision, None) else { return false };
     // Otherwise another session has run the change.
     let is_own = |one: &&ChangeProgress| {
-        one.change.used.last().is_none_or(|last| (*last as usize) < one.now.next)
+        one.change.used_positions.last().is_none_or(|last| (*last as usize) < one.current.next)
     };
     let mut changes = change_tracker
-        .begun
+        .progress
         .iter()
         .filter(runs_on_main_login)
         .filter(is_own)
-        .filter(|one| fits_settings(change_tracker, one, decision, gate));
-    if !has_place(&decision.facts) {
-        return changes.any(|one| statements.iter().all(|it| one.lists(it)));
+        .filter(|one| are_settings_covered(change_tracker, one, decision, gate));
+    if !has_position(&decision.facts) {
+        return changes.any(|one| statements.iter().all(|it| one.lists_unordered(it)));
     }
     changes.any(|one| {
-        one.place_of(&statements).is_some()
-            && one.stands_on(&gate.footing(&[decision], CatalogView::Here))
+        one.next_positions(&statements).is_some()
+            && one.matches_definitions(&gate.dependency_digests(&[decision], CatalogView::Here))
     })
 }
 
 /// Returns true if the session has run some, but not all, of a change that runs on the main login.
-pub(in crate::session) fn is_within_change(
+pub(in crate::session) fn is_change_in_progress(
     change_tracker: &ChangeTracker,
     gate: &impl Gate,
 ) -> bool {
-    let mut changes = change_tracker.begun.iter().filter(runs_on_main_login);
-    changes.any(|one| (1..one.change.statements.len()).contains(&one.now.next))
-        && !gate.approved_ahead().is_empty()
+    let mut changes = change_tracker.progress.iter().filter(runs_on_main_login);
+    changes.any(|one| (1..one.change.statements.len()).contains(&one.current.next))
+        && !gate.pre_approved_changes().is_empty()
 }

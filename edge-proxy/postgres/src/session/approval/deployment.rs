@@ -22,7 +22,7 @@ impl DataCheck {
     /// Stores the row that the probe returned. Without one, there may be data.
     pub(in crate::session) fn on_row(&mut self, row: Option<&[u8]>) {
         self.is_empty =
-            Some(row.and_then(frame::data_row).is_some_and(|row| row == [Some(&b"f"[..])]));
+            Some(row.and_then(frame::read_data_row).is_some_and(|row| row == [Some(&b"f"[..])]));
     }
 }
 
@@ -37,17 +37,17 @@ pub(in crate::session) fn drops_no_data<G: Gate>(
     let Some(query) = gate.destroyed_data(decision).map(|it| it.has_data_query()) else {
         return Some(false);
     };
-    if freshness.probe.is_some() || !protocol.replies.drained(cx) {
+    if freshness.probe.is_some() || !protocol.replies.poll_drained(cx) {
         return None;
     }
-    if protocol.replies.has_failed() {
+    if protocol.replies.is_transaction_failed() {
         return Some(false);
     }
     let check = std::mem::take(&mut changes.data_check);
     if let Some(is_empty) = check.is_empty.filter(|_| check.query == query) {
         return Some(is_empty);
     }
-    probe::ask_for_data(freshness, &query, &mut protocol.replies, enforcer, cx);
+    probe::start_data_probe(freshness, &query, &mut protocol.replies, enforcer, cx);
     changes.data_check.query = query;
     None
 }

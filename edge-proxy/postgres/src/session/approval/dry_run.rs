@@ -56,7 +56,7 @@ impl<G: Gate> Session<G> {
 
 /// Advances the dry run, and returns its result once it is over. Called again after each event.
 /// The flag beside the digest is [`DryRunRequest::is_recheck`].
-pub(crate) fn advance<G: Gate>(
+pub(crate) fn advance_dry_run<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
@@ -70,12 +70,12 @@ pub(crate) fn advance<G: Gate>(
             return Some(DryRunResult::not_measured("the client has an open transaction"));
         }
         None => {
-            freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
             DryRunStep::Refreshing
         }
-        Some(DryRunStep::Refreshing) if !freshness.stale.awaiting_database => {
-            match record(changes, decision, bind, purpose, gate, enforcer, cx) {
+        Some(DryRunStep::Refreshing) if !freshness.stale.awaiting_reload => {
+            match record_intent(changes, decision, bind, purpose, gate, enforcer, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
@@ -94,11 +94,11 @@ pub(crate) fn advance<G: Gate>(
 /// Returns true if the statement may follow work that no other connection can see.
 fn has_open_transaction(changes: &ChangeTracker, protocol: &ProtocolState) -> bool {
     protocol.replies.transaction != TransactionStatus::Idle
-        || changes.has_run
+        || changes.has_side_effects
         || protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
 }
 
-fn record(
+fn record_intent(
     changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
@@ -123,11 +123,11 @@ fn record(
     cx.out.effects.push(Effect::Sync(seq));
     let count = frame::walk_values(values.tail, |_, _| {}).unwrap_or(0);
     let request = DryRunRequest {
-        sql: String::from_utf8_lossy(decision.sent()).into_owned(),
+        sql: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),
         bind: values.tail.to_vec(),
         types: (0..count).map(|index| values.type_at(index)).collect(),
         names: std::sync::Arc::clone(gate.names()),
-        settings: changes.otherwise.plain_statements(),
+        settings: changes.settings.plain_statements(),
         number,
         digest,
         is_recheck,
@@ -137,7 +137,7 @@ fn record(
 }
 
 /// Returns the sequence number of a dry run's intent, unless it is durable.
-pub(in crate::session) fn unrecorded_intent(
+pub(in crate::session) fn awaited_intent_seq(
     changes: &ChangeTracker,
     enforcer: &PostgresEnforcer,
 ) -> Option<u64> {
@@ -150,7 +150,7 @@ pub(in crate::session) fn unrecorded_intent(
 }
 
 /// Ends the dry run of a statement that is no longer held.
-pub(in crate::session) fn abandon(
+pub(in crate::session) fn abandon_dry_run(
     changes: &mut ChangeTracker,
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,

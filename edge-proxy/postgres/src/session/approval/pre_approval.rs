@@ -17,14 +17,16 @@ use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_MAX, USABLE};
 use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
 
-use super::change_progress::{ChangeProgress, held_with, listed, on_main_login};
-use super::change_statements::{
-    digests, fits_settings, has_place, runs_on_main_login, stops_others,
+use super::change_progress::{
+    ChangeProgress, hold_rule_entries, main_login_entry, unordered_entry,
 };
-use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
+use super::change_statements::{
+    are_settings_covered, has_position, may_block_others, runs_on_main_login, statement_digests,
+};
+use super::settings::{MeaningfulSettings, can_change_meaning, reads_session_state};
 use crate::approver_view::approver_view;
 use crate::gate::{CatalogView, Gate, PostgresDecision};
-use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
+use crate::pre_approval::{ApprovedChange, HalfDigest, statement_digest};
 use crate::session::Session;
 use crate::session::approval::dry_run::DryRunStep;
 use crate::session::approval::template;
@@ -40,26 +42,26 @@ const EARLY_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct ChangeTracker {
     /// True if there is any state to track. Most transactions have none.
-    follows: bool,
+    is_tracking: bool,
     /// The DDL and held statements of the open transaction, in order.
-    defined: Vec<Arc<PostgresDecision>>,
+    ddl_and_held: Vec<Arc<PostgresDecision>>,
     /// True if the open transaction may hold locks that block other sessions.
-    pub(crate) locks: bool,
+    pub(crate) may_hold_locks: bool,
     /// True if the open transaction, or one still in flight, has done more than read.
-    pub(crate) has_run: bool,
+    pub(crate) has_side_effects: bool,
     /// The progress through each available change, newest first.
-    pub(super) begun: Vec<ChangeProgress>,
+    pub(super) progress: Vec<ChangeProgress>,
     /// The last DDL statement, until its resulting definitions have been read.
-    ran: Option<Arc<PostgresDecision>>,
+    last_ddl: Option<Arc<PostgresDecision>>,
     /// True if `ran` has been committed, so that other sessions may have run DDL after it.
-    committed: bool,
+    is_ddl_committed: bool,
     /// Recent DDL that needed no approval. It may be the start of a change that this edge has not
     /// received yet.
-    early: VecDeque<(Timestamp, Arc<PostgresDecision>)>,
+    recent_ddl: VecDeque<(Timestamp, Arc<PostgresDecision>)>,
     /// True if part of the transaction was rolled back or did not run.
-    undone: bool,
+    has_rolled_back: bool,
     /// The session settings that change the meaning of statements.
-    pub(in crate::session) otherwise: MeaningfulSettings,
+    pub(in crate::session) settings: MeaningfulSettings,
     pub(in crate::session) data_check: Box<super::deployment::DataCheck>,
     pub(crate) dry_run: Option<Box<DryRunStep>>,
     /// The change and position assigned to the held statement.
@@ -71,104 +73,105 @@ impl ChangeTracker {
     /// nothing else is in flight.
     #[inline]
     pub(crate) fn end_transaction(&mut self, failed: bool, settled: bool) {
-        if self.follows {
-            self.end_followed(failed, settled);
+        if self.is_tracking {
+            self.end_tracked_transaction(failed, settled);
         }
     }
 
     #[cold]
-    fn end_followed(&mut self, failed: bool, settled: bool) {
-        self.defined.clear();
-        self.locks = false;
-        self.has_run &= !settled;
-        if failed || std::mem::take(&mut self.undone) {
-            self.note_undone();
-            self.undone = false;
+    fn end_tracked_transaction(&mut self, failed: bool, settled: bool) {
+        self.ddl_and_held.clear();
+        self.may_hold_locks = false;
+        self.has_side_effects &= !settled;
+        if failed || std::mem::take(&mut self.has_rolled_back) {
+            self.note_rollback();
+            self.has_rolled_back = false;
         } else if settled {
-            self.otherwise.end_transaction(false);
-            self.committed = self.ran.is_some();
-            self.begun.iter_mut().for_each(ChangeProgress::keep);
+            self.settings.end_transaction(false);
+            self.is_ddl_committed = self.last_ddl.is_some();
+            self.progress.iter_mut().for_each(ChangeProgress::commit);
         }
-        self.follows =
-            self.has_run || self.ran.is_some() || !(self.begun.is_empty() && self.early.is_empty());
+        self.is_tracking = self.has_side_effects
+            || self.last_ddl.is_some()
+            || !(self.progress.is_empty() && self.recent_ddl.is_empty());
     }
 
     /// Records that part of the transaction was rolled back or did not run. The extent is not
     /// tracked, so all uncommitted progress is discarded.
-    pub(crate) fn note_undone(&mut self) {
-        (self.follows, self.undone) = (true, true);
-        self.ran = None;
-        self.early.clear();
-        self.otherwise.end_transaction(true);
-        self.begun.iter_mut().for_each(ChangeProgress::go_back);
+    pub(crate) fn note_rollback(&mut self) {
+        (self.is_tracking, self.has_rolled_back) = (true, true);
+        self.last_ddl = None;
+        self.recent_ddl.clear();
+        self.settings.end_transaction(true);
+        self.progress.iter_mut().for_each(ChangeProgress::roll_back);
     }
 
     /// Returns true if the held statement is part of a change that runs on the main login.
     pub(in crate::session) fn is_granted_on_main_login(&self) -> bool {
-        let mut changes = self.begun.iter().filter(runs_on_main_login);
+        let mut changes = self.progress.iter().filter(runs_on_main_login);
         self.granted.as_ref().is_some_and(|(id, _)| changes.any(|one| one.change.id == *id))
     }
 
-    fn forget(&mut self) {
-        self.begun.clear();
-        self.ran = None;
+    fn clear_progress(&mut self) {
+        self.progress.clear();
+        self.last_ddl = None;
     }
 
     /// Updates the session's progress through each available change. Returns true if there is one.
-    pub(crate) fn follow_changes(&mut self, gate: &impl Gate) -> bool {
-        self.follows = true;
-        let approved = gate.approved_ahead();
+    pub(crate) fn update_progress(&mut self, gate: &impl Gate) -> bool {
+        self.is_tracking = true;
+        let approved = gate.pre_approved_changes();
         if approved.is_empty() {
-            self.forget();
+            self.clear_progress();
             return false;
         }
-        if let Some(ran) = self.ran.take() {
-            let now = gate.footing(&[&ran], CatalogView::Here);
-            let committed = std::mem::take(&mut self.committed);
-            let with_it = self.begun.iter_mut().filter(|one| one.has_ran);
-            with_it.for_each(|one| one.leave(&ran, &now, committed));
+        if let Some(ran) = self.last_ddl.take() {
+            let now = gate.dependency_digests(&[&ran], CatalogView::Here);
+            let committed = std::mem::take(&mut self.is_ddl_committed);
+            let with_it = self.progress.iter_mut().filter(|one| one.owns_last_statement);
+            with_it.for_each(|one| one.record_definitions(&ran, &now, committed));
             if committed {
-                self.begun.iter_mut().for_each(ChangeProgress::keep);
+                self.progress.iter_mut().for_each(ChangeProgress::commit);
             }
         }
-        let early = std::mem::take(&mut self.early);
-        let mut before = std::mem::take(&mut self.begun);
+        let early = std::mem::take(&mut self.recent_ddl);
+        let mut before = std::mem::take(&mut self.progress);
         for change in approved.into_iter().rev() {
             let known = before.iter().position(|one| one.change.id == change.id);
             let known = known.map(|at| before.swap_remove(at));
-            self.begun.push(match known {
-                Some(known) => known.with(change),
-                None => begin(gate, change, &early),
+            self.progress.push(match known {
+                Some(known) => known.with_change(change),
+                None => initial_progress(gate, change, &early),
             });
         }
-        self.early = early;
+        self.recent_ddl = early;
         true
     }
 
     /// Returns the pre-approved change and position that cover a held statement, if any.
-    fn place_in_change(
+    fn position_in_change(
         &mut self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         gate: &impl Gate,
     ) -> Option<(ApprovalId, Range<usize>)> {
-        if !self.follow_changes(gate) {
+        if !self.update_progress(gate) {
             return None;
         }
-        let statements = digests(decision, bind)?;
-        let now = gate.footing(&[decision], CatalogView::Here);
-        self.begun.iter().find_map(|one| {
-            let place = one
-                .place_of(&statements)
-                .filter(|_| one.stands_on(&now) && fits_settings(self, one, decision, gate))?;
-            let is_covered = one.was_held_so(&statements, &decision.policy.rules);
+        let statements = statement_digests(decision, bind)?;
+        let now = gate.dependency_digests(&[decision], CatalogView::Here);
+        self.progress.iter().find_map(|one| {
+            let place = one.next_positions(&statements).filter(|_| {
+                one.matches_definitions(&now) && are_settings_covered(self, one, decision, gate)
+            })?;
+            let is_covered = one.was_held_by_rules(&statements, &decision.policy.rules);
             is_covered.then(|| (one.change.id.clone(), place))
         })
     }
 
     /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
     /// blocks other sessions, pre-approval of the transaction is requested where possible.
-    pub(crate) fn wait_or_leave(
+    pub(crate) fn purpose_without_change(
         &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
@@ -181,40 +184,42 @@ impl ChangeTracker {
         // If the transaction has to run again on the main login, all of its statements need the approval.
         let (whole, cannot_wait) = routing::transaction_to_approve(login, decision);
         // A deployment ends when its tool fails, so it could not run the transaction again.
-        if gate.deployment().is_some() || (!cannot_wait && (!begun || !self.locks)) {
+        if gate.deployment().is_some() || (!cannot_wait && (!begun || !self.may_hold_locks)) {
             return ApprovalPurpose::Waits;
         }
         let on_main = whole.is_some();
-        let defined = whole.unwrap_or_else(|| self.defined.clone());
+        let defined = whole.unwrap_or_else(|| self.ddl_and_held.clone());
         let mut decisions: Vec<&PostgresDecision> =
             defined.iter().map(|decision| &**decision).collect();
         let (mut statements, mut held) = (Vec::new(), Vec::new());
         let mut before = String::new();
         for decision in &decisions {
-            let Some(found) = digests(decision, None) else { return ApprovalPurpose::Waits };
-            if has_place(&decision.facts) {
-                held.extend(held_with(&found, &decision.policy));
+            let Some(found) = statement_digests(decision, None) else {
+                return ApprovalPurpose::Waits;
+            };
+            if has_position(&decision.facts) {
+                held.extend(hold_rule_entries(&found, &decision.policy));
                 statements.extend(found);
             } else if decision.policy.verdict == Verdict::Allow {
-                held.extend(found.iter().map(listed));
+                held.extend(found.iter().map(unordered_entry));
             }
             let text = String::from_utf8_lossy(&decision.text);
             before.push_str(text.trim_end_matches([';', ' ', '\n']));
             before.push_str(";\n");
         }
-        let Some(found) = digests(decision, bind) else { return ApprovalPurpose::Waits };
-        held.extend(held_with(&found, &decision.policy));
+        let Some(found) = statement_digests(decision, bind) else { return ApprovalPurpose::Waits };
+        held.extend(hold_rule_entries(&found, &decision.policy));
         statements.extend(found);
-        held.extend(on_main.then(on_main_login));
-        held.extend(self.otherwise.digest().as_ref().map(listed));
+        held.extend(on_main.then(main_login_entry));
+        held.extend(self.settings.digest().as_ref().map(unordered_entry));
         decisions.push(decision);
-        let mut footing = gate.footing(&decisions, CatalogView::Everywhere);
-        footing.things.extend(held);
-        let footing = footing.digests();
+        let mut footing = gate.dependency_digests(&decisions, CatalogView::Everywhere);
+        footing.definitions.extend(held);
+        let footing = footing.to_digest_list();
         if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
             return ApprovalPurpose::Waits;
         }
-        shown.statement.insert_str(self.otherwise.shown().len(), &before);
+        shown.statement.insert_str(self.settings.approver_preamble().len(), &before);
         ApprovalPurpose::Ahead(Box::new(PreApproval {
             statements: DigestList(statements),
             footing,
@@ -222,32 +227,32 @@ impl ChangeTracker {
     }
 
     /// Tracks a statement that is being forwarded.
-    pub(crate) fn note_change(
+    pub(crate) fn track_statement(
         &mut self,
         decision: &Arc<PostgresDecision>,
         now: Timestamp,
         gate: &impl Gate,
     ) {
         let facts = &decision.facts;
-        self.follows = true;
-        self.has_run = true;
+        self.is_tracking = true;
+        self.has_side_effects = true;
         if facts.session.contains(&SessionEffect::Undo) {
-            self.note_undone();
+            self.note_rollback();
         }
-        self.locks = self.locks || stops_others(facts);
-        self.otherwise.note_text(facts, &decision.text);
-        if !has_place(facts) {
+        self.may_hold_locks = self.may_hold_locks || may_block_others(facts);
+        self.settings.track_statement(facts, &decision.text);
+        if !has_position(facts) {
             return;
         }
         let defines = facts.session.contains(&SessionEffect::Definitions);
         let held = matches!(decision.policy.verdict, Verdict::Hold(_));
-        if (defines || held) && self.defined.len() <= STATEMENTS_MAX {
-            self.defined.push(Arc::clone(decision));
+        if (defines || held) && self.ddl_and_held.len() <= STATEMENTS_MAX {
+            self.ddl_and_held.push(Arc::clone(decision));
         }
         let granted = self.granted.take().filter(|_| held);
-        let knows_changes = self.follow_changes(gate);
+        let knows_changes = self.update_progress(gate);
         if defines && !held {
-            let early = &mut self.early;
+            let early = &mut self.recent_ddl;
             if early.len() >= EARLY_MAX {
                 early.pop_front();
             }
@@ -256,17 +261,17 @@ impl ChangeTracker {
         if !knows_changes {
             return;
         }
-        let Some(statements) = digests(decision, None) else { return };
-        let now = gate.footing(&[decision], CatalogView::Here);
-        for one in &mut self.begun {
+        let Some(statements) = statement_digests(decision, None) else { return };
+        let now = gate.dependency_digests(&[decision], CatalogView::Here);
+        for one in &mut self.progress {
             let place = match &granted {
                 Some((change, place)) if *change == one.change.id => Some(place.clone()),
-                _ => one.place_of(&statements).filter(|_| one.stands_on(&now)),
+                _ => one.next_positions(&statements).filter(|_| one.matches_definitions(&now)),
             };
-            one.has_ran = place.is_some();
-            one.now.next = place.map_or(one.now.next, |place| place.end);
+            one.owns_last_statement = place.is_some();
+            one.current.next = place.map_or(one.current.next, |place| place.end);
         }
-        self.ran = defines.then(|| Arc::clone(decision));
+        self.last_ddl = defines.then(|| Arc::clone(decision));
     }
 }
 
@@ -276,29 +281,30 @@ const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
 impl<G: Gate> Session<G> {
     /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
-    pub fn note_begun_otherwise(&mut self, name: &str, value: &str) {
+    pub fn note_startup_setting(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
-        self.changes.otherwise.note_startup(name, &text, OF_DRIVERS.contains(&name));
+        self.changes.settings.note_startup(name, &text, OF_DRIVERS.contains(&name));
     }
 
     /// Chooses the kind of approval to request for a held statement, and completes the content
     /// shown to approvers.
-    pub(crate) fn purpose(
+    pub(crate) fn approval_purpose(
         &mut self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
-        self.changes.granted = self.changes.place_in_change(decision, bind, &self.gate);
+        self.changes.granted = self.changes.position_in_change(decision, bind, &self.gate);
         if let Some((change, places)) = &self.changes.granted
             && let Ok(place) = u32::try_from(places.start)
         {
             let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
             return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
         }
-        match template::covering(&self.changes, decision, bind, &self.gate, &self.enforcer) {
+        match template::covering_template(&self.changes, decision, bind, &self.gate, &self.enforcer)
+        {
             Some(template) => ApprovalPurpose::Template(template),
-            None => self.changes.wait_or_leave(
+            None => self.changes.purpose_without_change(
                 decision,
                 bind,
                 shown,
@@ -311,7 +317,7 @@ impl<G: Gate> Session<G> {
 }
 
 /// Computes the session's progress through a change that the edge has just received.
-fn begin(
+fn initial_progress(
     gate: &impl Gate,
     change: Arc<ApprovedChange>,
     early: &VecDeque<(Timestamp, Arc<PostgresDecision>)>,
@@ -321,17 +327,17 @@ fn begin(
     // Statements that ran before the approval do not count. A backup that they made may be
     // outdated.
     for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
-        let Some(statements) = digests(ran, None) else { continue };
-        let Some(place) = begun.place_of(&statements) else { continue };
-        begun.leave(ran, &gate.footing(&[ran], CatalogView::Here), true);
-        begun.now.next = place.end;
+        let Some(statements) = statement_digests(ran, None) else { continue };
+        let Some(place) = begun.next_positions(&statements) else { continue };
+        begun.record_definitions(ran, &gate.dependency_digests(&[ran], CatalogView::Here), true);
+        begun.current.next = place.end;
     }
     begun
 }
 
 /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
 /// that the objects created by earlier statements exist.
-pub(crate) fn judge_change(
+pub(crate) fn evaluate_change(
     gate: &mut impl Gate,
     file: &str,
     now: Timestamp,
@@ -354,15 +360,15 @@ pub(crate) fn judge_change(
     let mut defines = false;
     for (number, one) in written.iter().enumerate() {
         let text = file.get(one.range.clone()).unwrap_or_default();
-        let decision = gate.rule(text.as_bytes(), now);
+        let decision = gate.decide(text.as_bytes(), now);
         let policy = match (&decision.policy.verdict, defines) {
-            (Verdict::Deny(_), true) => gate.once_defined(&decision),
+            (Verdict::Deny(_), true) => gate.decide_as_if_defined(&decision),
             _ => Decision::clone(&decision.policy),
         };
         match &policy.verdict {
             Verdict::Allow => {}
             Verdict::Hold(of_one) => {
-                add_terms(&mut terms, of_one.clone());
+                merge_terms(&mut terms, of_one.clone());
                 rules.extend(policy.rules.iter().map(ToString::to_string));
             }
             Verdict::Deny(denial) => {
@@ -374,22 +380,22 @@ pub(crate) fn judge_change(
                 return Err(refused(what, &denial.next_step));
             }
         }
-        if let Some((why, next)) = why_not_ahead(gate, &decision) {
+        if let Some((why, next)) = pre_approval_obstacle(gate, &decision) {
             return Err(refused(format!("statement {} of the change {why}", number + 1), next));
         }
         defines |= decision.facts.session.contains(&SessionEffect::Definitions);
-        let digest = statement(&one.words, &[], &[]);
-        held.extend(held_with(&[digest], &policy));
+        let digest = statement_digest(&one.words, &[], &[]);
+        held.extend(hold_rule_entries(&[digest], &policy));
         if changes_rows(&decision.facts) {
             // A tool may send the whole transaction as one query string, whose rows cannot be counted.
-            let framed = gate.rule(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
-            held.extend(held_with(&[digest], &gate.once_defined(&framed)));
+            let framed = gate.decide(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
+            held.extend(hold_rule_entries(&[digest], &gate.decide_as_if_defined(&framed)));
         }
-        match has_place(&decision.facts) {
+        match has_position(&decision.facts) {
             true => statements.push(digest),
             // A listed statement may run any number of times.
             false if policy.verdict != Verdict::Allow => {}
-            false => held.push(listed(&digest)),
+            false => held.push(unordered_entry(&digest)),
         }
         decisions.push(decision);
     }
@@ -397,16 +403,16 @@ pub(crate) fn judge_change(
         let what = "nothing in the change needs an approval".to_owned();
         return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
     };
-    whole_change(gate, file, (statements, held), &decisions, terms, rules, login)
+    build_change_submission(gate, file, (statements, held), &decisions, terms, rules, login)
 }
 
 /// Returns the reason and a hint if a statement cannot be pre-approved.
-fn why_not_ahead(
+fn pre_approval_obstacle(
     gate: &impl Gate,
     decision: &PostgresDecision,
 ) -> Option<(&'static str, &'static str)> {
     let facts = &decision.facts;
-    let changes = has_place(facts);
+    let changes = has_position(facts);
     // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
     // can be pre-approved.
     let alters = facts
@@ -439,13 +445,13 @@ fn why_not_ahead(
         ));
     }
     let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
-    if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session(facts) {
+    if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session_state(facts) {
         return Some((
             "depends on settings of the session that runs it, which approvers cannot see",
             "replace the settings with literal values",
         ));
     }
-    let means = facts.settings.iter().any(|name| is_meaningful(name));
+    let means = facts.settings.iter().any(|name| can_change_meaning(name));
     if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
         return Some((
             "changes the meaning of later statements",
@@ -456,7 +462,7 @@ fn why_not_ahead(
 }
 
 /// Builds the pre-approval request for a change whose statements have been evaluated.
-fn whole_change(
+fn build_change_submission(
     gate: &impl Gate,
     file: &str,
     (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
@@ -466,9 +472,11 @@ fn whole_change(
     login: &LoginState,
 ) -> Result<ChangeSubmission, DiagnosticMessage> {
     let all: Vec<&PostgresDecision> = decisions.iter().map(|decision| &**decision).collect();
-    let mut footing = gate.footing(&all, CatalogView::Everywhere);
-    footing.things.extend(held.into_iter().chain(login.limited.is_some().then(on_main_login)));
-    let footing = footing.digests();
+    let mut footing = gate.dependency_digests(&all, CatalogView::Everywhere);
+    footing
+        .definitions
+        .extend(held.into_iter().chain(login.limited.is_some().then(main_login_entry)));
+    let footing = footing.to_digest_list();
     if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
         let what = format!(
             "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {FOOTING_MAX}",
@@ -510,18 +518,18 @@ fn whole_change(
 }
 
 /// Returns true if a statement stores masked values, or uses them to select the rows to change.
-pub(crate) fn works_on_masks(decision: &PostgresDecision) -> bool {
+pub(crate) fn writes_using_masks(decision: &PostgresDecision) -> bool {
     use StatementKind as K;
     let stores =
         |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
     decision.reads_masks()
         && !decision.facts.reads.is_empty()
-        && decision.written_back.is_empty()
+        && decision.mask_write_backs.is_empty()
         && decision.facts.kinds.iter().any(stores)
 }
 
 /// Merges the terms of several statements into those of one request.
-fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
+fn merge_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
     match all {
         Some(all) => all.merge(&one),
         None => *all = Some(one),

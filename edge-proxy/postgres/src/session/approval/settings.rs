@@ -43,7 +43,7 @@ const HARMLESS_PREFIXES: [&str; 7] =
 /// Returns true if a setting can change the meaning of an approved statement. Custom settings
 /// always can, because code reads them.
 #[must_use]
-pub fn is_meaningful(setting: &str) -> bool {
+pub fn can_change_meaning(setting: &str) -> bool {
     let is_own = setting.contains('.');
     is_own
         || !HARMLESS.contains(&setting)
@@ -51,7 +51,7 @@ pub fn is_meaningful(setting: &str) -> bool {
 }
 
 /// Returns true if a setting is known to be readable by any role.
-pub(in crate::session) fn is_public(setting: &str) -> bool {
+pub(in crate::session) fn is_readable_by_all(setting: &str) -> bool {
     const PREFIXES: [&str; 7] = [
         "datestyle",
         "enable_",
@@ -122,7 +122,7 @@ const OF_DATABASE: [&str; 24] = [
 ];
 
 /// Returns true if a statement reads its session's settings or the activity of other sessions.
-pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
+pub(crate) fn reads_session_state(facts: &StatementFacts) -> bool {
     let says = |name: &str| {
         let is_other = || !NOT_OF_SESSION.iter().any(|prefix| name.starts_with(prefix));
         OF_SESSION.contains(&name) || (name.starts_with("pg_") && is_other())
@@ -138,7 +138,7 @@ pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
 const OFFSET_HOURS_MAX: u32 = 14;
 
 /// Returns true for the name of a time zone, or an offset that a real one could have.
-fn is_real_zone(value: &str) -> bool {
+fn is_plausible_time_zone(value: &str) -> bool {
     let is_real = |offset: &str| {
         offset
             .split(':')
@@ -186,17 +186,17 @@ pub(crate) enum SettingChange {
 
 impl SettingChange {
     /// Classifies `text`, which changes the setting `name`.
-    fn of(name: &str, text: &str) -> Self {
+    fn from_statement(name: &str, text: &str) -> Self {
         let values =
             writ_sql::literal_settings(text).into_iter().flatten().filter(|it| it.0 == name);
         values
-            .map(|it| Self::of_value(name, &it.1.join(" ")))
+            .map(|it| Self::from_value(name, &it.1.join(" ")))
             .max()
-            .unwrap_or_else(|| Self::of_value(name, "?"))
+            .unwrap_or_else(|| Self::from_value(name, "?"))
     }
 
     /// Only the values that drivers send by themselves change nothing.
-    fn of_value(name: &str, value: &str) -> Self {
+    fn from_value(name: &str, value: &str) -> Self {
         let has_only =
             |known: &[&str]| value.split([' ', ',']).all(|it| it.is_empty() || known.contains(&it));
         match (name, value) {
@@ -204,7 +204,7 @@ impl SettingChange {
             | ("extra_float_digits", "1" | "2" | "3")
             | ("standard_conforming_strings", "on")
             | ("intervalstyle", "iso_8601" | "postgres") => Self::None,
-            ("timezone", _) if is_real_zone(value) => Self::None,
+            ("timezone", _) if is_plausible_time_zone(value) => Self::None,
             ("datestyle", _) if has_only(&["iso", "mdy", "us", "default"]) => Self::None,
             ("datestyle", _) if has_only(&["iso", "dmy", "ymd"]) => Self::DateOrder,
             ("datestyle" | "intervalstyle" | "timezone", _) => Self::Time,
@@ -241,31 +241,31 @@ struct SettingStatement {
 #[derive(Debug, Default)]
 pub(crate) struct MeaningfulSettings {
     /// The distinct statements, ordered by their last occurrence.
-    texts: VecDeque<SettingStatement>,
+    statements: VecDeque<SettingStatement>,
     /// The largest change among them.
-    change: SettingChange,
+    largest_change: SettingChange,
     /// True if older statements were dropped.
-    more: bool,
+    is_truncated: bool,
 }
 
 impl MeaningfulSettings {
     pub(crate) fn is_empty(&self) -> bool {
-        self.texts.is_empty()
+        self.statements.is_empty()
     }
 
     /// Records a forwarded statement if it changes a meaningful setting.
     #[inline]
-    pub(crate) fn note_text(&mut self, facts: &StatementFacts, text: &[u8]) {
+    pub(crate) fn track_statement(&mut self, facts: &StatementFacts, text: &[u8]) {
         if !self.is_empty() {
-            self.note_ends(facts);
+            self.expire_settings(facts);
         }
         if !facts.settings.is_empty() || !facts.functions.is_empty() {
-            self.note_what(facts, text);
+            self.note_setting_change(facts, text);
         }
     }
 
     #[cold]
-    fn note_ends(&mut self, facts: &StatementFacts) {
+    fn expire_settings(&mut self, facts: &StatementFacts) {
         if facts.session.contains(&SessionEffect::TransactionEnd) {
             self.change_lifetime(SettingLifetime::Local, SettingLifetime::Ended);
         }
@@ -282,55 +282,55 @@ impl MeaningfulSettings {
     }
 
     fn change_lifetime(&mut self, from: SettingLifetime, to: SettingLifetime) {
-        self.texts.iter_mut().filter(|it| it.lifetime == from).for_each(|it| it.lifetime = to);
+        self.statements.iter_mut().filter(|it| it.lifetime == from).for_each(|it| it.lifetime = to);
     }
 
     #[cold]
-    fn note_what(&mut self, facts: &StatementFacts, text: &[u8]) {
+    fn note_setting_change(&mut self, facts: &StatementFacts, text: &[u8]) {
         let sets =
             |name: &String| name.rsplit('.').next().is_some_and(|last| SETTERS.contains(&last));
-        let means = facts.settings.iter().any(|name| is_meaningful(name));
+        let means = facts.settings.iter().any(|name| can_change_meaning(name));
         if means || facts.functions.iter().any(sets) {
             let is_plain = facts.statements == 1 && facts.kinds.iter().eq([&StatementKind::Set]);
             let text = String::from_utf8_lossy(text);
-            let changed = facts.settings.iter().filter(|name| is_meaningful(name));
+            let changed = facts.settings.iter().filter(|name| can_change_meaning(name));
             let change = changed
-                .map(|name| SettingChange::of(name, &text))
+                .map(|name| SettingChange::from_statement(name, &text))
                 .max()
                 .filter(|_| !facts.may_run_user_code());
-            self.change = self.change.max(change.unwrap_or(SettingChange::Any));
-            self.note(&text, is_plain && text.len() <= TEXT_BYTES_MAX);
+            self.largest_change = self.largest_change.max(change.unwrap_or(SettingChange::Any));
+            self.push_statement(&text, is_plain && text.len() <= TEXT_BYTES_MAX);
         }
     }
 
     /// Adds the bind values to the statement `text`, if that was recorded last.
-    pub(crate) fn note_values(&mut self, text: &[u8], values: &str) {
+    pub(crate) fn note_bind_values(&mut self, text: &[u8], values: &str) {
         let text = String::from_utf8_lossy(text);
         let text = text.trim_end_matches([';', ' ', '\n']);
-        if !values.is_empty() && self.texts.pop_back_if(|last| *last.text == *text).is_some() {
-            self.note(&format!("{text} -- with {values}"), false);
+        if !values.is_empty() && self.statements.pop_back_if(|last| *last.text == *text).is_some() {
+            self.push_statement(&format!("{text} -- with {values}"), false);
         }
     }
 
     /// Records a startup parameter. `text` is the SET statement with the same effect. Approvers do not
     /// see a setting that drivers send by themselves.
     pub(crate) fn note_startup(&mut self, name: &str, text: &str, is_of_drivers: bool) {
-        let change = SettingChange::of(&name.to_ascii_lowercase(), text);
-        self.change = self.change.max(change);
+        let change = SettingChange::from_statement(&name.to_ascii_lowercase(), text);
+        self.largest_change = self.largest_change.max(change);
         if !is_of_drivers || change != SettingChange::None {
-            self.note(text, change != SettingChange::Any && !text.contains('\\'));
+            self.push_statement(text, change != SettingChange::Any && !text.contains('\\'));
             self.end_transaction(false);
         }
     }
 
     /// Returns true if a statement means the same under these settings as under the default ones.
-    pub(crate) fn keep_meaning(
+    pub(crate) fn preserves_meaning(
         &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         may_use_time: impl FnOnce() -> bool,
     ) -> bool {
-        match self.change {
+        match self.largest_change {
             SettingChange::None => true,
             SettingChange::DateOrder if !may_depend_on_date_order(decision, bind) => true,
             SettingChange::DateOrder | SettingChange::Time => !may_use_time(),
@@ -344,25 +344,26 @@ impl MeaningfulSettings {
         let is_literal = |it: &SettingStatement| {
             writ_sql::literal_settings(&it.text).is_some_and(|it| !it.is_empty())
         };
-        let is_complete = !self.more && self.texts.iter().all(is_literal);
-        is_complete.then(|| crate::pre_approval::statement(&self.shown(), &[], &[]))
+        let is_complete = !self.is_truncated && self.statements.iter().all(is_literal);
+        is_complete
+            .then(|| crate::pre_approval::statement_digest(&self.approver_preamble(), &[], &[]))
     }
 
-    pub(crate) fn change(&self) -> SettingChange {
-        self.change
+    pub(crate) fn largest_change(&self) -> SettingChange {
+        self.largest_change
     }
 
     /// Returns the plain SET statements, oldest first.
     pub(crate) fn plain_statements(&self) -> Vec<String> {
-        self.texts.iter().filter(|it| it.is_plain).map(|it| it.text.to_string()).collect()
+        self.statements.iter().filter(|it| it.is_plain).map(|it| it.text.to_string()).collect()
     }
 
-    fn note(&mut self, text: &str, is_plain: bool) {
+    fn push_statement(&mut self, text: &str, is_plain: bool) {
         let text: Box<str> = match text.len() {
             0..=TEXT_BYTES_MAX => text.trim_end_matches([';', ' ', '\n']).into(),
             long => format!("-- settings changed by a statement of {long} bytes").into(),
         };
-        self.texts.retain(|known| known.text != text);
+        self.statements.retain(|known| known.text != text);
         let is_local = |it: &writ_sql::NormalizedStatement| {
             let words = it.words.to_ascii_lowercase();
             words.starts_with("set\0local\0") || words.contains("\0true\0)")
@@ -370,19 +371,20 @@ impl MeaningfulSettings {
         let is_local =
             writ_sql::normalize_statements(&text).is_ok_and(|all| all.iter().any(is_local));
         let lifetime = if is_local { SettingLifetime::Local } else { SettingLifetime::Uncommitted };
-        self.texts.push_back(SettingStatement { text, is_plain, lifetime });
-        if self.texts.len() > SHOWN_MAX {
-            self.texts.pop_front();
-            self.more = true;
+        self.statements.push_back(SettingStatement { text, is_plain, lifetime });
+        if self.statements.len() > SHOWN_MAX {
+            self.statements.pop_front();
+            self.is_truncated = true;
         }
     }
 
     /// Returns the preamble that approvers see above a held statement.
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn approver_preamble(&self) -> String {
         if self.is_empty() {
             return String::new();
         }
-        let more = if self.more { "-- and earlier ones, which are not shown\n" } else { "" };
+        let more =
+            if self.is_truncated { "-- and earlier ones, which are not shown\n" } else { "" };
         let line = |it: &SettingStatement| {
             let remark = if it.lifetime == SettingLifetime::Ended {
                 "/* may no longer apply */ "
@@ -391,7 +393,7 @@ impl MeaningfulSettings {
             };
             format!("{remark}{}", it.text)
         };
-        let texts: Vec<String> = self.texts.iter().map(line).collect();
+        let texts: Vec<String> = self.statements.iter().map(line).collect();
         format!("{}{more}{};\n\n", writ_model::approval::SETTINGS_HEADING, texts.join(";\n"))
     }
 }
@@ -401,14 +403,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_to_be_harmless_may_change_a_meaning() {
+    fn settings_not_known_to_be_harmless_count_as_changing_meaning() {
         for setting in
             ["bytea_output", "transform_null_equals", "extra_float_digits", "app.tenant", "log_x.n"]
         {
-            assert!(is_meaningful(setting), "{setting}");
+            assert!(can_change_meaning(setting), "{setting}");
         }
         for setting in ["lock_timeout", "enable_seqscan", "search_path"] {
-            assert!(!is_meaningful(setting), "{setting}");
+            assert!(!can_change_meaning(setting), "{setting}");
         }
     }
 
@@ -441,12 +443,12 @@ mod tests {
             ("extra_float_digits", "SET extra_float_digits = -3", SettingChange::Any),
             ("app.tenant", "SET app.tenant = utc", SettingChange::Any),
         ] {
-            assert_eq!(SettingChange::of(name, text), change, "{text}");
+            assert_eq!(SettingChange::from_statement(name, text), change, "{text}");
         }
     }
 
     #[test]
-    fn the_servers_own_words_may_be_of_the_session() {
+    fn system_functions_and_views_that_read_session_state_are_detected() {
         let reads = |functions: &[&str], relation: Option<&str>| {
             let read = relation.map(|name| RelationUse {
                 oid: 12_000,
@@ -457,7 +459,7 @@ mod tests {
             });
             let functions = functions.iter().map(|name| format!("pg_catalog.{name}")).collect();
             let reads = read.into_iter().collect();
-            reads_session(&StatementFacts { functions, reads, ..StatementFacts::default() })
+            reads_session_state(&StatementFacts { functions, reads, ..StatementFacts::default() })
         };
         for name in ["current_setting", "current_query", "pg_listening_channels", "pg_cursor"] {
             assert!(reads(&[name], None), "{name}");

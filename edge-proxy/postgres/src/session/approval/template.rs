@@ -10,7 +10,7 @@ use writ_model::{
     HoldTerms, PrincipalKind, StatementFacts, StatementKind as Kind, Timestamp, Verdict, sqlstate,
 };
 
-use super::settings::reads_session;
+use super::settings::reads_session_state;
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::PostgresEnforcer;
@@ -31,12 +31,12 @@ fn can_be_template(facts: &StatementFacts) -> bool {
         && facts.opaque.is_empty()
         && facts.settings.is_empty()
         && facts.session.iter().all(|effect| *effect == SessionEffect::RowLocks)
-        && !reads_session(facts)
+        && !reads_session_state(facts)
 }
 
 /// Returns the template under which a held statement may run. A statement that has just exceeded
 /// its template's row limit gets none, so that people can approve it.
-pub(crate) fn covering(
+pub(crate) fn covering_template(
     changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
@@ -45,13 +45,15 @@ pub(crate) fn covering(
 ) -> Option<Arc<ApprovedTemplate>> {
     let may_match = matches!(&decision.policy.verdict, Verdict::Hold(terms) if !terms.confirm_each_run)
         && can_be_template(&decision.facts)
-        && changes.otherwise.keep_meaning(decision, bind, || gate.may_use_time(decision))
+        && changes
+            .settings
+            .preserves_meaning(decision, bind, || gate.may_use_time_settings(decision))
         && !enforcer.admission.approved.has_exceeded(decision, bind.unwrap_or_default().tail);
     may_match.then(|| gate.matching_template(decision))?
 }
 
 /// Checks a proposed template. Its approvers are those that its statement would need.
-pub(crate) fn judge(
+pub(crate) fn evaluate_template(
     gate: &mut impl Gate,
     json: &str,
     now: Timestamp,
@@ -73,7 +75,7 @@ pub(crate) fn judge(
     let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
     shown.too_long_refusal().map_or(Ok(()), Err)?;
     template.validate().map_err(invalid)?;
-    let decision = gate.rule(sql.as_bytes(), now);
+    let decision = gate.decide(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
             return Err(refused(
@@ -101,7 +103,7 @@ pub(crate) fn judge(
     }
     writ_sql::check_template(&sql, template.parameters.len()).map_err(invalid)?;
     gate.bind_template(&sql, &mut template);
-    let statements = DigestList(vec![crate::pre_approval::statement(&sql, &[], &[])]);
+    let statements = DigestList(vec![crate::pre_approval::statement_digest(&sql, &[], &[])]);
     let ahead = Box::new(PreApproval { statements, footing: DigestList::default() });
     Ok(ChangeSubmission {
         purpose: ApprovalPurpose::Proposal(ahead, Box::new(template)),

@@ -39,7 +39,7 @@ fn may_be_outdated(decision: &PostgresDecision) -> bool {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
     /// statement must wait for it.
-    pub(crate) fn look_again(
+    pub(crate) fn reload_for_retry(
         &mut self,
         text: &[u8],
         decision: &PostgresDecision,
@@ -48,13 +48,13 @@ impl<G: Gate> StatementDecider<'_, G> {
         let Session { protocol, freshness, .. } = self.session;
         if !may_be_outdated(decision)
             || protocol.replies.transaction == TransactionStatus::Failed
-            || protocol.replies.skipping
+            || protocol.replies.skipping_to_sync
         {
             return false;
         }
         // Retry each statement once, however long the reload took. The list is cleared when the
         // message is consumed.
-        let looked = &mut freshness.looked.get_or_insert_default().texts;
+        let looked = &mut freshness.rechecks.get_or_insert_default().rechecked_texts;
         if looked.iter().any(|before| **before == *text) || looked.len() >= LOOKED_MAX {
             return false;
         }
@@ -63,9 +63,9 @@ impl<G: Gate> StatementDecider<'_, G> {
             // This session uses a session-local catalog, which must be read again to see other
             // sessions' DDL.
             freshness.stale.catalog = true;
-            let _ = self.ready_to_rule(None, cx);
+            let _ = self.prepare_to_decide(None, cx);
         } else {
-            freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         true

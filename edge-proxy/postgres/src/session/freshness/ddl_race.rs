@@ -69,102 +69,102 @@ enum OwnDdlState {
 pub(crate) struct DdlRaceDetector {
     /// A time at or before which all statements in flight were known to match the database's
     /// catalog.
-    good_at: CompactTimestamp,
+    verified_at: CompactTimestamp,
     /// The time at which the last catalog check ended.
     resumed_at: CompactTimestamp,
     /// True if the next reply starts a statement's result, so the server has just resolved its
     /// names.
-    begins: bool,
+    at_result_start: bool,
     /// True if the statement runs user-defined functions, which can resolve names at any time.
-    is_late: bool,
+    resolves_late: bool,
     /// True if the catalog was checked for the current result.
-    looked: bool,
+    catalog_checked: bool,
     stage: ReplyHandling,
-    redefines: OwnDdlState,
+    own_ddl: OwnDdlState,
     /// True if the last catalog check failed.
-    unread: bool,
+    check_failed: bool,
     /// True if a newer configuration was loaded while statements decided under the old one were in
     /// flight.
-    refreshed: bool,
+    config_refreshed: bool,
     /// True if a change reports its outcome although its objects were redefined.
     pub(crate) has_lost_race: bool,
 }
 
 impl DdlRaceDetector {
     /// Returns true if the running statement calls functions that can resolve names at any time.
-    pub(crate) fn is_late(&self) -> bool {
-        self.is_late
+    pub(crate) fn resolves_names_late(&self) -> bool {
+        self.resolves_late
     }
 
     #[inline]
-    fn definitions(&self, gate: &impl Gate) -> CatalogFreshness {
-        gate.definitions(self.redefines == OwnDdlState::Ending)
+    fn catalog_freshness(&self, gate: &impl Gate) -> CatalogFreshness {
+        gate.catalog_freshness(self.own_ddl == OwnDdlState::Ending)
     }
 
     /// Records that the catalog check failed, so the withheld result cannot be validated.
-    pub(crate) fn note_unread(&mut self) {
-        self.unread = self.stage == ReplyHandling::Looking;
+    pub(crate) fn note_check_failed(&mut self) {
+        self.check_failed = self.stage == ReplyHandling::Looking;
     }
 
     /// Records that the gate has loaded a newer configuration.
     #[cold]
-    pub(crate) fn note_refreshed(&mut self, replies: &ReplyTracker) {
-        self.refreshed |= !replies.pending.is_empty();
+    pub(crate) fn note_config_refreshed(&mut self, replies: &ReplyTracker) {
+        self.config_refreshed |= !replies.pending.is_empty();
     }
 
     #[inline]
-    fn pass_on(&mut self) {
-        self.looked &= !self.begins;
-        self.begins = false;
+    fn note_reply_forwarded(&mut self) {
+        self.catalog_checked &= !self.at_result_start;
+        self.at_result_start = false;
     }
 
     /// Returns true if replies are neither withheld nor dropped.
     #[inline]
-    pub(crate) fn passes_answer(&self) -> bool {
+    pub(crate) fn is_forwarding(&self) -> bool {
         self.stage == ReplyHandling::Pass
     }
 
     /// Returns true if replies are being dropped.
     #[inline]
-    pub(crate) fn drops_answer(&self) -> bool {
+    pub(crate) fn is_discarding(&self) -> bool {
         self.stage == ReplyHandling::Dropping
     }
 
     /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
-    pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
-        self.is_late |= !facts.functions.is_empty() && facts.may_run_user_code();
+    pub(crate) fn note_late_resolution(&mut self, facts: &StatementFacts) {
+        self.resolves_late |= !facts.functions.is_empty() && facts.may_run_user_code();
     }
 
     /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
-    pub(crate) fn note_redefinition(
+    pub(crate) fn note_ddl(
         &mut self,
         decision: &PostgresDecision,
         ends: bool,
         cx: &mut StepContext<'_>,
     ) {
-        if self.redefines == OwnDdlState::No && decision.facts.may_redefine_objects() {
-            self.redefines = OwnDdlState::Open;
+        if self.own_ddl == OwnDdlState::No && decision.facts.may_redefine_objects() {
+            self.own_ddl = OwnDdlState::Open;
         }
         if ends {
-            self.may_redefine(cx);
+            self.note_possible_commit(cx);
         }
     }
 
     /// Records a message that may end the transaction. If the transaction has DDL, other sessions
     /// check their results from now on.
-    pub(crate) fn may_redefine(&mut self, cx: &mut StepContext<'_>) {
-        if self.redefines == OwnDdlState::Open {
-            self.redefines = OwnDdlState::Ending;
+    pub(crate) fn note_possible_commit(&mut self, cx: &mut StepContext<'_>) {
+        if self.own_ddl == OwnDdlState::Open {
+            self.own_ddl = OwnDdlState::Ending;
             cx.out.effects.push(Effect::Redefining);
         }
     }
 
     /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
     /// either committed or gone.
-    pub(crate) fn end_redefinition(&mut self, open: bool, cx: &mut StepContext<'_>) {
-        if self.redefines == OwnDdlState::Ending {
-            self.redefines = if open { OwnDdlState::Open } else { OwnDdlState::No };
+    pub(crate) fn on_transaction_status(&mut self, open: bool, cx: &mut StepContext<'_>) {
+        if self.own_ddl == OwnDdlState::Ending {
+            self.own_ddl = if open { OwnDdlState::Open } else { OwnDdlState::No };
             cx.out.effects.push(Effect::Redefined);
         }
     }
@@ -175,16 +175,16 @@ impl DdlRaceDetector {
 pub(crate) struct CheckedDescriptions {
     hasher: ahash::RandomState,
     /// The stamp under which the descriptions were checked.
-    stamp: DecisionVersion,
+    version: DecisionVersion,
     /// A direct-mapped table of hashes.
-    seen: [u64; DESCRIBED],
+    hashes: [u64; DESCRIBED],
 }
 
 impl<G: Gate> Session<G> {
     /// Returns true if a result is withheld for a catalog check. It may contain the server's final
     /// error, so the caller must not report a closed upstream connection until the check ends.
     #[must_use]
-    pub fn keeps_answer(&self) -> bool {
+    pub fn is_withholding_result(&self) -> bool {
         self.freshness.ddl_race.stage == ReplyHandling::Looking
     }
 }
@@ -193,44 +193,52 @@ impl<G: Gate> ReplyHandler<'_, G> {
     /// Records that a statement has completed. If another one follows, the server resolves its
     /// names only now, so its result may have to be withheld.
     #[inline]
-    pub(crate) fn note_completed(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn note_statement_end(&mut self, cx: &mut StepContext<'_>) {
         let Session { protocol, freshness, .. } = self.session;
         let more = match protocol.replies.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements > 1,
             // Usually only the following Sync is pending.
             _ => {
                 let pending = &protocol.replies.pending;
-                pending.len() > 1 && pending.iter().any(|pending| pending.run().is_some())
+                pending.len() > 1
+                    && pending.iter().any(|pending| pending.running_statement().is_some())
             }
         };
         if more {
-            freshness.ddl_race.begins = true;
-            let _ = self.keeps_back(&[], cx);
+            freshness.ddl_race.at_result_start = true;
+            let _ = self.must_withhold(&[], cx);
         }
     }
 
     /// Returns true if the server's `input` must be withheld.
     #[inline]
-    pub(crate) fn keeps_back(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn must_withhold(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { gate, freshness, .. } = self.session;
-        let DdlRaceDetector { stage, begins, is_late, good_at, refreshed, .. } = freshness.ddl_race;
+        let DdlRaceDetector {
+            stage,
+            at_result_start: begins,
+            resolves_late: is_late,
+            verified_at: good_at,
+            config_refreshed: refreshed,
+            ..
+        } = freshness.ddl_race;
         let decided = !(begins || is_late)
-            || (good_at.until(cx.now) <= PROMPT
+            || (good_at.elapsed(cx.now) <= PROMPT
                 && !refreshed
-                && freshness.ddl_race.definitions(gate) == CatalogFreshness::Known);
+                && freshness.ddl_race.catalog_freshness(gate) == CatalogFreshness::Known);
         if stage == ReplyHandling::Pass && decided {
-            freshness.ddl_race.pass_on();
+            freshness.ddl_race.note_reply_forwarded();
             return false;
         }
-        self.looks_first(input, cx)
+        self.withhold_for_check(input, cx)
     }
 
     #[cold]
-    fn looks_first(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    fn withhold_for_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { gate, protocol, freshness, .. } = self.session;
         match freshness.ddl_race.stage {
             ReplyHandling::Dropping => return false,
-            ReplyHandling::Looking => return self.is_looking(input, cx),
+            ReplyHandling::Looking => return self.poll_catalog_check(input, cx),
             ReplyHandling::Pass => {}
         }
         let running = |pending: &PendingReply| match pending {
@@ -238,53 +246,54 @@ impl<G: Gate> ReplyHandler<'_, G> {
             _ => false,
         };
         let runs = protocol.replies.pending.iter().any(running);
-        let waited = freshness.ddl_race.good_at.until(cx.now);
-        let worth =
-            waited > PROMPT && waited.0 >= gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
+        let waited = freshness.ddl_race.verified_at.elapsed(cx.now);
+        let worth = waited > PROMPT
+            && waited.0 >= gate.catalog_check_time().0.saturating_mul(LOOKS_PER_ANSWER);
         // Exclude the time spent on checks, or every statement in a long series would wait for one.
-        let looks_names_up = freshness.ddl_race.begins || freshness.ddl_race.is_late;
+        let looks_names_up = freshness.ddl_race.at_result_start || freshness.ddl_race.resolves_late;
         let is_slow =
-            looks_names_up && waited.min(freshness.ddl_race.resumed_at.until(cx.now)) >= SLOW;
-        let definitions = freshness.ddl_race.definitions(gate);
+            looks_names_up && waited.min(freshness.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW;
+        let definitions = freshness.ddl_race.catalog_freshness(gate);
         // Check only at the start of a result, so that long-running DDL does not cause constant
         // checks.
-        let unsettled = freshness.ddl_race.begins
+        let unsettled = freshness.ddl_race.at_result_start
             && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
-        let replaced = freshness.ddl_race.refreshed || definitions == CatalogFreshness::Replaced;
-        if !runs || !gate.hides_values() {
-            freshness.ddl_race.pass_on();
+        let replaced =
+            freshness.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
+        if !runs || !gate.has_masked_data() {
+            freshness.ddl_race.note_reply_forwarded();
             return false;
         }
         if worth || is_slow || unsettled {
-            freshness.look(cx);
+            freshness.start_catalog_check(cx);
             return true;
         }
         if replaced {
             // The catalog is current, but the statement may have been decided against an older one.
-            return self.compare(input, cx);
+            return self.discard_if_outdated(input, cx);
         }
-        freshness.ddl_race.pass_on();
+        freshness.ddl_race.note_reply_forwarded();
         false
     }
 
     /// Returns true while the result must still be withheld. Once the check has finished, discards
     /// a result that lost the race.
-    fn is_looking(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    fn poll_catalog_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { freshness, .. } = self.session;
-        if freshness.stale.awaiting_database {
+        if freshness.stale.awaiting_reload {
             return true;
         }
         freshness.ddl_race.stage = ReplyHandling::Pass;
-        freshness.ddl_race.resumed_at = CompactTimestamp::at(cx.now);
-        self.compare(input, cx)
+        freshness.ddl_race.resumed_at = CompactTimestamp::from_timestamp(cx.now);
+        self.discard_if_outdated(input, cx)
     }
 
     /// Discards the result if the running statements' decisions no longer hold. Returns true if the
     /// session has ended.
-    fn compare(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    fn discard_if_outdated(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { gate, enforcer, protocol, freshness, .. } = self.session;
-        freshness.ddl_race.pass_on();
-        freshness.ddl_race.looked = true;
+        freshness.ddl_race.note_reply_forwarded();
+        freshness.ddl_race.catalog_checked = true;
         let running = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
                 Some(Arc::clone(&run.decision))
@@ -296,17 +305,17 @@ impl<G: Gate> ReplyHandler<'_, G> {
         // other sessions' definitions in the shared catalog instead. Such a session runs one
         // statement at a time.
         let defines = freshness.stale.catalog_in_transaction;
-        let stood = defines.then(|| footing_of(gate, &running));
+        let stood = defines.then(|| dependency_digests(gate, &running));
         if gate.refresh(cx.now).is_err() && commits_without_rows(protocol, &running, enforcer) {
             // E10: the revocation ends the session after this answer.
             freshness.ddl_race.has_lost_race = true;
             return false;
         }
-        if !self.session.fresh(cx) {
+        if !self.session.refresh_config(cx) {
             return true;
         }
         let Session { gate, protocol, freshness, .. } = self.session;
-        let unread = std::mem::take(&mut freshness.ddl_race.unread);
+        let unread = std::mem::take(&mut freshness.ddl_race.check_failed);
         let stands = match stood {
             _ if unread => false,
             // C4: its objects were locked and checked before it ran, so the changes are its own. Functions are not locked.
@@ -315,38 +324,42 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             // The statement's own DDL changed its dependencies, and its only output is
             // CommandComplete.
-            _ if matches!(&running[..], [one] if only_defines(&one.facts)) && is_done(input) => {
+            _ if matches!(&running[..], [one] if is_pure_ddl(&one.facts))
+                && completes_without_rows(input) =>
+            {
                 true
             }
-            Some(before) => before == footing_of(gate, &running),
-            None => {
-                running.iter().all(|decision| would_go_on(gate, decision, &protocol.prepared, cx))
-            }
+            Some(before) => before == dependency_digests(gate, &running),
+            None => running
+                .iter()
+                .all(|decision| is_decision_unchanged(gate, decision, &protocol.prepared, cx)),
         };
-        freshness.ddl_race.refreshed = false;
+        freshness.ddl_race.config_refreshed = false;
         if !stands && commits_without_rows(&self.session.protocol, &running, &self.session.enforcer)
         {
             // E10: an error could not undo the change, whose effect the client can read anyway.
             self.session.freshness.ddl_race.has_lost_race = true;
         } else if !stands {
-            self.hide_answer(running.len() == 1, cx);
+            self.send_race_error(running.len() == 1, cx);
         }
-        self.session.ended.is_some()
+        self.session.end_reason.is_some()
     }
 
     /// Sends the client an error in place of the result. `alone` means that no other statement is
     /// pending.
-    fn hide_answer(&mut self, alone: bool, cx: &mut StepContext<'_>) {
+    fn send_race_error(&mut self, alone: bool, cx: &mut StepContext<'_>) {
         let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
-        let lasts =
-            |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.decision));
+        let lasts = |pending: &PendingReply| {
+            pending.running_statement().is_some_and(|run| survives_rollback(&run.decision))
+        };
         let lasts = protocol.replies.pending.iter().any(lasts);
         if enforcer.usage.meter.is_some()
             && !lasts
-            && let Some(run) = protocol.replies.pending.iter().find_map(PendingReply::run)
+            && let Some(run) =
+                protocol.replies.pending.iter().find_map(PendingReply::running_statement)
         {
             let error = ddl_race_error(&run.decision, !ends_transactions(&run.decision.facts));
-            return protocol.replies.cut_short(
+            return protocol.replies.cancel_over_limit(
                 &CutoffReason::Engine(Box::new(error)),
                 &mut masking.guesses,
                 changes,
@@ -360,13 +373,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
             .replies
             .pending
             .iter()
-            .filter_map(PendingReply::run)
+            .filter_map(PendingReply::running_statement)
             .any(|run| begins(&run.decision.facts));
         let alone = alone && !begins && !protocol.replies.series.has_written;
         if !alone || lasts || protocol.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
             // their effects, such as row locks.
-            return self.session.end_with(
+            return self.session.end_with_error(
                 sqlstate::SERIALIZATION_FAILURE,
                 WHAT,
                 EndReason::Unavailable,
@@ -379,19 +392,19 @@ impl<G: Gate> ReplyHandler<'_, G> {
         });
         let Some(run) = front else { return };
         let message = ddl_race_error(&run.decision, false);
-        message.put_in(protocol.charset, b'E', &mut cx.out.to_client);
+        message.write_encoded(protocol.charset, b'E', &mut cx.out.to_client);
         run.refusal = Some(Box::new(message));
         freshness.ddl_race.stage = ReplyHandling::Dropping;
     }
 
     /// Returns true if a message is forwarded even while a result is dropped: a notification or
     /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
-    pub(crate) fn is_told(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn is_always_forwarded(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
         match tag {
             b'Z' => self.session.freshness.ddl_race.stage = ReplyHandling::Pass,
             // The server is waiting for COPY data, but the client was told that the statement
             // failed.
-            b'G' => self.session.end_with(
+            b'G' => self.session.end_with_error(
                 sqlstate::SERIALIZATION_FAILURE,
                 WHAT,
                 EndReason::Unavailable,
@@ -407,24 +420,24 @@ impl FreshnessTracker {
     /// Records that a statement message is being forwarded.
     #[inline]
     pub(crate) fn note_sent(&mut self, now: Timestamp, replies: &ReplyTracker) {
-        self.ddl_race.begins = true;
+        self.ddl_race.at_result_start = true;
         if replies.pending.is_empty() {
-            let now = CompactTimestamp::at(now);
-            self.ddl_race.good_at = now;
-            (self.ddl_race.is_late, self.ddl_race.refreshed) = (false, false);
+            let now = CompactTimestamp::from_timestamp(now);
+            self.ddl_race.verified_at = now;
+            (self.ddl_race.resolves_late, self.ddl_race.config_refreshed) = (false, false);
             self.ddl_race.has_lost_race = false;
             if replies.transaction == TransactionStatus::Idle {
-                self.begun = now;
+                self.transaction_start = now;
             }
         }
     }
 
-    fn look(&mut self, cx: &mut StepContext<'_>) {
+    fn start_catalog_check(&mut self, cx: &mut StepContext<'_>) {
         // A reload that is already running may have started too early.
-        if !self.stale.awaiting_database {
+        if !self.stale.awaiting_reload {
             self.ddl_race.stage = ReplyHandling::Looking;
-            self.ddl_race.good_at = CompactTimestamp::at(cx.now);
-            self.stale.awaiting_database = true;
+            self.ddl_race.verified_at = CompactTimestamp::from_timestamp(cx.now);
+            self.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
     }
@@ -433,7 +446,7 @@ impl FreshnessTracker {
     /// column. Forwarded SQL never returns a masked column directly, so a name must have resolved
     /// to a different object.
     #[inline]
-    pub(crate) fn describes_hidden(
+    pub(crate) fn check_row_description(
         &mut self,
         header: FrameHeader,
         rest: &[u8],
@@ -443,60 +456,68 @@ impl FreshnessTracker {
         if header.tag != b'T' {
             return false;
         }
-        let Some(whole) = rest.get(..header.total) else { return false };
+        let Some(whole) = rest.get(..header.total_len) else { return false };
         let body = frame::body(whole);
-        let known = self.described.as_deref();
-        !known.is_some_and(|known| known.has(body, gate.stamp()))
-            && self.describes_another(body, gate, cx)
+        let known = self.checked_descriptions.as_deref();
+        !known.is_some_and(|known| known.contains(body, gate.version()))
+            && self.check_new_description(body, gate, cx)
     }
 
     #[cold]
-    fn describes_another(
+    fn check_new_description(
         &mut self,
         body: &[u8],
         gate: &impl Gate,
         cx: &mut StepContext<'_>,
     ) -> bool {
         let defines = self.stale.catalog_in_transaction;
-        if !self.ddl_race.looked && !defines && gate.hides_values() && gate.hides_described(body) {
-            self.look(cx);
+        if !self.ddl_race.catalog_checked
+            && !defines
+            && gate.has_masked_data()
+            && gate.describes_masked_column(body)
+        {
+            self.start_catalog_check(cx);
             return true;
         }
-        let stamp = gate.stamp();
-        let known = self.described.take().filter(|known| known.stamp == stamp);
+        let stamp = gate.version();
+        let known = self.checked_descriptions.take().filter(|known| known.version == stamp);
         let mut known = known.unwrap_or_else(|| CheckedDescriptions::new(stamp));
-        known.note(body);
-        self.described = Some(known);
+        known.insert(body);
+        self.checked_descriptions = Some(known);
         false
     }
 
     /// Returns true if the catalog is current enough to decide on. Otherwise starts a reload.
     #[inline]
-    pub(crate) fn is_defined(&mut self, gate: &impl Gate, cx: &mut StepContext<'_>) -> bool {
-        !gate.is_outdated() || self.is_defined_for_it(gate, cx)
+    pub(crate) fn ensure_catalog_current(
+        &mut self,
+        gate: &impl Gate,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        !gate.is_catalog_outdated() || self.reload_catalog_if_masked(gate, cx)
     }
 
     #[cold]
-    fn is_defined_for_it(&mut self, gate: &impl Gate, cx: &mut StepContext<'_>) -> bool {
-        if !gate.hides_values() {
+    fn reload_catalog_if_masked(&mut self, gate: &impl Gate, cx: &mut StepContext<'_>) -> bool {
+        if !gate.has_masked_data() {
             return true;
         }
-        if !self.stale.awaiting_database {
-            self.stale.awaiting_database = true;
+        if !self.stale.awaiting_reload {
+            self.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         false
     }
 }
 
-fn footing_of(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> DependencyDigests {
+fn dependency_digests(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> DependencyDigests {
     let running: Vec<&PostgresDecision> = running.iter().map(|decision| &**decision).collect();
-    gate.footing(&running, CatalogView::Elsewhere)
+    gate.dependency_digests(&running, CatalogView::Elsewhere)
 }
 
 /// Returns true if a statement in flight would now be sent with the same SQL and the same
 /// screening.
-fn would_go_on(
+fn is_decision_unchanged(
     gate: &mut impl Gate,
     decision: &Arc<PostgresDecision>,
     prepared: &PreparedNames,
@@ -505,12 +526,12 @@ fn would_go_on(
     let texts = statements_run_by(prepared, decision);
     let names = Arc::clone(gate.names());
     texts.iter().all(|before| {
-        let now = gate.rule_as(before, &names, cx.now);
+        let now = gate.decide_with_names(before, &names, cx.now);
         match now.policy.verdict {
             // Rules may depend on the time, so a denial alone does not prove a race.
             Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
             Verdict::Allow | Verdict::Hold(_) => {
-                now.sent() == before.sent() && now.screen == before.screen
+                now.sql_to_send() == before.sql_to_send() && now.screening == before.screening
             }
         }
     })
@@ -544,7 +565,7 @@ fn commits_without_rows(
     let can_undo = protocol.replies.transaction == TransactionStatus::Open
         || (enforcer.usage.meter.is_some() && running.iter().any(is_limited));
     let is_silent = |it: &Arc<PostgresDecision>| {
-        !outlives_undo(it) && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
+        !survives_rollback(it) && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
     };
     (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
         && running
@@ -569,28 +590,28 @@ pub(in crate::session) fn is_approved_ddl_under_locks(decision: &PostgresDecisio
 }
 
 /// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.
-fn only_defines(facts: &StatementFacts) -> bool {
+fn is_pure_ddl(facts: &StatementFacts) -> bool {
     use StatementKind::{Alter, AlterNew, Create, Drop};
     facts.rows.copies == ValueRetention::No
         && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | AlterNew | Drop))
 }
 
 /// Returns true if `input` reaches CommandComplete without any result rows or errors.
-fn is_done(mut input: &[u8]) -> bool {
-    while let FrameScan::Frame(header) = frame::scan(input) {
+fn completes_without_rows(mut input: &[u8]) -> bool {
+    while let FrameScan::Frame(header) = frame::scan_header(input) {
         match header.tag {
             b'C' => return true,
             b'1' | b'2' | b'3' | b'N' | b'n' | b't' => {}
             _ => return false,
         }
-        input = input.get(header.total..).unwrap_or_default();
+        input = input.get(header.total_len..).unwrap_or_default();
     }
     false
 }
 
 /// Returns true if a statement may leave session state that survives ROLLBACK and could reveal a
 /// value: an advisory lock, a sequence value or a random seed.
-fn outlives_undo(decision: &PostgresDecision) -> bool {
+fn survives_rollback(decision: &PostgresDecision) -> bool {
     let lasts = |name: &String| {
         name.strip_prefix("pg_catalog.").is_some_and(|name| {
             matches!(name, "nextval" | "set_config" | "setseed" | "setval")
@@ -602,23 +623,23 @@ fn outlives_undo(decision: &PostgresDecision) -> bool {
 
 impl CheckedDescriptions {
     fn new(stamp: DecisionVersion) -> Box<Self> {
-        Box::new(Self { hasher: ahash::RandomState::new(), stamp, seen: [0; DESCRIBED] })
+        Box::new(Self { hasher: ahash::RandomState::new(), version: stamp, hashes: [0; DESCRIBED] })
     }
 
-    fn has(&self, description: &[u8], stamp: DecisionVersion) -> bool {
+    fn contains(&self, description: &[u8], stamp: DecisionVersion) -> bool {
         let hash = self.hasher.hash_one(description);
-        self.stamp == stamp && self.seen.get(place(hash)) == Some(&hash)
+        self.version == stamp && self.hashes.get(slot_index(hash)) == Some(&hash)
     }
 
-    fn note(&mut self, description: &[u8]) {
+    fn insert(&mut self, description: &[u8]) {
         let hash = self.hasher.hash_one(description);
-        if let Some(seen) = self.seen.get_mut(place(hash)) {
+        if let Some(seen) = self.hashes.get_mut(slot_index(hash)) {
             *seen = hash;
         }
     }
 }
 
-fn place(hash: u64) -> usize {
+fn slot_index(hash: u64) -> usize {
     usize::try_from(hash % DESCRIBED as u64).unwrap_or_default()
 }
 

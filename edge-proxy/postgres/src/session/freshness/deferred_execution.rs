@@ -23,7 +23,7 @@ impl<G: Gate> StatementDecider<'_, G> {
     /// Returns the current decision for a portal that was bound under different names, definitions
     /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
     /// the decision is pending.
-    pub(crate) fn portal_decision(
+    pub(crate) fn revalidate_portal(
         &mut self,
         portal: &Portal,
         cx: &mut StepContext<'_>,
@@ -31,39 +31,44 @@ impl<G: Gate> StatementDecider<'_, G> {
         let before = &portal.decision;
         let same_names = portal.names == *self.session.gate.names();
         if same_names || !before.facts.executes.is_empty() {
-            let fresh = self.rule_again(&before.text, cx)?;
-            let fresh = bound_settings::provisional(&mut self.session.gate, fresh, cx.now);
-            let fresh = bound_settings::bound(&mut self.session.gate, &fresh, &portal.bind, cx.now)
-                .unwrap_or(fresh);
-            let fresh = omitted_masks::with_values(
+            let fresh = self.decide_again(&before.text, cx)?;
+            let fresh = bound_settings::decide_at_parse(&mut self.session.gate, fresh, cx.now);
+            let fresh = bound_settings::decide_at_bind(
+                &mut self.session.gate,
+                &fresh,
+                &portal.bind,
+                cx.now,
+            )
+            .unwrap_or(fresh);
+            let fresh = omitted_masks::rewrite_for_values(
                 &mut self.session.gate,
                 fresh,
                 &before.parameters,
                 cx.now,
             );
             let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
-            return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
+            return Some((denied || fresh.sql_to_send() == before.sql_to_send()).then_some(fresh));
         }
         let Session { gate, protocol, masking, .. } = self.session;
         // The statement's own reads and writes use the names as they were resolved at Bind.
-        let bound = gate.rule_as(before, &portal.names, cx.now);
+        let bound = gate.decide_with_names(before, &portal.names, cx.now);
         if matches!(bound.policy.verdict, Verdict::Deny(_)) {
             return Some(Some(bound));
         }
-        if before.facts.may_run_user_code() && !gate.code_may_run(&before.facts) {
+        if before.facts.may_run_user_code() && !gate.may_run_user_code(&before.facts) {
             return Some(None);
         }
         if let Some(refused) =
-            masking.screening.fetches_outdated(before, gate, &protocol.replies, cx)
+            masking.screening.refuse_outdated_cursor(before, gate, &protocol.replies, cx)
         {
             return Some(Some(refused));
         }
-        Some((bound.sent() == before.sent()).then_some(bound))
+        Some((bound.sql_to_send() == before.sql_to_send()).then_some(bound))
     }
 }
 
 /// Returns true if a portal resolves some names only when it runs.
-pub(crate) fn looks_up_late(
+pub(crate) fn resolves_names_late(
     prepared: &PreparedNames,
     portal: &[u8],
     screening: &mut ScreeningState,
@@ -74,12 +79,12 @@ pub(crate) fn looks_up_late(
         || !facts.cursors.is_empty()
         || !facts.executes.is_empty()
         || (facts.session.contains(&SessionEffect::TransactionEnd)
-            && screening.taken().is_some_and(|taken| taken.runs_at_commit()))
+            && screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit()))
 }
 
 /// Refuses SQL that changes names or definitions if a cursor could then run functions before
 /// the edge can decide again.
-pub(crate) fn runs_past_changes(
+pub(crate) fn refuse_cursor_race(
     gate: &mut impl Gate,
     facts: &StatementFacts,
     replies: &ReplyTracker,
@@ -90,11 +95,11 @@ pub(crate) fn runs_past_changes(
     if !changes {
         return None;
     }
-    let in_text = facts.statements > 1 && runs_cursors(screening, facts);
+    let in_text = facts.statements > 1 && runs_cursor_functions(screening, facts);
     // Sync commits an implicit transaction, but is not a statement that could be refused.
     let at_sync = replies.series_open
         && replies.transaction == TransactionStatus::Idle
-        && screening.taken().is_some_and(|taken| taken.runs_at_commit());
+        && screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit());
     (in_text || at_sync).then(|| {
         gate.refuse(
             sqlstate::REFUSED,
@@ -105,11 +110,11 @@ pub(crate) fn runs_past_changes(
 }
 
 /// Returns true if a statement runs user-defined functions through a cursor.
-fn runs_cursors(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
+fn runs_cursor_functions(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
     let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
     let ends = facts.session.contains(&SessionEffect::TransactionEnd);
     (of_text && facts.may_run_user_code())
-        || screening.taken().is_some_and(|taken| {
-            taken.fetches_users_code(facts) || (ends && taken.runs_at_commit())
+        || screening.retained_data().is_some_and(|taken| {
+            taken.fetch_runs_user_code(facts) || (ends && taken.runs_code_at_commit())
         })
 }

@@ -30,27 +30,27 @@ pub(crate) struct StaleFlags {
     /// Definitions changed since the transaction began.
     pub(crate) catalog_in_transaction: bool,
     /// A catalog reload was requested and has not finished.
-    pub(crate) awaiting_database: bool,
+    pub(crate) awaiting_reload: bool,
 }
 
 impl StaleFlags {
     /// Returns true if any cached state may be outdated or may be rolled back.
-    pub(crate) fn any(self) -> bool {
+    pub(crate) fn is_any_set(self) -> bool {
         self.names || self.catalog || self.names_in_transaction || self.catalog_in_transaction
     }
 
     /// Records that name resolution may have changed.
-    pub(crate) fn names_changed(&mut self) {
+    pub(crate) fn invalidate_names(&mut self) {
         (self.names, self.names_in_transaction) = (true, true);
     }
 
     /// Records that definitions may have changed.
-    pub(crate) fn definitions_changed(&mut self) {
+    pub(crate) fn invalidate_catalog(&mut self) {
         (self.catalog, self.catalog_in_transaction) = (true, true);
     }
 
     /// Records that this transaction's changes to names and definitions may be rolled back.
-    pub(crate) fn transaction_may_end(&mut self) {
+    pub(crate) fn note_possible_rollback(&mut self) {
         self.names |= self.names_in_transaction;
         self.catalog |= self.catalog_in_transaction;
     }
@@ -71,18 +71,18 @@ pub(crate) enum CatalogReloadState {
 /// The statements of the current message that have been rechecked against a fresh catalog.
 #[derive(Debug, Default)]
 pub(crate) struct MessageRechecks {
-    pub(crate) texts: Vec<Box<[u8]>>,
+    pub(crate) rechecked_texts: Vec<Box<[u8]>>,
     /// The state of the recheck for a statement that cannot be rolled back.
-    pub(crate) seal: RecheckState,
+    pub(crate) recheck: RecheckState,
 }
 
 /// The edge's knowledge of how the server decodes the session's SQL and resolves its names.
 #[derive(Debug, Default)]
 pub(crate) struct FreshnessTracker {
     pub(crate) ddl_race: DdlRaceDetector,
-    pub(crate) described: Option<Box<CheckedDescriptions>>,
+    pub(crate) checked_descriptions: Option<Box<CheckedDescriptions>>,
     pub(crate) stale: StaleFlags,
-    pub(crate) reading: CatalogReloadState,
+    pub(crate) reload: CatalogReloadState,
     /// The probe in flight, if any.
     pub(crate) probe: Option<Probe>,
     /// The number of consecutive probes that were cancelled.
@@ -91,21 +91,21 @@ pub(crate) struct FreshnessTracker {
     pub(crate) estimate: Option<PlannerEstimate>,
     /// The rechecks done for the current message. Boxed, because few messages need them and
     /// sessions must stay small.
-    pub(crate) looked: Option<Box<MessageRechecks>>,
+    pub(crate) rechecks: Option<Box<MessageRechecks>>,
     /// The number of probes repeated because of other sessions' changes, and the time of the last
     /// one.
-    pub(crate) asked_again: (u8, CompactTimestamp),
+    pub(crate) probe_retries: (u8, CompactTimestamp),
     /// A time no later than the start of the current transaction.
-    pub(crate) begun: CompactTimestamp,
+    pub(crate) transaction_start: CompactTimestamp,
     /// The stamp at which the name resolution state was last read.
-    pub(crate) named_at: DecisionVersion,
+    pub(crate) names_version: DecisionVersion,
 }
 
 impl FreshnessTracker {
     /// Resets the per-message state after a client message is consumed.
     pub(crate) fn end_message(&mut self) {
-        self.looked = None;
-        self.asked_again.0 = 0;
+        self.rechecks = None;
+        self.probe_retries.0 = 0;
     }
 
     /// Returns true if the server should be probed again. `changed` means that other sessions have
@@ -113,12 +113,12 @@ impl FreshnessTracker {
     ///
     /// Retries are limited. Under constant DDL, a result that is newer than the message has to
     /// suffice, or the session would make no progress.
-    pub(crate) fn ask_again(&mut self, changed: bool, now: Timestamp) -> bool {
-        let (asked, last) = self.asked_again;
-        let asked = if last.until(now) > ASKED_AGAIN_AFTER { 0 } else { asked };
+    pub(crate) fn should_probe_again(&mut self, changed: bool, now: Timestamp) -> bool {
+        let (asked, last) = self.probe_retries;
+        let asked = if last.elapsed(now) > ASKED_AGAIN_AFTER { 0 } else { asked };
         let again = changed && asked < ASKED_AGAIN_MAX;
         if again {
-            self.asked_again = (asked + 1, CompactTimestamp::at(now));
+            self.probe_retries = (asked + 1, CompactTimestamp::from_timestamp(now));
         }
         again
     }
@@ -129,10 +129,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_always_late_goes_on() {
+    fn probe_retries_are_limited_under_constant_ddl() {
         let mut freshness = FreshnessTracker::default();
         let at = |seconds: i64| Timestamp(1_800_000_000_000_000 + seconds * 1_000_000);
-        let mut asked = |changed, now| freshness.ask_again(changed, now);
+        let mut asked = |changed, now| freshness.should_probe_again(changed, now);
         assert!(!asked(false, at(0)));
         assert_eq!(
             [1, 2, 3, 4, 5].map(|now| asked(true, at(now))),
@@ -141,6 +141,6 @@ mod tests {
         // A held statement is decided on the state at the end of its wait.
         assert!(asked(true, at(60)));
         freshness.end_message();
-        assert!(freshness.ask_again(true, at(60)));
+        assert!(freshness.should_probe_again(true, at(60)));
     }
 }

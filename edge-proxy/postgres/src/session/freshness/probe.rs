@@ -48,44 +48,50 @@ static IN_BLOCK: LazyLock<[&str; 5]> =
 /// A probe in flight.
 #[derive(Debug)]
 pub(crate) struct Probe {
-    what: ProbeKind,
+    kind: ProbeKind,
     /// The statements that it runs.
-    texts: &'static [&'static str],
+    statements: &'static [&'static str],
     /// One row from each statement that returns one.
     rows: Vec<Vec<u8>>,
     answered: usize,
     /// True if the probe must be retried after a cancel request, the client's `statement_timeout`
     /// or a conflict.
-    cancelled: bool,
+    needs_retry: bool,
 }
 
 impl Probe {
     /// Creates a probe whose statements are prepared only to take their locks, and return nothing.
-    pub(crate) fn lock() -> Self {
-        Self { what: ProbeKind::Lock, texts: &[], rows: vec![], answered: 0, cancelled: false }
+    pub(crate) fn for_locks() -> Self {
+        Self {
+            kind: ProbeKind::Lock,
+            statements: &[],
+            rows: vec![],
+            answered: 0,
+            needs_retry: false,
+        }
     }
 
     /// Creates a probe that reads the counts of changed rows.
-    pub(crate) fn row_counts() -> Self {
-        Self { what: ProbeKind::RowCounts, ..Self::lock() }
+    pub(crate) fn for_row_counts() -> Self {
+        Self { kind: ProbeKind::RowCounts, ..Self::for_locks() }
     }
 
     /// Creates a probe that reads or restores the session's state when it changes its login.
-    pub(crate) fn login_change() -> Self {
-        Self { what: ProbeKind::LoginChange, ..Self::lock() }
+    pub(crate) fn for_login_change() -> Self {
+        Self { kind: ProbeKind::LoginChange, ..Self::for_locks() }
     }
 
     pub(crate) fn counts_rows(&self) -> bool {
-        self.what == ProbeKind::RowCounts
+        self.kind == ProbeKind::RowCounts
     }
 
-    pub(crate) fn locks(&self) -> bool {
-        self.what == ProbeKind::Lock
+    pub(crate) fn takes_locks(&self) -> bool {
+        self.kind == ProbeKind::Lock
     }
 
     /// Returns true if the probe's savepoint has been created.
-    fn is_marked(&self) -> bool {
-        self.what != ProbeKind::Undo && self.texts.contains(&SET_MARK) && self.answered > 0
+    fn has_savepoint(&self) -> bool {
+        self.kind != ProbeKind::Undo && self.statements.contains(&SET_MARK) && self.answered > 0
     }
 }
 
@@ -109,7 +115,7 @@ impl ProbeKind {
     /// Returns the probe's statements. In a transaction block they run in a savepoint. Otherwise
     /// their locks, including those on the base relations of views, would block other sessions' DDL
     /// until the transaction ends.
-    fn texts(self, in_block: bool) -> &'static [&'static str] {
+    fn statements(self, in_block: bool) -> &'static [&'static str] {
         match (self, in_block) {
             (ProbeKind::Names, false) => &[NAMES_QUERY],
             (ProbeKind::Names, true) => &[SET_MARK, NAMES_QUERY, BACK_TO_MARK, DROP_MARK],
@@ -124,7 +130,7 @@ impl ProbeKind {
     }
 
     /// Returns the index of the row that has the result.
-    fn answer(self) -> usize {
+    fn result_row_index(self) -> usize {
         match self {
             ProbeKind::Names
             | ProbeKind::Undo
@@ -147,14 +153,14 @@ pub(crate) fn write_probe(name: &[u8], text: &str, out: &mut bytes::BytesMut) {
 }
 
 /// Sends the statements of a probe, and expects their replies.
-fn send(
+fn send_probe(
     freshness: &FreshnessTracker,
     texts: &[&str],
     in_series: bool,
     replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
 ) {
-    let out = cx.out.control();
+    let out = cx.out.control_buffer();
     // A failed probe leaves its statement and portal open, because the server skipped its
     // Closes.
     let left = freshness.probes_cancelled > 0;
@@ -164,7 +170,7 @@ fn send(
     }
     texts.iter().for_each(|text| write_probe(PROBE, text, out));
     // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
-    write::bare(if in_series { b'H' } else { b'S' }, out);
+    write::empty_frame(if in_series { b'H' } else { b'S' }, out);
     for _ in 1..REPLIES * texts.len() + 2 * usize::from(left) {
         replies.pending.push_back(PendingReply::Own { last: false });
     }
@@ -175,7 +181,7 @@ fn send(
 }
 
 /// Starts the probe of a deployment's guard. No reply may be pending.
-pub(in crate::session) fn ask_for_data(
+pub(in crate::session) fn start_data_probe(
     freshness: &mut FreshnessTracker,
     query: &str,
     replies: &mut ReplyTracker,
@@ -183,8 +189,8 @@ pub(in crate::session) fn ask_for_data(
     cx: &mut StepContext<'_>,
 ) {
     let in_series = replies.series_open || freshness.has_locks_to_keep(replies, enforcer);
-    send(freshness, &[query], in_series, replies, cx);
-    freshness.probe = Some(Probe { what: ProbeKind::Data, ..Probe::lock() });
+    send_probe(freshness, &[query], in_series, replies, cx);
+    freshness.probe = Some(Probe { kind: ProbeKind::Data, ..Probe::for_locks() });
 }
 
 /// Returns true if a probe statement returns a row.
@@ -194,7 +200,7 @@ fn yields_row(text: &str) -> bool {
 
 /// Returns true if a statement resolves no names and runs no code. With `locks`, this includes
 /// LOCK, which resolves names but runs nothing.
-pub(in crate::session) fn is_nameless(facts: &StatementFacts, locks: bool) -> bool {
+pub(in crate::session) fn resolves_no_names(facts: &StatementFacts, locks: bool) -> bool {
     use StatementKind as K;
     let nameless = |kind: &K| match kind {
         K::Transaction | K::Set | K::Notify | K::Empty => true,
@@ -212,50 +218,51 @@ pub(crate) enum DecisionReadiness {
 }
 
 impl<G: Gate> Session<G> {
-    fn probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
-        let what = match self.freshness.probe.as_ref().map(|probe| probe.what) {
+    fn on_probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
+        let what = match self.freshness.probe.as_ref().map(|probe| probe.kind) {
             Some(ProbeKind::Data) => "the tables that the deployment drops",
             _ => "the session's name resolution state",
         };
         let text = format!("cannot decide statements because {what} could not be read: {reason}");
-        self.end_with(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
+        self.end_with_error(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
     }
 }
 
 impl<G: Gate> StatementDecider<'_, G> {
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
     /// probing the server if necessary.
-    pub(crate) fn ready_to_rule(
+    pub(crate) fn prepare_to_decide(
         &mut self,
         text: Option<&[u8]>,
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
         let Session { freshness, .. } = self.session;
-        if freshness.probe.is_some() || freshness.stale.awaiting_database {
+        if freshness.probe.is_some() || freshness.stale.awaiting_reload {
             return DecisionReadiness::Wait;
         }
-        if freshness.reading == CatalogReloadState::Failed {
+        if freshness.reload == CatalogReloadState::Failed {
             // The current statement is refused, and the next one retries the reload.
             return DecisionReadiness::Yes;
         }
         if self.session.freshness.stale.catalog_in_transaction {
             // The session-local catalog is a snapshot, and the transaction may stay open for hours.
-            if !self.session.fresh(cx) {
+            if !self.session.refresh_config(cx) {
                 return DecisionReadiness::Wait;
             }
-            let changed = self.session.gate.own_catalog_is_outdated();
+            let changed = self.session.gate.is_local_catalog_stale();
             self.session.freshness.stale.catalog |=
-                self.session.freshness.ask_again(changed, cx.now);
+                self.session.freshness.should_probe_again(changed, cx.now);
         }
         let own = self.session.freshness.stale.names || self.session.freshness.stale.catalog;
         if has_temporary_relations(&self.session.gate) {
             // E5: the code behind temporary relations depends on definitions that other sessions
             // can change, so both must be read for the same state.
-            if !self.session.fresh(cx) {
+            if !self.session.refresh_config(cx) {
                 return DecisionReadiness::Wait;
             }
-            let changed = self.session.gate.stamp() != self.session.freshness.named_at;
-            self.session.freshness.stale.names |= self.session.freshness.ask_again(changed, cx.now);
+            let changed = self.session.gate.version() != self.session.freshness.names_version;
+            self.session.freshness.stale.names |=
+                self.session.freshness.should_probe_again(changed, cx.now);
         }
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if !(freshness.stale.names || freshness.stale.catalog)
@@ -266,7 +273,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             return DecisionReadiness::Yes;
         }
         if text.is_some_and(|text| {
-            needs_no_answer(gate, text, own, &protocol.replies, &mut masking.screening, cx)
+            can_skip_probe(gate, text, own, &protocol.replies, &mut masking.screening, cx)
         }) {
             freshness.stale.names &= own;
             return DecisionReadiness::Yes;
@@ -275,19 +282,19 @@ impl<G: Gate> StatementDecider<'_, G> {
             protocol.replies.flush(cx);
             return DecisionReadiness::Wait;
         }
-        if protocol.replies.skipping {
+        if protocol.replies.skipping_to_sync {
             return DecisionReadiness::Yes;
         }
         if freshness.stale.names {
-            freshness.ask_server(ProbeKind::Names, &mut protocol.replies, enforcer, cx);
+            freshness.start_probe(ProbeKind::Names, &mut protocol.replies, enforcer, cx);
         } else if protocol.replies.transaction == TransactionStatus::Open
             || protocol.replies.series_open
         {
-            freshness.ask_server(ProbeKind::Catalog, &mut protocol.replies, enforcer, cx);
+            freshness.start_probe(ProbeKind::Catalog, &mut protocol.replies, enforcer, cx);
         } else {
             freshness.stale.catalog = false;
-            freshness.stale.awaiting_database = true;
-            freshness.reading = CatalogReloadState::Own;
+            freshness.stale.awaiting_reload = true;
+            freshness.reload = CatalogReloadState::Own;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         DecisionReadiness::Wait
@@ -296,7 +303,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 
 impl<G: Gate> ReplyHandler<'_, G> {
     /// Handles one reply to a probe.
-    pub(crate) fn probe_reply(&mut self, tag: u8, body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn on_probe_reply(&mut self, tag: u8, body: &[u8], cx: &mut StepContext<'_>) {
         let Session { enforcer, protocol, freshness, .. } = self.session;
         match tag {
             b'D' => {
@@ -313,77 +320,83 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     probe.answered += usize::from(tag == b'C');
                 }
                 if last {
-                    self.probe_done(cx);
+                    self.finish_probe(cx);
                 }
             }
             b'E' if freshness.is_locking() => {
-                freshness.lock_failed(body, &mut protocol.replies, enforcer, cx)
+                freshness.on_lock_error(body, &mut protocol.replies, enforcer, cx)
             }
             b'E' => {
                 let code = frame::error_field(body, b'C').unwrap_or_default();
-                if freshness.asks_again(code, &mut protocol.replies) {
+                if freshness.schedule_probe_retry(code, &mut protocol.replies) {
                     return;
                 }
                 let code = String::from_utf8_lossy(code).into_owned();
-                self.session.probe_failed(&format!("the database refused with {code}"), cx);
+                self.session.on_probe_failed(&format!("the database refused with {code}"), cx);
             }
             _ => {}
         }
     }
 
     /// Applies the result of a completed probe.
-    pub(crate) fn probe_done(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn finish_probe(&mut self, cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, changes, .. } = self.session;
         let asked = freshness.probe.take();
-        if asked.as_ref().is_some_and(Probe::locks) {
+        if asked.as_ref().is_some_and(Probe::takes_locks) {
             return;
         }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.counts_rows()) {
-            return approved_rows::on_row(self.session, probe.rows.last().map(Vec::as_slice), cx);
+            return approved_rows::on_row_counts(
+                self.session,
+                probe.rows.last().map(Vec::as_slice),
+                cx,
+            );
         }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::Data) {
+        if let Some(probe) = asked.as_ref().filter(|probe| probe.kind == ProbeKind::Data) {
             return changes.data_check.on_row(probe.rows.last().map(Vec::as_slice));
         }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.what == ProbeKind::LoginChange) {
-            return match probe.cancelled {
-                true => self.session.probe_failed("the query was cancelled", cx),
+        if let Some(probe) = asked.as_ref().filter(|probe| probe.kind == ProbeKind::LoginChange) {
+            return match probe.needs_retry {
+                true => self.session.on_probe_failed("the query was cancelled", cx),
                 false => transfer::on_rows(self.session, &probe.rows, cx),
             };
         }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.cancelled) {
-            if probe.is_marked() {
-                freshness.ask_server(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
+        if let Some(probe) = asked.as_ref().filter(|probe| probe.needs_retry) {
+            if probe.has_savepoint() {
+                freshness.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
             }
             return;
         }
-        let undone =
-            |probe: &Probe| probe.what == ProbeKind::Undo && probe.answered == probe.texts.len();
+        let undone = |probe: &Probe| {
+            probe.kind == ProbeKind::Undo && probe.answered == probe.statements.len()
+        };
         if asked.as_ref().is_some_and(undone) {
             return;
         }
         freshness.probes_cancelled = 0;
         let complete = |probe: &Probe| {
-            let rows = probe.texts.iter().filter(|text| yields_row(text)).count();
-            probe.answered == probe.texts.len() && probe.rows.len() == rows
+            let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
+            probe.answered == probe.statements.len() && probe.rows.len() == rows
         };
-        let answer = asked.filter(complete).and_then(|Probe { what, mut rows, .. }| {
-            (what.answer() < rows.len()).then(|| (what, rows.swap_remove(what.answer())))
+        let answer = asked.filter(complete).and_then(|Probe { kind: what, mut rows, .. }| {
+            (what.result_row_index() < rows.len())
+                .then(|| (what, rows.swap_remove(what.result_row_index())))
         });
         let Some((what, row)) = answer else {
-            self.session.probe_failed("the database gave no answer", cx);
+            self.session.on_probe_failed("the database gave no answer", cx);
             return;
         };
-        let taken = frame::data_row(&row)
+        let taken = frame::read_data_row(&row)
             .ok_or_else(|| "the answer is malformed".to_owned())
-            .and_then(|columns| freshness.take_answer(what, &columns, gate, protocol, cx));
+            .and_then(|columns| freshness.apply_probe_result(what, &columns, gate, protocol, cx));
         if let Err(reason) = taken {
-            self.session.probe_failed(&reason, cx);
+            self.session.on_probe_failed(&reason, cx);
         } else if what == ProbeKind::Catalog
-            && freshness.ask_again(gate.own_catalog_has_more(), cx.now)
+            && freshness.should_probe_again(gate.has_unclassified_tables(), cx.now)
         {
             // Reload the shared catalog first, so that tables just created by other sessions are
             // classified.
-            freshness.stale.awaiting_database = true;
+            freshness.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
     }
@@ -393,14 +406,14 @@ impl FreshnessTracker {
     /// Returns true if the cached name resolution state is certainly current.
     /// [`Session::ready_to_rule`] does the full check.
     #[inline]
-    pub(crate) fn knows_names(&self, gate: &impl Gate) -> bool {
+    pub(crate) fn are_names_current(&self, gate: &impl Gate) -> bool {
         let FreshnessTracker { stale, probe, .. } = self;
-        !(stale.names || stale.catalog || stale.catalog_in_transaction || stale.awaiting_database)
+        !(stale.names || stale.catalog || stale.catalog_in_transaction || stale.awaiting_reload)
             && probe.is_none()
             && !has_temporary_relations(gate)
     }
 
-    fn ask_server(
+    fn start_probe(
         &mut self,
         what: ProbeKind,
         replies: &mut ReplyTracker,
@@ -410,27 +423,33 @@ impl FreshnessTracker {
         let in_series = replies.series_open || self.has_locks_to_keep(replies, enforcer);
         // In the middle of a series, the transaction block may already have ended. An implicit
         // transaction lasts only until Sync.
-        let texts = what.texts(replies.transaction == TransactionStatus::Open && !in_series);
-        send(self, texts, in_series, replies, cx);
-        self.probe = Some(Probe { what, texts, rows: vec![], answered: 0, cancelled: false });
+        let texts = what.statements(replies.transaction == TransactionStatus::Open && !in_series);
+        send_probe(self, texts, in_series, replies, cx);
+        self.probe = Some(Probe {
+            kind: what,
+            statements: texts,
+            rows: vec![],
+            answered: 0,
+            needs_retry: false,
+        });
     }
 
     /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
     /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
     /// a block after the savepoint.
-    fn asks_again(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
+    fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
         let to_sync =
             replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
         let idle = replies.transaction == TransactionStatus::Idle;
         let Some(probe) = self.probe.as_mut().filter(|_| to_sync) else { return false };
         let again = match idle {
             true => code == CANCELLED,
-            false => probe.is_marked() && (code == CANCELLED || DISTURBED.contains(&code)),
+            false => probe.has_savepoint() && (code == CANCELLED || DISTURBED.contains(&code)),
         };
         if !again || self.probes_cancelled >= PROBES_CANCELLED_MAX {
             return false;
         }
-        probe.cancelled = true;
+        probe.needs_retry = true;
         self.probes_cancelled += 1;
         // The server skips the rest of the probe until Sync.
         while matches!(replies.pending.front(), Some(PendingReply::Own { .. })) {
@@ -439,7 +458,7 @@ impl FreshnessTracker {
         true
     }
 
-    fn take_answer(
+    fn apply_probe_result(
         &mut self,
         what: ProbeKind,
         columns: &[Option<&[u8]>],
@@ -450,15 +469,18 @@ impl FreshnessTracker {
         match what {
             ProbeKind::Names => {
                 let names = parse_names(columns).map_err(|e| e.to_string())?;
-                protocol.note_charset(&names.client_encoding);
+                protocol.set_client_encoding(&names.client_encoding);
                 gate.set_names(names.into());
                 self.stale.names = false;
-                self.named_at = gate.stamp();
+                self.names_version = gate.version();
             }
             ProbeKind::Catalog => {
                 let json = columns.first().copied().flatten().ok_or("the answer is empty")?;
-                let begun = self.begun.moment(cx.now);
-                gate.set_own_catalog(Some(LocalCatalogResult { json, begun }))?;
+                let begun = self.transaction_start.to_timestamp(cx.now);
+                gate.set_local_catalog(Some(LocalCatalogResult {
+                    json,
+                    transaction_start: begun,
+                }))?;
                 self.stale.catalog = false;
             }
             ProbeKind::Undo
@@ -480,7 +502,7 @@ pub(crate) fn has_temporary_relations(gate: &impl Gate) -> bool {
 /// A probe would take the transaction's snapshot. SET TRANSACTION would then fail, and LOCK
 /// would come too late. `own` means that this session changed name resolution, as opposed to
 /// other sessions changing definitions.
-fn needs_no_answer(
+fn can_skip_probe(
     gate: &mut impl Gate,
     text: &[u8],
     own: bool,
@@ -489,15 +511,15 @@ fn needs_no_answer(
     cx: &StepContext<'_>,
 ) -> bool {
     let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
-    if screening.taken().is_some_and(|taken| taken.runs_at_commit()) {
+    if screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit()) {
         return false;
     }
     // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
     if !begun || text.len() > NAMELESS_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii() {
         return false;
     }
-    let decision = gate.rule(text, cx.now);
+    let decision = gate.decide(text, cx.now);
     // C4: an approval must be based on current name resolution.
     let held = matches!(decision.policy.verdict, Verdict::Hold(_));
-    !held && is_nameless(&decision.facts, !own)
+    !held && resolves_no_names(&decision.facts, !own)
 }

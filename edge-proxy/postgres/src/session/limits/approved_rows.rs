@@ -13,7 +13,7 @@ use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{Probe, REPLIES, write_probe};
 use crate::session::limits::metering::PostgresUsage;
-use crate::session::masking::server_messages::notice;
+use crate::session::masking::server_messages::forward_notice;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
@@ -33,7 +33,7 @@ fn withheld_completion(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>
 }
 
 /// Sends `texts`, and returns the replies to expect.
-fn send_reading(
+fn send_row_count_probe(
     prepared: &PreparedNames,
     texts: &[&str],
     freshness: &mut FreshnessTracker,
@@ -42,45 +42,46 @@ fn send_reading(
     // A failed reading leaves its statement behind. If the name is the client's, Parse fails instead.
     let closes = prepared.statements.get(NAME).is_none() && !prepared.by_sql.contains_key(NAME);
     if closes {
-        write::close(b'S', NAME, cx.out.control());
+        write::close(b'S', NAME, cx.out.control_buffer());
     }
-    texts.iter().for_each(|text| write_probe(NAME, text, cx.out.control()));
-    freshness.probe = Some(Probe::row_counts());
+    texts.iter().for_each(|text| write_probe(NAME, text, cx.out.control_buffer()));
+    freshness.probe = Some(Probe::for_row_counts());
     let replies = usize::from(closes) + REPLIES * texts.len();
     (1..=replies).map(|at| PendingReply::Own { last: at == replies }).collect()
 }
 
 /// Sends the first reading, if the statement that is about to be forwarded has a limit.
-pub(crate) fn count_before(
+pub(crate) fn count_rows_before(
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) {
     if withheld_completion(usage).is_some() {
-        let replies = send_reading(&protocol.prepared, &[ROW_COUNTS_QUERY], freshness, cx);
+        let replies = send_row_count_probe(&protocol.prepared, &[ROW_COUNTS_QUERY], freshness, cx);
         protocol.replies.pending.extend(replies);
     }
 }
 
 /// Sends the second reading, followed by `end`, which is Flush or Sync.
-fn count_after(
+fn count_rows_after(
     protocol: &mut ProtocolState,
     end: u8,
     freshness: &mut FreshnessTracker,
     cx: &mut StepContext<'_>,
 ) {
-    for reply in send_reading(&protocol.prepared, &[RUN_DEFERRED, ROW_COUNTS_QUERY], freshness, cx)
-        .into_iter()
-        .rev()
+    for reply in
+        send_row_count_probe(&protocol.prepared, &[RUN_DEFERRED, ROW_COUNTS_QUERY], freshness, cx)
+            .into_iter()
+            .rev()
     {
         protocol.replies.pending.push_front(reply);
     }
-    write::bare(end, cx.out.control());
+    write::empty_frame(end, cx.out.control_buffer());
 }
 
 /// Withholds the completion of a statement with a limit. Returns true if it did.
-pub(crate) fn defers_completion(
+pub(crate) fn defer_completion(
     protocol: &mut ProtocolState,
     whole: &[u8],
     freshness: &mut FreshnessTracker,
@@ -91,14 +92,14 @@ pub(crate) fn defers_completion(
     let Some(withheld) = withheld_completion(usage).filter(|_| is_counting) else { return false };
     *withheld = Some(whole.to_vec());
     if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
-        count_after(protocol, b'H', freshness, cx);
+        count_rows_after(protocol, b'H', freshness, cx);
     }
     true
 }
 
 /// Replaces the ReadyForQuery of such a statement with the second reading, which ends with another.
 /// Returns true if it did.
-pub(crate) fn defers_ready(
+pub(crate) fn defer_ready_for_query(
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
     usage: &mut PostgresUsage,
@@ -107,18 +108,19 @@ pub(crate) fn defers_ready(
     let is_query = matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)));
     let defers = is_query && withheld_completion(usage).is_some_and(|it| it.is_some());
     if defers {
-        count_after(protocol, b'S', freshness, cx);
+        count_rows_after(protocol, b'S', freshness, cx);
     }
     defers
 }
 
 /// Handles the row of a reading.
-pub(crate) fn on_row<G: Gate>(
+pub(crate) fn on_row_counts<G: Gate>(
     session: &mut Session<G>,
     row: Option<&[u8]>,
     cx: &mut StepContext<'_>,
 ) {
-    let counts = row.and_then(frame::data_row).and_then(|row| session.gate.row_counts(&row));
+    let counts =
+        row.and_then(frame::read_data_row).and_then(|row| session.gate.parse_row_counts(&row));
     let Some(meter) = &mut session.enforcer.usage.meter else { return };
     let Some(check) = meter.check.as_mut().filter(|it| it.is_open()) else { return };
     let Some(completion) = meter.engine.completion.take() else {
@@ -131,7 +133,7 @@ pub(crate) fn on_row<G: Gate>(
         counts,
         rows_affected(body.strip_suffix(b"\0").unwrap_or(body)),
     );
-    session.reply_handler().completed(
+    session.reply_handler().on_command_complete(
         completion.first().copied().unwrap_or_default(),
         &completion,
         body,
@@ -141,7 +143,7 @@ pub(crate) fn on_row<G: Gate>(
 
 /// Handles a notice or an error during a reading. The error of a deferred constraint or a cancel
 /// request becomes the statement's own.
-pub(crate) fn on_message<G: Gate>(
+pub(crate) fn on_notice_or_error<G: Gate>(
     session: &mut Session<G>,
     tag: u8,
     whole: &[u8],
@@ -151,7 +153,15 @@ pub(crate) fn on_message<G: Gate>(
     let body = frame::body(whole);
     if tag == b'N' {
         if frame::error_field(body, b'C') != Some(NO_TRANSACTION_BLOCK) {
-            notice(gate, whole, body, protocol, &freshness.ddl_race, &mut enforcer.usage, cx);
+            forward_notice(
+                gate,
+                whole,
+                body,
+                protocol,
+                &freshness.ddl_race,
+                &mut enforcer.usage,
+                cx,
+            );
         }
         return;
     }
@@ -160,7 +170,7 @@ pub(crate) fn on_message<G: Gate>(
     let is_first = withheld_completion(&mut enforcer.usage).is_some_and(|it| it.take().is_none());
     if is_first && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_))) {
         // The server skips the Query, and everything else until Sync.
-        write::bare(b'S', cx.out.control());
+        write::empty_frame(b'S', cx.out.control_buffer());
     }
-    session.reply_handler().error(whole, body, cx);
+    session.reply_handler().on_error_response(whole, body, cx);
 }

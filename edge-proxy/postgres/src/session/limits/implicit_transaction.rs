@@ -14,8 +14,8 @@ use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::upstream::put;
-use crate::session::running::{RunningStatement, finish};
+use crate::session::protocol::upstream::send_to_client;
+use crate::session::running::{RunningStatement, finish_statement};
 use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::{frame, write};
 
@@ -40,7 +40,7 @@ pub(crate) enum ImplicitTransaction {
 
 impl ImplicitTransaction {
     /// Withholds a completion message until the transaction ends. Returns true if it did.
-    pub(crate) fn hold_back(&mut self, whole: &[u8]) -> bool {
+    pub(crate) fn withhold_completion(&mut self, whole: &[u8]) -> bool {
         match self {
             Self::Inside(held) => {
                 held.extend_from_slice(whole);
@@ -53,7 +53,7 @@ impl ImplicitTransaction {
 
 impl<G: Gate> ReplyHandler<'_, G> {
     /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
-    pub(crate) fn wrap_reply(
+    pub(crate) fn on_implicit_tx_reply(
         &mut self,
         tag: u8,
         whole: &[u8],
@@ -61,38 +61,44 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) {
         match tag {
-            b'E' => self.session.protocol.replies.wrap_error(
+            b'E' => self.session.protocol.replies.on_implicit_tx_error(
                 whole,
                 body,
                 &mut self.session.masking.guesses,
                 &mut self.session.enforcer.usage,
                 cx,
             ),
-            b'Z' => self.wrap_ready(whole, body, cx),
+            b'Z' => self.on_implicit_tx_ready(whole, body, cx),
             b'C' => {}
-            other => self.broken(&format!("message type 0x{other:02x} for a transaction"), cx),
+            other => self.end_on_unexpected_reply(
+                &format!("message type 0x{other:02x} for a transaction"),
+                cx,
+            ),
         }
     }
 
-    fn wrap_ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    fn on_implicit_tx_ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let status = body.first().copied().unwrap_or_default();
         let Some(PendingReply::Wrap(run)) = self.session.protocol.replies.pending.pop_front()
         else {
             return;
         };
-        match (take_wrap(&mut self.session.enforcer.usage), status) {
+        match (take_implicit_tx(&mut self.session.enforcer.usage), status) {
             (ImplicitTransaction::Begin(permit), b'T') => {
                 let decision = std::sync::Arc::clone(&run.decision);
                 self.session.freshness.note_sent(cx.now, &self.session.protocol.replies);
-                approved_rows::count_before(
+                approved_rows::count_rows_before(
                     &mut self.session.protocol,
                     &mut self.session.freshness,
                     &mut self.session.enforcer.usage,
                     cx,
                 );
-                write::query(self.session.protocol.bytes_of(&decision), cx.out.statement(permit));
-                self.session.note_effects(&decision, cx);
-                set_wrap(
+                write::query(
+                    self.session.protocol.encoded_sql(&decision),
+                    cx.out.statement_buffer(permit),
+                );
+                self.session.track_session_effects(&decision, cx);
+                set_implicit_tx(
                     &mut self.session.enforcer.usage,
                     ImplicitTransaction::Inside(BytesMut::new()),
                 );
@@ -100,8 +106,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 return;
             }
             (ImplicitTransaction::Rollback(times), b'T' | b'E') if times < ROLLBACKS_MAX => {
-                write::query(b"ROLLBACK", cx.out.control());
-                set_wrap(
+                write::query(b"ROLLBACK", cx.out.control_buffer());
+                set_implicit_tx(
                     &mut self.session.enforcer.usage,
                     ImplicitTransaction::Rollback(times + 1),
                 );
@@ -109,11 +115,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 return;
             }
             (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => {
-                put(&mut self.session.enforcer.usage, &held, cx)
+                send_to_client(&mut self.session.enforcer.usage, &held, cx)
             }
             (_, b'I') => {}
             _ => {
-                finish(
+                finish_statement(
                     &self.session.gate,
                     &run,
                     true,
@@ -122,21 +128,24 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     &mut self.session.enforcer,
                     cx,
                 );
-                self.broken("an unexpected transaction status after BEGIN, COMMIT or ROLLBACK", cx);
+                self.end_on_unexpected_reply(
+                    "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK",
+                    cx,
+                );
                 return;
             }
         }
         let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
-        put(&mut enforcer.usage, whole, cx);
-        finish(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
-        masking.guesses.settle_guesses(body, gate, cx);
-        self.note_transaction(body, cx);
+        send_to_client(&mut enforcer.usage, whole, cx);
+        finish_statement(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
+        masking.guesses.on_transaction_status(body, gate, cx);
+        self.on_transaction_status(body, cx);
     }
 }
 
 impl ProtocolState {
     /// Sends BEGIN. The statement `run` is forwarded once the transaction is open.
-    pub(crate) fn begin_wrap(
+    pub(crate) fn begin_implicit_tx(
         &mut self,
         permit: Permit,
         run: RunningStatement,
@@ -145,8 +154,8 @@ impl ProtocolState {
         cx: &mut StepContext<'_>,
     ) {
         lease.note_unnamed_dropped(&mut self.prepared);
-        write::query(b"BEGIN", cx.out.control());
-        set_wrap(usage, ImplicitTransaction::Begin(permit));
+        write::query(b"BEGIN", cx.out.control_buffer());
+        set_implicit_tx(usage, ImplicitTransaction::Begin(permit));
         self.replies.pending.push_back(PendingReply::Wrap(run));
         (self.replies.series_open, self.replies.flushed) = (false, true);
     }
@@ -154,17 +163,17 @@ impl ProtocolState {
 
 impl ReplyTracker {
     /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
-    pub(crate) fn wrap_up(
+    pub(crate) fn end_implicit_tx(
         &mut self,
         body: &[u8],
         guesses: &mut UncommittedGuesses,
         usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let held = match take_wrap(usage) {
+        let held = match take_implicit_tx(usage) {
             ImplicitTransaction::Inside(held) => held,
             other => {
-                set_wrap(usage, other);
+                set_implicit_tx(usage, other);
                 return FrameAction::Pass;
             }
         };
@@ -173,18 +182,18 @@ impl ReplyTracker {
         };
         let ok = body.first() == Some(&b'T') && run.sqlstate.is_none() && run.refusal.is_none();
         if ok {
-            write::query(b"COMMIT", cx.out.control());
-            set_wrap(usage, ImplicitTransaction::Commit(held));
+            write::query(b"COMMIT", cx.out.control_buffer());
+            set_implicit_tx(usage, ImplicitTransaction::Commit(held));
         } else {
-            guesses.note_guess_undone();
-            write::query(b"ROLLBACK", cx.out.control());
-            set_wrap(usage, ImplicitTransaction::Rollback(1));
+            guesses.on_rollback();
+            write::query(b"ROLLBACK", cx.out.control_buffer());
+            set_implicit_tx(usage, ImplicitTransaction::Rollback(1));
         }
         self.pending.push_back(PendingReply::Wrap(run));
         FrameAction::Drop
     }
 
-    fn wrap_error(
+    fn on_implicit_tx_error(
         &mut self,
         whole: &[u8],
         body: &[u8],
@@ -193,28 +202,28 @@ impl ReplyTracker {
         cx: &mut StepContext<'_>,
     ) {
         if let Some(meter) = &mut usage.meter
-            && matches!(meter.engine.wrap, ImplicitTransaction::Rollback(_))
+            && matches!(meter.engine.implicit_tx, ImplicitTransaction::Rollback(_))
         {
             // The ROLLBACK is retried. The client already has the statement's own error.
             return;
         }
-        guesses.note_guess_undone();
+        guesses.on_rollback();
         let code = frame::error_field(body, b'C').unwrap_or_default();
         if let Some(PendingReply::Wrap(run)) = self.pending.front_mut() {
             run.note_error(code);
         }
-        put(usage, whole, cx);
+        send_to_client(usage, whole, cx);
     }
 }
 
-fn set_wrap(usage: &mut PostgresUsage, wrap: ImplicitTransaction) {
+fn set_implicit_tx(usage: &mut PostgresUsage, wrap: ImplicitTransaction) {
     if let Some(meter) = &mut usage.meter {
-        meter.engine.wrap = wrap;
+        meter.engine.implicit_tx = wrap;
     }
 }
 
-fn take_wrap(usage: &mut PostgresUsage) -> ImplicitTransaction {
+fn take_implicit_tx(usage: &mut PostgresUsage) -> ImplicitTransaction {
     usage.meter.as_mut().map_or(ImplicitTransaction::No, |meter| {
-        std::mem::replace(&mut meter.engine.wrap, ImplicitTransaction::No)
+        std::mem::replace(&mut meter.engine.implicit_tx, ImplicitTransaction::No)
     })
 }

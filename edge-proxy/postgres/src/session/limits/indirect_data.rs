@@ -42,9 +42,9 @@ pub(crate) fn shortened_error(
 /// Forwards CopyDone or CopyFail. The data was chosen after the COPY was decided, so the COPY
 /// fails if the delegation has read something since that could change the decision.
 pub(crate) fn end_copy_in(gate: &impl Gate, whole: &[u8], cx: &mut StepContext<'_>) {
-    if whole.first() == Some(&b'c') && gate.has_read_more(cx.now) {
-        write::framed(b'f', cx.out.control(), |out| out.extend_from_slice(READ_DURING_COPY));
+    if whole.first() == Some(&b'c') && gate.has_read_new_tags(cx.now) {
+        write::framed(b'f', cx.out.control_buffer(), |out| out.extend_from_slice(READ_DURING_COPY));
     } else {
-        cx.out.control().extend_from_slice(whole);
+        cx.out.control_buffer().extend_from_slice(whole);
     }
 }

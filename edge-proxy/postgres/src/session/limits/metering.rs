@@ -34,8 +34,8 @@ pub(crate) type PostgresUsage = writ_enforcement::SessionUsage<MeteredReply>;
 #[derive(Debug, Default)]
 pub(crate) struct MeteredReply {
     /// The number of completed statements in the query string.
-    completed: u32,
-    pub(crate) wrap: ImplicitTransaction,
+    completed_count: u32,
+    pub(crate) implicit_tx: ImplicitTransaction,
     /// The statement's completion message, while it waits for the check of its approved rows.
     pub(super) completion: Option<Vec<u8>>,
 }
@@ -48,7 +48,7 @@ pub(crate) enum FrameAction {
 }
 
 /// Returns true if a statement may create a table from a query. Its command tag is then `SELECT`.
-fn fills_table(facts: &StatementFacts) -> bool {
+fn may_create_table_as(facts: &StatementFacts) -> bool {
     facts.kinds.contains(&StatementKind::Create) && facts.rows.copies != ValueRetention::No
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn ends_transactions(facts: &StatementFacts) -> bool {
 /// Returns true if a query makes changes and returns rows, and leaves its transaction to the server. Rows that lose a
 /// DDL race are replaced by an error, so the changes must not have committed by then (E10).
 #[inline]
-fn changes_and_returns(facts: &StatementFacts) -> bool {
+fn writes_and_returns_rows(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let has = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
     (facts.rows.returns || (facts.statements > 1 && has(&[K::Select, K::CopyOut])))
@@ -90,24 +90,25 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let is_data = matches!(header.tag, b'D' | b'd' | b'N') && freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
             // A Describe before the statement still needs its reply.
-            let has_begun = protocol.replies.pending.front().is_some_and(|it| it.run().is_some());
+            let has_begun =
+                protocol.replies.pending.front().is_some_and(|it| it.running_statement().is_some());
             let silent =
                 is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
             return if silent { FrameAction::Drop } else { FrameAction::Pass };
         }
         // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
         // only once.
-        let is_there = header.tag != b'N' || rest.len() >= header.total;
+        let is_there = header.tag != b'N' || rest.len() >= header.total_len;
         if !is_data || !is_there {
             return FrameAction::Pass;
         }
         if header.tag == b'N' {
             enforcer.usage.rows_seen += u64::from(enforcer.usage.counting);
         }
-        match meter.on_row(header.total as u64) {
+        match meter.on_row(header.total_len as u64) {
             None => FrameAction::Pass,
             Some(excess) => {
-                protocol.replies.cut_short(
+                protocol.replies.cancel_over_limit(
                     &excess,
                     &mut masking.guesses,
                     changes,
@@ -129,13 +130,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) -> FrameAction {
         let Session { gate, enforcer, protocol, masking, changes, .. } = self.session;
         let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
-        meter.engine.completed = meter.engine.completed.saturating_add(1);
+        meter.engine.completed_count = meter.engine.completed_count.saturating_add(1);
         if meter.stage == MeterStage::Counting
-            && let Some(run) = protocol.replies.pending.front().and_then(PendingReply::run)
+            && let Some(run) =
+                protocol.replies.pending.front().and_then(PendingReply::running_statement)
         {
             let facts = &run.decision.facts;
-            let stored = if fills_table(facts) && tag.starts_with(b"SELECT ") {
-                frame::rows_of_tag(tag)
+            let stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
+                frame::tag_row_count(tag)
             } else {
                 0
             };
@@ -144,9 +146,15 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 meter.on_rows_changed(facts, rows, is_suspended, gate.budgets(), cx.now)
             {
                 if let CutoffReason::Affected { asks_next, .. } = &mut excess {
-                    *asks_next = gate.note_undone(&run.decision.text, meter.rows_changed(), cx.now);
+                    *asks_next =
+                        gate.note_rolled_back(&run.decision.text, meter.rows_changed(), cx.now);
                 }
-                protocol.replies.cut(&excess, &mut masking.guesses, changes, &mut enforcer.usage);
+                protocol.replies.fail_over_limit(
+                    &excess,
+                    &mut masking.guesses,
+                    changes,
+                    &mut enforcer.usage,
+                );
             }
         }
         let statements = match protocol.replies.pending.front() {
@@ -155,16 +163,16 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
         if meter.stage == MeterStage::Counting {
-            let last = meter.engine.completed >= statements;
+            let last = meter.engine.completed_count >= statements;
             // Report completion only after the transaction has committed, as the server does.
-            return if last && meter.engine.wrap.hold_back(whole) {
+            return if last && meter.engine.implicit_tx.withhold_completion(whole) {
                 FrameAction::Drop
             } else {
                 FrameAction::Pass
             };
         }
         if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
-            protocol.replies.refuse_completed(&mut enforcer.usage, cx);
+            protocol.replies.fail_completed_execute(&mut enforcer.usage, cx);
         }
         FrameAction::Drop
     }
@@ -173,7 +181,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 impl ReplyTracker {
     /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
     /// any.
-    pub(crate) fn is_metered(
+    pub(crate) fn needs_meter(
         &self,
         facts: &StatementFacts,
         limits: &Limits,
@@ -182,14 +190,14 @@ impl ReplyTracker {
         freshness: &FreshnessTracker,
         usage: &PostgresUsage,
     ) -> bool {
-        self.may_be_undone(facts, gate, freshness) || usage.needs_meter(facts, limits, portal)
+        self.may_need_rollback(facts, gate, freshness) || usage.needs_meter(facts, limits, portal)
     }
 
     /// Returns true if a statement must run alone and in a transaction, so that it can be rolled
     /// back after a DDL race (see [`crate::session::freshness::ddl_race`]). This applies if it stores what it reads,
     /// if it would commit before its rows are checked, or if the session has uncommitted DDL.
     #[inline]
-    pub(crate) fn may_be_undone(
+    pub(crate) fn may_need_rollback(
         &self,
         facts: &StatementFacts,
         gate: &impl Gate,
@@ -197,12 +205,12 @@ impl ReplyTracker {
     ) -> bool {
         (facts.rows.copies != ValueRetention::No
             || freshness.stale.catalog_in_transaction
-            || (changes_and_returns(facts) && self.transaction == TransactionStatus::Idle))
-            && reads_what_others_define(gate, facts)
+            || (writes_and_returns_rows(facts) && self.transaction == TransactionStatus::Idle))
+            && is_exposed_to_ddl_race(gate, facts)
     }
 
     /// Cancels a running statement.
-    pub(in crate::session) fn cut_short(
+    pub(in crate::session) fn cancel_over_limit(
         &mut self,
         excess: &CutoffReason,
         guesses: &mut UncommittedGuesses,
@@ -210,31 +218,31 @@ impl ReplyTracker {
         usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) {
-        self.cut(excess, guesses, changes, usage);
+        self.fail_over_limit(excess, guesses, changes, usage);
         usage.cancelling = true;
         cx.out.effects.push(Effect::CancelUpstream);
     }
 
     /// Marks the statement as failed, with the edge's error replacing its result.
-    fn cut(
+    fn fail_over_limit(
         &mut self,
         excess: &CutoffReason,
         guesses: &mut UncommittedGuesses,
         changes: &mut ChangeTracker,
         usage: &mut PostgresUsage,
     ) {
-        changes.note_undone();
+        changes.note_rollback();
         match excess {
             CutoffReason::Affected { .. }
             | CutoffReason::ChangedOfDelegation
-            | CutoffReason::Approved(_) => guesses.note_guess_too_large(self),
-            _ => guesses.note_guess_failed(self),
+            | CutoffReason::Approved(_) => guesses.on_row_limit_exceeded(self),
+            _ => guesses.on_command_failed(self),
         }
         if let Some(meter) = &mut usage.meter {
             meter.stage = MeterStage::Cut;
         }
         if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
-            self.pending.iter_mut().find(|it| it.run().is_some())
+            self.pending.iter_mut().find(|it| it.running_statement().is_some())
         {
             run.refusal = Some(Box::new(excess.message(&run.decision)));
         }
@@ -242,19 +250,19 @@ impl ReplyTracker {
 
     /// Makes the server fail the transaction after an Execute that completed but exceeded a limit
     /// (E4).
-    fn refuse_completed(&mut self, usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
+    fn fail_completed_execute(&mut self, usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
         if let Some(meter) = &mut usage.meter {
             meter.stage = MeterStage::Refused;
         }
         if let Some(PendingReply::Execute(run)) = self.pending.pop_front() {
-            let out = cx.out.control();
+            let out = cx.out.control_buffer();
             write::parse(
                 crate::session::protocol::extended_query::REFUSED_NAME,
                 write::REFUSED_TEXT,
                 &[],
                 out,
             );
-            write::bare(b'H', out);
+            write::empty_frame(b'H', out);
             self.pending.push_front(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
         }
     }
@@ -275,21 +283,21 @@ impl ReplyTracker {
         };
         if meter.stage == MeterStage::Cut && !failed {
             meter.stage = MeterStage::Refused;
-            write::query(write::REFUSED_TEXT, cx.out.control());
+            write::query(write::REFUSED_TEXT, cx.out.control_buffer());
             return FrameAction::Drop;
         }
-        self.wrap_up(body, guesses, usage, cx)
+        self.end_implicit_tx(body, guesses, usage, cx)
     }
 
     /// Returns true if a simple query must be wrapped in a transaction, so that it can be rolled
     /// back.
-    pub(crate) fn needs_wrap(&self, facts: &StatementFacts) -> bool {
+    pub(crate) fn needs_implicit_tx(&self, facts: &StatementFacts) -> bool {
         // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
         self.transaction == TransactionStatus::Idle
             && (changes_rows(facts)
                 || facts.rows.copies == ValueRetention::Kept
-                || changes_and_returns(facts))
+                || writes_and_returns_rows(facts))
             && !facts.cursors.iter().any(ends)
             && !ends_transactions(facts)
             // The edge must not commit a transaction that the query itself begins.
@@ -297,7 +305,7 @@ impl ReplyTracker {
     }
 
     /// Returns true if a client message must wait for the metered statement to finish.
-    pub(crate) fn holds_back(&self, tag: u8, usage: &PostgresUsage) -> bool {
+    pub(crate) fn must_wait_for_meter(&self, tag: u8, usage: &PostgresUsage) -> bool {
         usage.must_run_alone()
             && self.copy_in == CopyInState::No
             && !matches!(tag, b'd' | b'c' | b'f' | b'H')
@@ -306,10 +314,10 @@ impl ReplyTracker {
 
 /// Returns true if this session has masks and the statement reads user relations.
 #[cold]
-pub(crate) fn reads_what_others_define(gate: &impl Gate, facts: &StatementFacts) -> bool {
+pub(crate) fn is_exposed_to_ddl_race(gate: &impl Gate, facts: &StatementFacts) -> bool {
     let prepares = facts.statements == 1 && !facts.prepares.is_empty();
     let of_users = |read: &RelationUse| read.oid >= FIRST_USER_OID;
-    !prepares && gate.hides_values() && facts.reads.iter().any(of_users)
+    !prepares && gate.has_masked_data() && facts.reads.iter().any(of_users)
 }
 
 /// Fails a COPY FROM STDIN that starts in a query which already exceeded a limit, so that the
@@ -317,7 +325,7 @@ pub(crate) fn reads_what_others_define(gate: &impl Gate, facts: &StatementFacts)
 pub(crate) fn meter_copy_in(usage: &PostgresUsage, cx: &mut StepContext<'_>) -> FrameAction {
     match &usage.meter {
         Some(meter) if meter.stage != MeterStage::Counting => {
-            write::framed(b'f', cx.out.control(), |out| out.extend_from_slice(b"\0"));
+            write::framed(b'f', cx.out.control_buffer(), |out| out.extend_from_slice(b"\0"));
             FrameAction::Drop
         }
         _ => FrameAction::Pass,
@@ -326,13 +334,13 @@ pub(crate) fn meter_copy_in(usage: &PostgresUsage, cx: &mut StepContext<'_>) -> 
 
 /// Returns the reason and a hint if the limits on a data-changing statement cannot be enforced
 /// in this form.
-pub(crate) fn unboundable(
+pub(crate) fn why_unenforceable(
     facts: &StatementFacts,
     limits: &Limits,
 ) -> Option<(&'static str, &'static str)> {
     let limited = limits.rows_affected_max.is_some() || limits.counts_rows();
     let is_delegated = || limits.budgets.iter().any(|it| it.span == BudgetWindow::Delegation);
-    if !limited || !(changes_rows(facts) || fills_table(facts) && is_delegated()) {
+    if !limited || !(changes_rows(facts) || may_create_table_as(facts) && is_delegated()) {
         return None;
     }
     let transacts = facts.kinds.contains(&StatementKind::Transaction);
@@ -348,5 +356,5 @@ pub(crate) fn unboundable(
 /// Returns the number of changed rows in a command tag.
 pub(crate) fn rows_affected(tag: &[u8]) -> u64 {
     let changes = [&b"INSERT "[..], b"UPDATE ", b"DELETE ", b"MERGE ", b"COPY "];
-    if changes.iter().any(|word| tag.starts_with(word)) { frame::rows_of_tag(tag) } else { 0 }
+    if changes.iter().any(|word| tag.starts_with(word)) { frame::tag_row_count(tag) } else { 0 }
 }

@@ -11,7 +11,7 @@ use writ_model::{DurationMs, Timestamp, sqlstate};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::freshness::CatalogReloadState;
-use crate::session::freshness::probe::is_nameless;
+use crate::session::freshness::probe::resolves_no_names;
 use crate::session::{Session, StatementDecider, StepContext};
 
 /// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
@@ -21,8 +21,8 @@ const ESTIMATE_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
 #[derive(Debug)]
 pub(crate) struct PlannerEstimate {
     text: Box<[u8]>,
-    asked_at: Timestamp,
-    answer: EstimateState,
+    requested_at: Timestamp,
+    state: EstimateState,
 }
 
 #[derive(Debug)]
@@ -36,9 +36,9 @@ impl<G: Gate> Session<G> {
     /// afterwards.
     pub fn on_estimate(&mut self, rows: Option<u64>) {
         if let Some(estimate) = &mut self.freshness.estimate
-            && matches!(estimate.answer, EstimateState::Awaited)
+            && matches!(estimate.state, EstimateState::Awaited)
         {
-            estimate.answer = EstimateState::Said(rows);
+            estimate.state = EstimateState::Said(rows);
         }
     }
 }
@@ -46,19 +46,19 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
     /// decision is pending.
-    pub(crate) fn rule_text(
+    pub(crate) fn decide_with_estimate(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let Session { gate, freshness, .. } = self.session;
-        if freshness.estimate.as_ref().is_some_and(|e| matches!(e.answer, EstimateState::Awaited)) {
+        if freshness.estimate.as_ref().is_some_and(|e| matches!(e.state, EstimateState::Awaited)) {
             return None;
         }
-        let decision = gate.rule(text, cx.now);
-        if freshness.reading == CatalogReloadState::Failed {
-            freshness.reading = CatalogReloadState::Done;
-            if !is_nameless(&decision.facts, false) {
+        let decision = gate.decide(text, cx.now);
+        if freshness.reload == CatalogReloadState::Failed {
+            freshness.reload = CatalogReloadState::Done;
+            if !resolves_no_names(&decision.facts, false) {
                 return Some(gate.refuse(
                     sqlstate::UNAVAILABLE,
                     "the database's catalog could not be read after this session ran DDL",
@@ -66,29 +66,32 @@ impl<G: Gate> StatementDecider<'_, G> {
                 ));
             }
         }
-        if self.look_again(text, &decision, cx) {
+        if self.reload_for_retry(text, &decision, cx) {
             return None;
         }
         let Session { gate, freshness, .. } = self.session;
-        if !gate.wants_estimate(&decision) {
+        if !gate.needs_estimate(&decision) {
             return Some(decision);
         }
-        if let Some(PlannerEstimate { text: of, asked_at, answer: EstimateState::Said(rows) }) =
-            &freshness.estimate
+        if let Some(PlannerEstimate {
+            text: of,
+            requested_at: asked_at,
+            state: EstimateState::Said(rows),
+        }) = &freshness.estimate
             && **of == *text
             && cx.now.since(*asked_at) <= ESTIMATE_AGE_MAX
         {
-            return Some(gate.rule_expecting(text, *rows, cx.now));
+            return Some(gate.decide_with_estimate(text, *rows, cx.now));
         }
         freshness.estimate = Some(PlannerEstimate {
             text: text.into(),
-            asked_at: cx.now,
-            answer: EstimateState::Awaited,
+            requested_at: cx.now,
+            state: EstimateState::Awaited,
         });
         cx.out.effects.push(Effect::Estimate {
             search_path: gate.names().search_path.clone(),
             // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.
-            text: String::from_utf8_lossy(decision.sent()).into_owned(),
+            text: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),
             parameters: decision.facts.parameters,
         });
         None

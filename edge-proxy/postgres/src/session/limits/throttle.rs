@@ -26,7 +26,7 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> RequestHandler<'_, G> {
     /// Applies the rate limit to a message. Returns `None` if it may proceed, `Some(None)` if it
     /// must wait, and otherwise the number of bytes consumed by refusing it.
-    pub(crate) fn throttled(
+    pub(crate) fn apply_rate_limit(
         &mut self,
         header: FrameHeader,
         cx: &mut StepContext<'_>,

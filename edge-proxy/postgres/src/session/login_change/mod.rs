@@ -12,12 +12,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use transaction_log::{TransactionLog, changes_settings};
-pub use transfer::{on_connected, on_returned};
+pub use transfer::{on_connected, on_returned_to_writer};
 use writ_enforcement::DiagnosticMessage;
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::SqlState;
 
-use super::approval::change_statements::is_within_change;
+use super::approval::change_statements::is_change_in_progress;
 use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::{Session, StepContext};
@@ -49,13 +49,13 @@ pub(crate) struct LimitedSession {
     /// The move in progress.
     transfer: Option<transfer::Transfer>,
     /// Set while the session uses the main login.
-    visit: Option<MainLoginVisit>,
+    main_login: Option<MainLoginVisit>,
     /// The reason that the last move did not happen.
     failure: Option<String>,
     /// The number of moves since a statement was last forwarded or refused.
-    moves: u8,
+    transfer_count: u8,
     /// True once the client knows that `pg_stat_activity` is incomplete.
-    knows_of_activity: bool,
+    sent_activity_notice: bool,
 }
 
 /// The state of the writer role's connection while it is set aside.
@@ -74,7 +74,8 @@ impl LimitedSession {
     pub(crate) fn end_transaction(&mut self, pending: &VecDeque<PendingReply>) {
         // A move ends the transaction on one connection, and continues it on the other.
         if self.transfer.is_none() {
-            self.log.keep_last(pending.iter().filter(|it| it.run().is_some()).count());
+            self.log
+                .keep_last(pending.iter().filter(|it| it.running_statement().is_some()).count());
         }
     }
 
@@ -85,7 +86,7 @@ impl LimitedSession {
 
     /// Records a successful `DEALLOCATE ALL`.
     pub(crate) fn note_deallocated(&mut self) {
-        self.visit.iter_mut().for_each(|visit| visit.has_deallocated = true);
+        self.main_login.iter_mut().for_each(|visit| visit.has_deallocated = true);
     }
 
     /// Returns the body of an error with a hint added, if the role's privileges caused it.
@@ -94,7 +95,7 @@ impl LimitedSession {
         let is_of_catalog = |said: &[u8]| said.starts_with(b"permission denied for table pg_");
         let is_denied = frame::error_field(body, b'C') == Some(b"42501")
             && !frame::error_field(body, b'M').is_some_and(is_of_catalog);
-        let fields = body.strip_suffix(b"\0").filter(|_| is_denied && self.visit.is_none())?;
+        let fields = body.strip_suffix(b"\0").filter(|_| is_denied && self.main_login.is_none())?;
         frame::error_field(body, b'H')
             .is_none()
             .then(|| [fields, b"H", self.hint.as_bytes(), b"\0\0"].concat())
@@ -102,7 +103,7 @@ impl LimitedSession {
 }
 
 /// Tells a new session which login it connected with.
-pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
+pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     let limits = match kind {
         LoginKind::Main => return,
         LoginKind::Writer => "cannot read masked columns and owns no table",
@@ -121,10 +122,10 @@ pub fn begin<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
         log: TransactionLog::default(),
         settings: BTreeSet::new(),
         transfer: None,
-        visit: None,
+        main_login: None,
         failure: None,
-        moves: 0,
-        knows_of_activity: false,
+        transfer_count: 0,
+        sent_activity_notice: false,
     }));
 }
 
@@ -140,8 +141,8 @@ pub(super) fn note_forwarded(
     let reads_activity =
         facts.reads.iter().any(|it| it.name == "pg_stat_activity" && it.schema == "pg_catalog");
     if reads_activity
-        && login.visit.is_none()
-        && !std::mem::replace(&mut login.knows_of_activity, true)
+        && login.main_login.is_none()
+        && !std::mem::replace(&mut login.sent_activity_notice, true)
     {
         let message = format!(
             "pg_stat_activity may show the state of only those sessions that use the {}",
@@ -153,19 +154,24 @@ pub(super) fn note_forwarded(
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), message, hint)
         };
-        notice.put_in(protocol.charset, b'N', &mut cx.out.to_client);
+        notice.write_encoded(protocol.charset, b'N', &mut cx.out.to_client);
     }
     if login.kind != LoginKind::Writer {
         return;
     }
-    login.moves = 0;
+    login.transfer_count = 0;
     login.log.push(decision);
     if changes_settings(facts) {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
         login.settings.extend(
-            facts.settings.iter().filter(|name| transfer::is_carried(name)).take(room).cloned(),
+            facts
+                .settings
+                .iter()
+                .filter(|name| transfer::is_transferred_setting(name))
+                .take(room)
+                .cloned(),
         );
-        login.visit.iter_mut().for_each(|visit| visit.has_changed_settings = true);
+        login.main_login.iter_mut().for_each(|visit| visit.has_changed_settings = true);
     }
 }
 
@@ -173,15 +179,16 @@ pub(super) fn note_forwarded(
 /// while the session uses the main login.
 pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
     let Some(login) = session.login.limited.as_deref() else { return };
-    let has_run = login.visit.is_some() && login.transfer.is_none() && login.moves == 0;
+    let has_run =
+        login.main_login.is_some() && login.transfer.is_none() && login.transfer_count == 0;
     // The statements of a file share one connection, because they may share temporary tables.
     if has_run
         && session.is_idle()
-        && session.ended.is_none()
+        && session.end_reason.is_none()
         && !session.enforcer.usage.must_run_alone()
-        && !is_within_change(&session.changes, &session.gate)
+        && !is_change_in_progress(&session.changes, &session.gate)
     {
-        transfer::start(
+        transfer::start_transfer(
             &mut session.login,
             &mut session.protocol,
             &mut session.freshness,

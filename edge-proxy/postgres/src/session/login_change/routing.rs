@@ -11,13 +11,13 @@ use writ_enforcement::{HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::{Verdict, sqlstate};
 
-use super::transaction_log::{is_control, leaves_no_work};
+use super::transaction_log::{is_session_control, leaves_no_work};
 use super::{LimitedSession, transfer};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::change_statements::{
-    belongs_to_change, digests, has_place, is_within_change,
+    belongs_to_change, has_position, is_change_in_progress, statement_digests,
 };
-use crate::session::approval::settings::{SettingChange, is_public};
+use crate::session::approval::settings::{SettingChange, is_readable_by_all};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::login_change::LoginState;
@@ -50,12 +50,12 @@ pub(crate) enum RouteStage {
     Execute,
 }
 
-fn writer(login_state: &LoginState) -> Option<&LimitedSession> {
+fn writer_session(login_state: &LoginState) -> Option<&LimitedSession> {
     login_state.limited.as_deref().filter(|login| login.kind == LoginKind::Writer)
 }
 
-fn can_move(replies: &ReplyTracker, login: &LimitedSession) -> bool {
-    login.log.can_move() && replies.transaction != TransactionStatus::Failed
+fn can_change_login(replies: &ReplyTracker, login: &LimitedSession) -> bool {
+    login.log.can_replay() && replies.transaction != TransactionStatus::Failed
 }
 
 /// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
@@ -64,9 +64,11 @@ fn is_lone_maintenance(replies: &ReplyTracker, decision: &PostgresDecision) -> b
 }
 
 /// Returns true for SHOW, unless any role may read the setting. The main login may read more than the writer role.
-fn shows_setting(decision: &PostgresDecision) -> bool {
+fn shows_privileged_setting(decision: &PostgresDecision) -> bool {
     let shows = |words: String| {
-        words.strip_prefix("show\0").is_some_and(|name| !is_public(name.trim_end_matches('\0')))
+        words
+            .strip_prefix("show\0")
+            .is_some_and(|name| !is_readable_by_all(name.trim_end_matches('\0')))
     };
     let statements = writ_sql::normalize_statements(&String::from_utf8_lossy(&decision.text));
     statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
@@ -74,7 +76,7 @@ fn shows_setting(decision: &PostgresDecision) -> bool {
 
 fn uses_temporary(decision: &PostgresDecision) -> bool {
     // The edge has qualified every name.
-    let sent = String::from_utf8_lossy(decision.sent());
+    let sent = String::from_utf8_lossy(decision.sql_to_send());
     sent.contains("pg_temp.") || sent.contains("pg_temp\".")
 }
 
@@ -103,7 +105,7 @@ fn may_name_temporary(gate: &impl Gate, decision: &PostgresDecision) -> bool {
 }
 
 /// Returns true if the writer role cannot run a statement. Work on temporary tables stays with them.
-fn needs_more_rights(decision: &PostgresDecision) -> bool {
+fn exceeds_writer_rights(decision: &PostgresDecision) -> bool {
     needs_main_login(&decision.facts)
         && (decision.facts.has_permanent_ddl() || !uses_temporary(decision))
 }
@@ -116,18 +118,18 @@ pub(crate) fn route<G: Gate>(
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Option<LimitCheck> {
-    let is_on_main = writer(&session.login)?.visit.is_some();
+    let is_on_main = writer_session(&session.login)?.main_login.is_some();
     // A held statement moves when its grant is used.
     let outcome = match (session.enforcer.admission.is_pending(), is_on_main) {
         (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
-        (_, true) => from_main_login(session, decision, stage, cx),
-        (false, false) if stage == RouteStage::Start => from_writer(session, decision, cx),
+        (_, true) => route_from_main_login(session, decision, stage, cx),
+        (false, false) if stage == RouteStage::Start => route_from_writer(session, decision, cx),
         (_, false) => return None,
     };
     match outcome {
         Ok(waits) => waits.then_some(LimitCheck::Wait),
         Err((what, next_step)) => {
-            session.login.limited.iter_mut().for_each(|login| login.moves = 0);
+            session.login.limited.iter_mut().for_each(|login| login.transfer_count = 0);
             Some(LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, &what, next_step)))
         }
     }
@@ -136,7 +138,7 @@ pub(crate) fn route<G: Gate>(
 /// True if the message must wait, or the reason and the next step of its refusal.
 type Routed = Result<bool, (String, &'static str)>;
 
-fn from_writer<G: Gate>(
+fn route_from_writer<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     cx: &mut StepContext<'_>,
@@ -144,8 +146,8 @@ fn from_writer<G: Gate>(
     let facts = &decision.facts;
     match &decision.policy.verdict {
         Verdict::Deny(_) => Ok(false),
-        Verdict::Hold(_) if !needs_more_rights(decision) => Ok(false),
-        Verdict::Hold(_) => check_request(
+        Verdict::Hold(_) if !exceeds_writer_rights(decision) => Ok(false),
+        Verdict::Hold(_) => refuse_futile_hold(
             &session.login,
             decision,
             &session.gate,
@@ -157,25 +159,25 @@ fn from_writer<G: Gate>(
             let may_start_change = || {
                 let is_open = session.protocol.replies.transaction == TransactionStatus::Open
                     || session.protocol.replies.series_open;
-                (has_place(facts) || (is_open && !leaves_no_work(facts)))
-                    && !session.gate.approved_ahead().is_empty()
+                (has_position(facts) || (is_open && !leaves_no_work(facts)))
+                    && !session.gate.pre_approved_changes().is_empty()
             };
-            let stops = is_backend_stop_query(facts) && decision.stops.is_none();
+            let stops = is_backend_stop_query(facts) && decision.stop_request.is_none();
             if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
-            if !session.protocol.replies.drained(cx) {
+            if !session.protocol.replies.poll_drained(cx) {
                 return Ok(true);
             }
             if is_maintenance(facts)
                 && !facts.writes.is_empty()
-                && session.changes.otherwise.change() == SettingChange::Any
+                && session.changes.settings.largest_change() == SettingChange::Any
             {
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
                 return Err((reason.to_owned(), "run it in a new session"));
             }
-            let is_free = writer(&session.login)
-                .is_some_and(|login| can_move(&session.protocol.replies, login));
+            let is_free = writer_session(&session.login)
+                .is_some_and(|login| can_change_login(&session.protocol.replies, login));
             let moves = is_free
                 && !may_name_temporary(&session.gate, decision)
                 && (stops
@@ -197,17 +199,18 @@ fn from_writer<G: Gate>(
 }
 
 /// Refuses a held statement now if no approval could make it run.
-fn check_request(
+fn refuse_futile_hold(
     login_state: &LoginState,
     decision: &PostgresDecision,
     gate: &impl Gate,
     replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
 ) -> Routed {
-    if !replies.drained(cx) {
+    if !replies.poll_drained(cx) {
         return Ok(true);
     }
-    let Some(login) = writer(login_state).filter(|_| !replies.has_failed()) else {
+    let Some(login) = writer_session(login_state).filter(|_| !replies.is_transaction_failed())
+    else {
         return Ok(false);
     };
     let elsewhere =
@@ -222,16 +225,20 @@ fn check_request(
             "write out the SQL instead",
         ));
     }
-    let is_listable =
-        |work: Vec<Arc<PostgresDecision>>| work.iter().all(|it| digests(it, None).is_some());
-    let can_repeat = || login.log.replay().is_some() && login.log.work().is_some_and(is_listable);
-    match login.log.can_move() || can_repeat() {
+    let is_listable = |work: Vec<Arc<PostgresDecision>>| {
+        work.iter().all(|it| statement_digests(it, None).is_some())
+    };
+    let can_repeat = || {
+        login.log.replay_statements().is_some()
+            && login.log.work_statements().is_some_and(is_listable)
+    };
+    match login.log.can_replay() || can_repeat() {
         true => Ok(false),
         false => Err((HAS_WORK.to_owned(), USE_A_FILE)),
     }
 }
 
-fn from_main_login<G: Gate>(
+fn route_from_main_login<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     stage: RouteStage,
@@ -241,7 +248,7 @@ fn from_main_login<G: Gate>(
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
     if (is_allowed
-        && ((is_control(facts) && !shows_setting(decision))
+        && ((is_session_control(facts) && !shows_privileged_setting(decision))
             || is_backend_stop_query(facts)
             || is_lone_maintenance(&session.protocol.replies, decision)))
         || (is_held && stage == RouteStage::Execute)
@@ -249,7 +256,7 @@ fn from_main_login<G: Gate>(
         return Ok(false);
     }
     // The position in a change depends on whether the earlier statements have run.
-    if !session.protocol.replies.drained(cx) {
+    if !session.protocol.replies.poll_drained(cx) {
         return Ok(true);
     }
     if (is_held && needs_main_login(facts))
@@ -260,7 +267,7 @@ fn from_main_login<G: Gate>(
     }
     // Leaving would close the connection, and the file's later statements would find permanent tables under those names.
     let needs_temporary = has_temporary_relations(&session.gate)
-        && (is_within_change(&session.changes, &session.gate)
+        && (is_change_in_progress(&session.changes, &session.gate)
             || may_name_temporary(&session.gate, decision));
     if needs_temporary && !matches!(verdict, Verdict::Deny(_)) && stage != RouteStage::Parse {
         let reason = "an approved file has temporary tables on the main login, and the statement does not come next in it";
@@ -271,7 +278,8 @@ fn from_main_login<G: Gate>(
     }
     if !needs_temporary
         && stage != RouteStage::Execute
-        && writer(&session.login).is_some_and(|login| can_move(&session.protocol.replies, login))
+        && writer_session(&session.login)
+            .is_some_and(|login| can_change_login(&session.protocol.replies, login))
     {
         return change_login(
             &mut session.login,
@@ -300,11 +308,11 @@ fn change_login(
     if let Some(reason) = login.failure.take() {
         return Err((reason, USE_A_FILE));
     }
-    login.moves += 1;
-    if login.moves > MOVES_MAX {
+    login.transfer_count += 1;
+    if login.transfer_count > MOVES_MAX {
         return Err((DIFFERS.to_owned(), "qualify its names with their schemas"));
     }
-    transfer::start(login_state, protocol, freshness, lease, cx);
+    transfer::start_transfer(login_state, protocol, freshness, lease, cx);
     Ok(true)
 }
 
@@ -316,10 +324,10 @@ pub(crate) fn is_admitted_at_bind(
     gate: &impl Gate,
 ) -> bool {
     matches!(decision.policy.verdict, Verdict::Hold(_))
-        && writer(login_state).is_some_and(|login| {
-            login.visit.is_some()
-                || needs_more_rights(decision)
-                || !gate.approved_ahead().is_empty()
+        && writer_session(login_state).is_some_and(|login| {
+            login.main_login.is_some()
+                || exceeds_writer_rights(decision)
+                || !gate.pre_approved_changes().is_empty()
         })
 }
 
@@ -329,16 +337,18 @@ pub(crate) fn transaction_to_approve(
     login_state: &LoginState,
     decision: &PostgresDecision,
 ) -> (Option<Vec<Arc<PostgresDecision>>>, bool) {
-    match writer(login_state) {
-        Some(login) if login.visit.is_some() => (login.log.work(), false),
-        Some(login) if needs_more_rights(decision) => (login.log.work(), !login.log.can_move()),
+    match writer_session(login_state) {
+        Some(login) if login.main_login.is_some() => (login.log.work_statements(), false),
+        Some(login) if exceeds_writer_rights(decision) => {
+            (login.log.work_statements(), !login.log.can_replay())
+        }
         Some(_) | None => (None, false),
     }
 }
 
 /// Moves the session to the main login if an approved statement belongs there, and then runs its final check.
 /// Returns `None` while either is pending.
-pub(crate) fn sealed_on_its_login<G: Gate>(
+pub(crate) fn route_and_recheck<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement<PostgresDecision>,
     decision: &PostgresDecision,
@@ -346,17 +356,18 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
     cx: &mut StepContext<'_>,
 ) -> Option<Result<(), String>> {
     let has_begun = held.recheck != RecheckState::Open;
-    if !has_begun && writer(&session.login).is_some_and(|login| login.visit.is_none()) {
-        if !session.protocol.replies.drained(cx) {
+    if !has_begun && writer_session(&session.login).is_some_and(|login| login.main_login.is_none())
+    {
+        if !session.protocol.replies.poll_drained(cx) {
             return None;
         }
         // At Execute the portal exists, and cannot move.
         let is_free = protocol != ProtocolKind::Execute
             && !may_name_temporary(&session.gate, decision)
-            && writer(&session.login)
-                .is_some_and(|login| can_move(&session.protocol.replies, login));
+            && writer_session(&session.login)
+                .is_some_and(|login| can_change_login(&session.protocol.replies, login));
         let is_of_change = held.is_part_of_change();
-        let is_needed = needs_more_rights(decision);
+        let is_needed = exceeds_writer_rights(decision);
         if is_free && (is_needed || (is_of_change && session.changes.is_granted_on_main_login())) {
             let refused = change_login(
                 &mut session.login,
@@ -373,10 +384,10 @@ pub(crate) fn sealed_on_its_login<G: Gate>(
         }
     }
     // C4: the names were resolved on another connection when the statement was approved.
-    let is_same = held.decision().sent() == decision.sent()
+    let is_same = held.decision().sql_to_send() == decision.sql_to_send()
         && held.decision().policy.rules == decision.policy.rules;
-    if !is_same && writer(&session.login).is_some_and(|login| login.visit.is_some()) {
+    if !is_same && writer_session(&session.login).is_some_and(|login| login.main_login.is_some()) {
         return Some(Err(DIFFERS.to_owned()));
     }
-    session.decider().sealed(&mut held.recheck, decision, protocol, cx)
+    session.decider().advance_recheck(&mut held.recheck, decision, protocol, cx)
 }

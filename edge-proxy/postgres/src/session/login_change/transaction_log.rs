@@ -25,14 +25,14 @@ pub(super) fn leaves_no_work(facts: &StatementFacts) -> bool {
         .kinds
         .iter()
         .all(|kind| matches!(kind, K::Select | K::Set | K::Transaction | K::Empty));
-    is_control(facts)
+    is_session_control(facts)
         || is_backend_stop_query(facts)
         || (only_reads && !facts.has_side_effects() && !facts.may_run_user_code())
 }
 
 /// Returns true if a statement only controls the transaction, changes settings or deallocates. Drivers
 /// deallocate by themselves after DDL.
-pub(super) fn is_control(facts: &StatementFacts) -> bool {
+pub(super) fn is_session_control(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let only_deallocates = facts.prepares.is_empty() && facts.executes.is_empty();
     let controls = |kind: &K| {
@@ -73,8 +73,9 @@ impl TransactionLog {
     }
 
     /// Returns true if the transaction can be rolled back, and repeated on another connection.
-    pub(super) fn can_move(&self) -> bool {
-        self.statements.iter().all(|it| leaves_no_work(&it.facts)) && self.replay().is_some()
+    pub(super) fn can_replay(&self) -> bool {
+        self.statements.iter().all(|it| leaves_no_work(&it.facts))
+            && self.replay_statements().is_some()
     }
 
     pub(super) fn changes_settings(&self) -> bool {
@@ -87,14 +88,14 @@ impl TransactionLog {
     }
 
     /// Returns the statements that do more than control the transaction, or `None` if some are not known.
-    pub(super) fn work(&self) -> Option<Vec<Arc<PostgresDecision>>> {
-        let work = self.statements.iter().filter(|it| !is_control(&it.facts));
+    pub(super) fn work_statements(&self) -> Option<Vec<Arc<PostgresDecision>>> {
+        let work = self.statements.iter().filter(|it| !is_session_control(&it.facts));
         (!self.is_incomplete).then(|| work.cloned().collect())
     }
 
     /// Returns the statements that give a new transaction the same settings and savepoints. Returns `None` if
     /// one of them is not known, depends on data or parameters, or cannot be sent in every encoding.
-    pub(super) fn replay(&self) -> Option<Vec<String>> {
+    pub(super) fn replay_statements(&self) -> Option<Vec<String>> {
         let mut found = Vec::new();
         for decision in &self.statements {
             let facts = &decision.facts;
@@ -103,7 +104,7 @@ impl TransactionLog {
             if !calls_set_config && !controls.iter().any(|kind| facts.kinds.contains(kind)) {
                 continue;
             }
-            let text = std::str::from_utf8(decision.sent()).ok()?;
+            let text = std::str::from_utf8(decision.sql_to_send()).ok()?;
             for one in writ_sql::normalize_statements(text).ok()? {
                 let words = one.words.to_ascii_lowercase();
                 let is_repeated = match words.split('\0').collect::<Vec<_>>().as_slice() {

@@ -37,7 +37,7 @@ pub(super) struct Transfer {
     /// The lease of the connection that the session is on.
     lease: ConnectionLease,
     /// The statements that restore the session's state.
-    restore: Vec<String>,
+    restore_sql: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -53,13 +53,13 @@ enum TransferStep {
 }
 
 /// Returns true for a setting whose value moves with the session.
-pub(super) fn is_carried(name: &str) -> bool {
+pub(super) fn is_transferred_setting(name: &str) -> bool {
     !matches!(name, "role" | "session_authorization" | "seed" | writ_sql::UNBOUND_SETTING)
         && !name.starts_with("transaction_")
 }
 
 /// Returns a query with one row for each of the client's settings, in hexadecimal digits.
-fn read_settings(login: &LimitedSession) -> String {
+fn settings_query(login: &LimitedSession) -> String {
     let names: Vec<String> = login.settings.iter().map(|name| hex_text_expression(name)).collect();
     format!(
         "SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name, true), 'UTF8'), 'hex') \
@@ -68,10 +68,10 @@ fn read_settings(login: &LimitedSession) -> String {
     )
 }
 
-/// Parses the rows of [`read_settings`]. A custom setting that does not exist is `None`.
-fn values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
+/// Parses the rows of [`settings_query`]. A custom setting that does not exist is `None`.
+fn parse_setting_values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
     let value = |row: &Vec<u8>| {
-        let digits = (*frame::data_row(row)?.first()?)?;
+        let digits = (*frame::read_data_row(row)?.first()?)?;
         digits
             .iter()
             .all(u8::is_ascii_hexdigit)
@@ -80,7 +80,7 @@ fn values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
     rows.iter().map(value).collect()
 }
 
-fn set(name: &str, digits: &str) -> String {
+fn set_config_sql(name: &str, digits: &str) -> String {
     let (name, value) = (
         hex_text_expression(name),
         format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')"),
@@ -89,8 +89,8 @@ fn set(name: &str, digits: &str) -> String {
 }
 
 /// Parses the row of [`READ_TRANSACTION`] into a BEGIN statement. Fails if the transaction cannot move.
-fn begin_like(row: &[u8], has_read: bool) -> Result<String, &'static str> {
-    let columns = frame::data_row(row).unwrap_or_default();
+fn matching_begin_sql(row: &[u8], has_read: bool) -> Result<String, &'static str> {
+    let columns = frame::read_data_row(row).unwrap_or_default();
     let [Some(level), Some(read_only), Some(deferrable), Some(b"t")] = columns.as_slice() else {
         return Err("the transaction has already changed data, so it cannot move to another login");
     };
@@ -107,24 +107,24 @@ fn begin_like(row: &[u8], has_read: bool) -> Result<String, &'static str> {
 }
 
 /// Sends statements of the edge's own. Their Sync also ends the client's series, which has changed nothing.
-fn send(
+fn send_own_statements(
     tracker: &mut ReplyTracker,
     texts: &[String],
     freshness: &mut FreshnessTracker,
     cx: &mut StepContext<'_>,
 ) {
-    let out = cx.out.control();
+    let out = cx.out.control_buffer();
     texts.iter().for_each(|text| write_probe(PROBE, text, out));
-    write::bare(b'S', out);
+    write::empty_frame(b'S', out);
     let replies = tracker;
     replies.pending.extend((0..REPLIES * texts.len()).map(|_| PendingReply::Own { last: false }));
     replies.pending.push_back(PendingReply::OwnSync);
     (replies.series_open, replies.flushed) = (false, true);
-    freshness.probe = Some(Probe::login_change());
+    freshness.probe = Some(Probe::for_login_change());
 }
 
 /// Starts to move the session to its other login. No reply may be pending.
-pub(super) fn start(
+pub(super) fn start_transfer(
     login_state: &mut LoginState,
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
@@ -132,21 +132,23 @@ pub(super) fn start(
     cx: &mut StepContext<'_>,
 ) {
     let Some(login) = login_state.limited.as_deref_mut() else { return };
-    let is_unchanged =
-        login.visit.as_ref().map_or(login.settings.is_empty(), |visit| !visit.has_changed_settings);
-    let lease = lease_state.set_aside(&protocol.prepared);
-    login.transfer = Some(Transfer { step: TransferStep::Reading, lease, restore: Vec::new() });
-    if is_unchanged && protocol.replies.is_quiet() {
-        return connect(login, Vec::new(), cx);
+    let is_unchanged = login
+        .main_login
+        .as_ref()
+        .map_or(login.settings.is_empty(), |visit| !visit.has_changed_settings);
+    let lease = lease_state.suspend(&protocol.prepared);
+    login.transfer = Some(Transfer { step: TransferStep::Reading, lease, restore_sql: Vec::new() });
+    if is_unchanged && protocol.replies.is_idle() {
+        return request_other_login(login, Vec::new(), cx);
     }
-    let texts = [READ_TRANSACTION.to_owned(), read_settings(login)];
-    send(&mut protocol.replies, &texts, freshness, cx);
+    let texts = [READ_TRANSACTION.to_owned(), settings_query(login)];
+    send_own_statements(&mut protocol.replies, &texts, freshness, cx);
 }
 
-fn connect(login: &mut LimitedSession, restore: Vec<String>, cx: &mut StepContext<'_>) {
+fn request_other_login(login: &mut LimitedSession, restore: Vec<String>, cx: &mut StepContext<'_>) {
     let Some(transfer) = &mut login.transfer else { return };
-    (transfer.step, transfer.restore) = (TransferStep::Connecting, restore);
-    cx.out.effects.push(if login.visit.is_some() {
+    (transfer.step, transfer.restore_sql) = (TransferStep::Connecting, restore);
+    cx.out.effects.push(if login.main_login.is_some() {
         Effect::ReturnToWriter
     } else {
         Effect::ConnectMainLogin
@@ -162,8 +164,8 @@ pub(crate) fn on_rows<G: Gate>(
     let Some(login) = session.login.limited.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
     let settings = |rows: &[Vec<u8>]| -> Vec<String> {
-        let named = login.settings.iter().zip(values(rows));
-        named.filter_map(|(name, value)| Some(set(name, &value?))).collect()
+        let named = login.settings.iter().zip(parse_setting_values(rows));
+        named.filter_map(|(name, value)| Some(set_config_sql(name, &value?))).collect()
     };
     match std::mem::replace(&mut transfer.step, TransferStep::Connecting) {
         TransferStep::Reading => {
@@ -172,7 +174,7 @@ pub(crate) fn on_rows<G: Gate>(
             else {
                 login.failure =
                     Some("the session has too many settings to move to another login".to_owned());
-                return finish(
+                return finish_transfer(
                     &mut session.login,
                     &session.protocol.replies,
                     &mut session.freshness,
@@ -181,13 +183,13 @@ pub(crate) fn on_rows<G: Gate>(
             };
             if session.protocol.replies.transaction == TransactionStatus::Idle {
                 let restore = settings(rest);
-                return connect(login, restore, cx);
+                return request_other_login(login, restore, cx);
             }
-            match begin_like(first, login.log.has_read()) {
+            match matching_begin_sql(first, login.log.has_read()) {
                 Ok(begin) => transfer.step = TransferStep::RollingBack { begin },
                 Err(reason) => {
                     login.failure = Some(reason.to_owned());
-                    return finish(
+                    return finish_transfer(
                         &mut session.login,
                         &session.protocol.replies,
                         &mut session.freshness,
@@ -196,8 +198,8 @@ pub(crate) fn on_rows<G: Gate>(
                 }
             }
             // Its locks would block the other connection.
-            let texts = ["ROLLBACK".to_owned(), read_settings(login)];
-            send(&mut session.protocol.replies, &texts, &mut session.freshness, cx);
+            let texts = ["ROLLBACK".to_owned(), settings_query(login)];
+            send_own_statements(&mut session.protocol.replies, &texts, &mut session.freshness, cx);
         }
         TransferStep::RollingBack { begin } => {
             let mut restore = settings(rows);
@@ -207,17 +209,17 @@ pub(crate) fn on_rows<G: Gate>(
                 restore.push("COMMIT".to_owned());
             }
             restore.push(begin);
-            restore.extend(login.log.replay().unwrap_or_default());
-            connect(login, restore, cx);
+            restore.extend(login.log.replay_statements().unwrap_or_default());
+            request_other_login(login, restore, cx);
         }
-        TransferStep::Restoring => finish(
+        TransferStep::Restoring => finish_transfer(
             &mut session.login,
             &session.protocol.replies,
             &mut session.freshness,
             &mut session.lease,
         ),
         TransferStep::Connecting => {
-            session.end_with(
+            session.end_with_error(
                 sqlstate::UNAVAILABLE,
                 "the session could not change its login",
                 EndReason::Unavailable,
@@ -240,9 +242,9 @@ pub fn on_connected<G: Gate>(
         Ok(names) => {
             let lease = std::mem::replace(
                 &mut transfer.lease,
-                ConnectionLease::private(BackendStatements::default()),
+                ConnectionLease::unshared(BackendStatements::default()),
             );
-            login.visit = Some(MainLoginVisit {
+            login.main_login = Some(MainLoginVisit {
                 lease,
                 names: Arc::clone(session.gate.names()),
                 has_changed_settings: login.log.changes_settings(),
@@ -253,7 +255,7 @@ pub fn on_connected<G: Gate>(
         }
         Err(reason) => login.failure = Some(reason),
     }
-    restore(
+    restore_session_state(
         &mut session.login,
         &mut session.protocol.replies,
         &mut session.freshness,
@@ -263,9 +265,11 @@ pub fn on_connected<G: Gate>(
 }
 
 /// Reports that [`Effect::ReturnToWriter`] is done. Call [`Session::on_client`] afterwards.
-pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
+pub fn on_returned_to_writer<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
     let Some(login) = session.login.limited.as_deref_mut() else { return };
-    let (Some(transfer), Some(visit)) = (&mut login.transfer, login.visit.take()) else { return };
+    let (Some(transfer), Some(visit)) = (&mut login.transfer, login.main_login.take()) else {
+        return;
+    };
     transfer.lease = visit.lease;
     if let ConnectionLease::Shared { pin, backend } = &mut transfer.lease {
         if visit.has_changed_settings && !login.settings.is_empty() {
@@ -273,13 +277,13 @@ pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
         }
         // Only PREPARE leaves names that the lease does not track, and it has pinned the connection.
         if visit.has_deallocated && !session.protocol.prepared.by_sql.is_empty() {
-            transfer.restore.push("DEALLOCATE ALL".to_owned());
-            backend.doubt();
+            transfer.restore_sql.push("DEALLOCATE ALL".to_owned());
+            backend.mark_all_unknown();
         }
     }
     session.enforcer.recorder.set_role(None);
     session.gate.set_names(SessionNames::clone(&visit.names));
-    restore(
+    restore_session_state(
         &mut session.login,
         &mut session.protocol.replies,
         &mut session.freshness,
@@ -288,7 +292,7 @@ pub fn on_returned<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
     );
 }
 
-fn restore(
+fn restore_session_state(
     login_state: &mut LoginState,
     replies: &mut ReplyTracker,
     freshness: &mut FreshnessTracker,
@@ -300,16 +304,16 @@ fn restore(
     else {
         return;
     };
-    let texts = std::mem::take(&mut transfer.restore);
+    let texts = std::mem::take(&mut transfer.restore_sql);
     if texts.is_empty() {
-        return finish(login_state, replies, freshness, lease);
+        return finish_transfer(login_state, replies, freshness, lease);
     }
     transfer.step = TransferStep::Restoring;
-    send(replies, &texts, freshness, cx);
+    send_own_statements(replies, &texts, freshness, cx);
 }
 
 /// Ends the move, so that the client's messages are processed again.
-fn finish(
+fn finish_transfer(
     login_state: &mut LoginState,
     replies: &ReplyTracker,
     freshness: &mut FreshnessTracker,
@@ -323,6 +327,6 @@ fn finish(
     }
     // The settings may have changed name resolution or the encoding.
     if !login.settings.is_empty() {
-        freshness.stale.names_changed();
+        freshness.stale.invalidate_names();
     }
 }

@@ -7,7 +7,7 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::approval::pre_approval::works_on_masks;
+use crate::session::approval::pre_approval::writes_using_masks;
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::MaskingState;
 use crate::session::protocol::ProtocolState;
@@ -40,7 +40,7 @@ struct WrittenBackValues<'b>(Vec<Option<&'b [u8]>>);
 
 impl<G: Gate> Session<G> {
     /// Warns the client that [`crate::Effect::Stop`] found no session to stop.
-    pub fn on_nobody_stopped(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
+    pub fn on_stop_target_missing(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
         let notice = DiagnosticMessage {
             severity: "WARNING",
             code: SqlState("01000"),
@@ -48,14 +48,14 @@ impl<G: Gate> Session<G> {
             detail: String::new(),
             hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
         };
-        tell(&self.protocol, &notice, &mut self.enforcer.usage, cx);
+        send_notice(&self.protocol, &notice, &mut self.enforcer.usage, cx);
     }
 }
 
 impl MaskingState {
     /// Tells the client which columns a statement leaves unchanged because their new value is a
     /// mask. `bind` has the statement's formats and values.
-    pub(crate) fn tell_written_back(
+    pub(crate) fn warn_mask_write_back(
         &mut self,
         decision: &PostgresDecision,
         bind: &[u8],
@@ -63,21 +63,21 @@ impl MaskingState {
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        if decision.rewritten.is_none() && decision.written_back.is_empty() {
+        if decision.rewritten.is_none() && decision.mask_write_backs.is_empty() {
             return;
         }
         if decision.reads_masks() {
-            tell_masks_stored(protocol, decision, enforcer, cx);
-            self.tell_computed_on_masks(decision, protocol, &mut enforcer.usage, cx);
+            warn_masks_stored(protocol, decision, enforcer, cx);
+            self.warn_computed_on_masks(decision, protocol, &mut enforcer.usage, cx);
         }
-        if decision.written_back.is_empty() {
+        if decision.mask_write_backs.is_empty() {
             return;
         }
         let mut values = Vec::new();
         frame::walk_values(bind, |_, value| values.push(value));
         let values = WrittenBackValues(values);
         let back: Vec<&MaskWriteBack> =
-            decision.written_back.iter().filter(|back| values.is_mask(back)).collect();
+            decision.mask_write_backs.iter().filter(|back| values.is_mask(back)).collect();
         let left = back.iter().filter(|column| !column.ordinary || back.len() > 1);
         let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
         if left.is_empty() {
@@ -90,11 +90,11 @@ impl MaskingState {
             detail: "the new value is the mask that you are shown in place of the real one".into(),
             hint: "omit masked columns, or write a different value to change them".into(),
         };
-        tell(protocol, &notice, &mut enforcer.usage, cx);
+        send_notice(protocol, &notice, &mut enforcer.usage, cx);
     }
 
     /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
-    fn tell_computed_on_masks(
+    fn warn_computed_on_masks(
         &mut self,
         decision: &PostgresDecision,
         protocol: &ProtocolState,
@@ -103,15 +103,15 @@ impl MaskingState {
     ) {
         // Writes already get a notice every time.
         let Some(columns) =
-            decision.masking.computed_on.as_deref().filter(|_| !works_on_masks(decision))
+            decision.masking.computed_on.as_deref().filter(|_| !writes_using_masks(decision))
         else {
             return;
         };
         for column in columns {
-            if self.noticed.contains(column) {
+            if self.warned_columns.contains(column) {
                 continue;
             }
-            self.noticed.insert(column.clone());
+            self.warned_columns.insert(column.clone());
             let notice = DiagnosticMessage {
                 severity: "NOTICE",
                 code: SqlState("00000"),
@@ -121,13 +121,13 @@ impl MaskingState {
                 detail: String::new(),
                 hint: "ask an administrator for unmasked access if you need the true result".into(),
             };
-            tell(protocol, &notice, usage, cx);
+            send_notice(protocol, &notice, usage, cx);
         }
     }
 }
 
 /// Warns the client if masked values are written to a table or a dump.
-fn tell_masks_stored(
+fn warn_masks_stored(
     protocol: &ProtocolState,
     decision: &PostgresDecision,
     enforcer: &mut PostgresEnforcer,
@@ -137,7 +137,7 @@ fn tell_masks_stored(
         let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
         copies && enforcer.recorder.profile().application_name == DUMP
     };
-    let (what, hint) = if works_on_masks(decision) {
+    let (what, hint) = if writes_using_masks(decision) {
         (
             "the statement operates on masked values, not on the real ones",
             "have someone with unmasked access run it",
@@ -163,22 +163,22 @@ fn tell_masks_stored(
         detail: read.take(COLUMNS_TOLD_MAX).collect::<Vec<_>>().join(", "),
         hint: hint.into(),
     };
-    tell(protocol, &notice, &mut enforcer.usage, cx);
+    send_notice(protocol, &notice, &mut enforcer.usage, cx);
 }
 
-fn tell(
+fn send_notice(
     protocol: &ProtocolState,
     notice: &DiagnosticMessage,
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) {
     let start = cx.out.to_client.len();
-    notice.put_in(protocol.charset, b'N', &mut cx.out.to_client);
+    notice.write_encoded(protocol.charset, b'N', &mut cx.out.to_client);
     usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
 }
 
 /// Returns the error that replaces the server's if it rejected a row that contains masks.
-pub(in crate::session) fn masks_as_data(body: &[u8]) -> Option<DiagnosticMessage> {
+pub(in crate::session) fn rejected_masks_error(body: &[u8]) -> Option<DiagnosticMessage> {
     let message = frame::error_field(body, b'M')?;
     let has = |marker: &str| message.windows(marker.len()).any(|part| part == marker.as_bytes());
     if has(MASK_NOT_OMITTED) {

@@ -18,5 +18,5 @@ pub(crate) struct MaskingState {
     pub(crate) screening: ScreeningState,
     pub(crate) guesses: UncommittedGuesses,
     /// The masked columns that the client has had a notice about.
-    pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
+    pub(crate) warned_columns: std::collections::BTreeSet<writ_model::ColumnRef>,
 }

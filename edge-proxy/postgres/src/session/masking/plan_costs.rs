@@ -9,23 +9,23 @@ const FIELDS: [(&str, &str); 4] =
 const AS_TEXT: &[u8] = b"  (cost=0.00..0.00 rows=1 width=0)";
 
 /// Returns the body of a DataRow of EXPLAIN with estimates, or `None` if the row has another form.
-pub(super) fn row(body: &[u8]) -> Option<Vec<u8>> {
-    let columns = frame::data_row(body)?;
+pub(super) fn add_costs_to_row(body: &[u8]) -> Option<Vec<u8>> {
+    let columns = frame::read_data_row(body)?;
     let [Some(plan)] = columns.as_slice() else { return None };
     let is_document = [&b"[\n"[..], b"<", b"- "].iter().any(|start| plan.starts_with(start));
     let plan = match is_document {
-        true => plan.split_inclusive(|byte| *byte == b'\n').flat_map(document_line).collect(),
-        false => text_line(plan)?,
+        true => plan.split_inclusive(|byte| *byte == b'\n').flat_map(add_document_costs).collect(),
+        false => add_text_costs(plan)?,
     };
     Some([&[0, 1][..], &u32::try_from(plan.len()).ok()?.to_be_bytes(), &plan].concat())
 }
 
-fn find(text: &[u8], part: &[u8]) -> Option<usize> {
+fn find_bytes(text: &[u8], part: &[u8]) -> Option<usize> {
     text.windows(part.len()).position(|it| it == part)
 }
 
 /// Returns a line of JSON, XML or YAML, followed by the estimates if it starts a node.
-fn document_line(line: &[u8]) -> Vec<u8> {
+fn add_document_costs(line: &[u8]) -> Vec<u8> {
     let indent = line.iter().take_while(|byte| b" -".contains(byte)).count();
     let starts = |key: &[u8]| line.get(indent..).is_some_and(|rest| rest.starts_with(key));
     let field = |(name, value): (&str, &str)| {
@@ -42,10 +42,11 @@ fn document_line(line: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a line of the text format with the estimates, or `None` if it is not a node.
-fn text_line(line: &[u8]) -> Option<Vec<u8>> {
+fn add_text_costs(line: &[u8]) -> Option<Vec<u8>> {
     // The other lines without indentation are properties, such as `Planning Time: 0.1 ms`.
-    let is_root = !line.starts_with(b" ") && !line.ends_with(b":") && find(line, b": ").is_none();
-    let end = find(line, b" (actual ").or_else(|| find(line, b" (never executed)"));
+    let is_root =
+        !line.starts_with(b" ") && !line.ends_with(b":") && find_bytes(line, b": ").is_none();
+    let end = find_bytes(line, b" (actual ").or_else(|| find_bytes(line, b" (never executed)"));
     let (node, measured) = line.split_at(end.unwrap_or(line.len()));
     (is_root || line.trim_ascii_start().starts_with(b"->  "))
         .then(|| [node, AS_TEXT, measured].concat())
@@ -57,8 +58,8 @@ mod tests {
 
     fn with_costs(plan: &str) -> Option<String> {
         let length = u32::try_from(plan.len()).expect("short").to_be_bytes();
-        let body = row(&[&[0, 1][..], &length, plan.as_bytes()].concat())?;
-        let columns = frame::data_row(&body).expect("a valid row");
+        let body = add_costs_to_row(&[&[0, 1][..], &length, plan.as_bytes()].concat())?;
+        let columns = frame::read_data_row(&body).expect("a valid row");
         Some(String::from_utf8(columns[0].expect("not NULL").to_vec()).expect("UTF-8"))
     }
 
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_of_a_document_gets_estimates() {
+    fn json_yaml_and_xml_plan_nodes_get_estimates() {
         let json = with_costs(
             "[\n  {\n    \"Node Type\": \"Sort\",\n    \"Filter\": \"Node Type: \"\n  }\n]",
         )

@@ -27,29 +27,29 @@ pub(crate) struct RetainedData {
     /// The columns whose values may be in temporary relations, by relation OID and column number.
     stored: BTreeMap<(u32, i16), RetainedColumn>,
     /// The stamp at which `stored` was last checked.
-    compared: DecisionVersion,
+    checked_version: DecisionVersion,
 }
 
 #[derive(Debug)]
 struct OpenCursor {
     decision: Arc<PostgresDecision>,
     columns: Vec<RetainedColumn>,
-    stamp: DecisionVersion,
-    hold: bool,
+    version: DecisionVersion,
+    with_hold: bool,
     /// True if the cursor's rows are materialized, so that its functions have already run.
-    made: bool,
+    is_materialized: bool,
 }
 
 impl OpenCursor {
     /// Returns true if the cursor can still run user-defined functions.
-    fn runs_users_code(&self) -> bool {
-        !self.made && self.decision.facts.may_run_user_code()
+    fn can_run_user_code(&self) -> bool {
+        !self.is_materialized && self.decision.facts.may_run_user_code()
     }
 }
 
 impl RetainedData {
     /// Removes the cursors that a completed statement closed.
-    pub(crate) fn note(&mut self, facts: &StatementFacts) {
+    pub(crate) fn remove_closed_cursors(&mut self, facts: &StatementFacts) {
         if self.cursors.is_empty() || facts.statements > 1 {
             return;
         }
@@ -64,16 +64,16 @@ impl RetainedData {
 
     /// Returns true if a commit would run user-defined functions by materializing a cursor WITH
     /// HOLD.
-    pub(crate) fn runs_at_commit(&self) -> bool {
-        self.cursors.values().flatten().any(|cursor| cursor.hold && cursor.runs_users_code())
+    pub(crate) fn runs_code_at_commit(&self) -> bool {
+        self.cursors.values().flatten().any(|cursor| cursor.with_hold && cursor.can_run_user_code())
     }
 
     /// Returns true if a statement fetches from a cursor that runs user-defined functions.
-    pub(crate) fn fetches_users_code(&self, facts: &StatementFacts) -> bool {
+    pub(crate) fn fetch_runs_user_code(&self, facts: &StatementFacts) -> bool {
         facts.cursors.iter().any(|cursor| match cursor {
             CursorUse::Fetch(name) => {
                 let opened = self.cursors.get(name.as_bytes()).into_iter().flatten();
-                opened.into_iter().any(OpenCursor::runs_users_code)
+                opened.into_iter().any(OpenCursor::can_run_user_code)
             }
             _ => false,
         })
@@ -81,13 +81,13 @@ impl RetainedData {
 
     /// Returns the names of the cursors that a statement runs. `ends` means that it commits the
     /// transaction.
-    fn run_by(&self, facts: &StatementFacts, ends: bool) -> Vec<Box<[u8]>> {
+    fn cursors_run_by(&self, facts: &StatementFacts, ends: bool) -> Vec<Box<[u8]>> {
         let fetched = facts.cursors.iter().filter_map(|cursor| match cursor {
             CursorUse::Fetch(name) => Some(name.as_bytes().into()),
             _ => None,
         });
         let held = self.cursors.iter().filter(|(_, opened)| {
-            ends && opened.iter().any(|cursor| cursor.hold && cursor.runs_users_code())
+            ends && opened.iter().any(|cursor| cursor.with_hold && cursor.can_run_user_code())
         });
         fetched.chain(held.map(|(name, _)| name.clone())).collect()
     }
@@ -96,8 +96,8 @@ impl RetainedData {
     pub(crate) fn end_transaction(&mut self) {
         if !self.cursors.is_empty() {
             self.cursors.retain(|_, opened| {
-                opened.retain(|cursor| cursor.hold);
-                opened.iter_mut().for_each(|cursor| cursor.made = true);
+                opened.retain(|cursor| cursor.with_hold);
+                opened.iter_mut().for_each(|cursor| cursor.is_materialized = true);
                 !opened.is_empty()
             });
         }
@@ -108,17 +108,18 @@ impl<G: Gate> StatementDecider<'_, G> {
     /// Ends the session if its temporary relations hold values that the principal may no longer
     /// see, because the edge cannot tell which statements read them. Returns true if the session
     /// ended.
-    pub(crate) fn ends_with_stored(&mut self, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn end_if_temp_data_revoked(&mut self, cx: &mut StepContext<'_>) -> bool {
         let Session { gate, masking, .. } = self.session;
-        let stamp = gate.stamp();
-        let Some(taken) = masking.screening.taken() else { return false };
-        if taken.stored.is_empty() || std::mem::replace(&mut taken.compared, stamp) == stamp {
+        let stamp = gate.version();
+        let Some(taken) = masking.screening.retained_data() else { return false };
+        if taken.stored.is_empty() || std::mem::replace(&mut taken.checked_version, stamp) == stamp
+        {
             return false;
         }
-        let lost = taken.stored.values().any(|column| gate.is_narrower(column));
+        let lost = taken.stored.values().any(|column| gate.is_mask_stricter(column));
         if lost {
             let why = "this session has temporary tables with values that are now masked for you";
-            self.session.end_with(sqlstate::REFUSED, why, EndReason::Revoked, cx);
+            self.session.end_with_error(sqlstate::REFUSED, why, EndReason::Revoked, cx);
         }
         lost
     }
@@ -126,20 +127,24 @@ impl<G: Gate> StatementDecider<'_, G> {
 
 impl ScreeningState {
     /// Removes the cursors that a completed statement closed.
-    pub(crate) fn note_cursors(&mut self, facts: &StatementFacts, usage: &mut PostgresUsage) {
+    pub(crate) fn forget_closed_cursors(
+        &mut self,
+        facts: &StatementFacts,
+        usage: &mut PostgresUsage,
+    ) {
         usage.remove_closed_cursors(facts);
-        self.taken().into_iter().for_each(|taken| taken.note(facts));
+        self.retained_data().into_iter().for_each(|taken| taken.remove_closed_cursors(facts));
     }
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
     pub(crate) fn drop_cursors(&mut self, usage: &mut PostgresUsage) {
         usage.drop_cursors();
-        self.taken().into_iter().for_each(RetainedData::end_transaction);
+        self.retained_data().into_iter().for_each(RetainedData::end_transaction);
     }
 
     /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
     /// relation.
-    pub(crate) fn note_taken(
+    pub(crate) fn track_retained_data(
         &mut self,
         decision: &Arc<PostgresDecision>,
         gate: &impl Gate,
@@ -150,12 +155,13 @@ impl ScreeningState {
             let CursorUse::Declare { name, hold } = cursor else { continue };
             let opened = OpenCursor {
                 decision: Arc::clone(decision),
-                columns: gate.columns_taken(facts),
-                stamp: gate.stamp(),
-                hold: *hold,
-                made: false,
+                columns: gate.retained_columns(facts),
+                version: gate.version(),
+                with_hold: *hold,
+                is_materialized: false,
             };
-            let known = self.take().cursors.entry(name.as_bytes().into()).or_default();
+            let known =
+                self.ensure_retained_data().cursors.entry(name.as_bytes().into()).or_default();
             if known.len() < SQL_PREPARED_MAX {
                 known.push(opened);
             }
@@ -165,53 +171,53 @@ impl ScreeningState {
             && !facts.reads.is_empty()
             && facts.kinds.iter().any(|kind| kind.is_modifying())
         {
-            let columns = gate.columns_taken(facts).into_iter();
+            let columns = gate.retained_columns(facts).into_iter();
             // Track only sensitive columns that the principal was allowed to read unmasked.
             let by_right = columns.filter(|column| column.sensitive && column.mask.is_none());
             let by_place = by_right.map(|column| ((column.relation, column.column), column));
             let mut by_place = by_place.peekable();
             if by_place.peek().is_some() {
-                self.take().stored.extend(by_place);
+                self.ensure_retained_data().stored.extend(by_place);
             }
         }
     }
 
     /// Refuses a statement that runs a cursor which was opened with wider access, or whose
     /// functions may no longer run.
-    pub(crate) fn fetches_outdated(
+    pub(crate) fn refuse_outdated_cursor(
         &mut self,
         decision: &PostgresDecision,
         gate: &mut impl Gate,
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let stamp = gate.stamp();
+        let stamp = gate.version();
         let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd)
             && !(decision.facts.statements == 1
                 && decision.facts.session.contains(&SessionEffect::Undo))
             && replies.transaction != TransactionStatus::Failed;
-        let run = self.taken().map(|taken| taken.run_by(&decision.facts, ends));
+        let run = self.retained_data().map(|taken| taken.cursors_run_by(&decision.facts, ends));
         for name in run.unwrap_or_default() {
-            let known = self.taken().and_then(|taken| taken.cursors.get_mut(&name));
+            let known = self.retained_data().and_then(|taken| taken.cursors.get_mut(&name));
             let Some(known) = known else { continue };
             let mut replaced = false;
             // At the limit, further cursors with this name were not tracked.
             let mut outdated = known.len() >= SQL_PREPARED_MAX;
-            for opened in known.iter_mut().filter(|opened| opened.stamp != stamp) {
+            for opened in known.iter_mut().filter(|opened| opened.version != stamp) {
                 let before = Arc::clone(&opened.decision);
-                let now = gate.rule_execute(decision, &[Some(Arc::clone(&before))], cx.now);
+                let now = gate.decide_execute(decision, &[Some(Arc::clone(&before))], cx.now);
                 let denied = match now.policy.verdict {
                     Verdict::Allow => false,
                     Verdict::Hold(_) => matches!(before.policy.verdict, Verdict::Allow),
                     Verdict::Deny(_) => true,
                 };
-                let narrower = opened.columns.iter().any(|column| gate.is_narrower(column));
+                let narrower = opened.columns.iter().any(|column| gate.is_mask_stricter(column));
                 if denied || narrower {
                     outdated = true;
-                } else if opened.runs_users_code() && !gate.code_may_run(&before.facts) {
+                } else if opened.can_run_user_code() && !gate.may_run_user_code(&before.facts) {
                     replaced = true;
                 } else {
-                    opened.stamp = stamp;
+                    opened.version = stamp;
                 }
             }
             let name = String::from_utf8_lossy(&name);

@@ -26,24 +26,24 @@ const UNCOUNTED_ROWS: u64 = 100;
 #[derive(Debug, Default)]
 pub(crate) struct UncommittedGuesses {
     /// The total in bits. It saturates above any possible budget.
-    open: u32,
+    pending_bits: u32,
     /// The bits added by the client's last command.
-    last: u32,
+    last_bits: u32,
     /// True if part of the transaction has already been rolled back.
-    undone: bool,
+    has_rolled_back: bool,
 }
 
 impl UncommittedGuesses {
-    fn add(&mut self, bits: u64) {
-        let all = u64::from(self.open).saturating_add(bits);
+    fn add_bits(&mut self, bits: u64) {
+        let all = u64::from(self.pending_bits).saturating_add(bits);
         let all = u32::try_from(all).unwrap_or(u32::MAX);
-        self.last = all - self.open;
-        self.open = all;
+        self.last_bits = all - self.pending_bits;
+        self.pending_bits = all;
     }
 
     /// Returns an error if the budget does not cover a change that could be a guess, or an EXPLAIN
     /// that could reveal the results of guesses.
-    pub(crate) fn guessed_enough(
+    pub(crate) fn check_leak_budget(
         &self,
         decision: &PostgresDecision,
         gate: &impl Gate,
@@ -53,17 +53,17 @@ impl UncommittedGuesses {
         // changes.
         let looks =
             decision.reads_masks() && decision.facts.kinds.contains(&StatementKind::Explain);
-        if decision.guesses == 0 && !looks {
+        if decision.guesses_per_row == 0 && !looks {
             return None;
         }
         let bits = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
         let enough = if looks {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
-            bits.left > self.open.into()
+            bits.left > self.pending_bits.into()
         } else {
             // A rollback inside a query string is known only after the whole string has run.
             let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd);
-            let least = offered(decision).max(1);
+            let least = on_conflict_guesses(decision).max(1);
             bits.left >= if ends { u64::from(decision.facts.statements).max(least) } else { least }
         };
         if enough {
@@ -82,102 +82,107 @@ impl UncommittedGuesses {
     }
 
     /// Accounts for a completed client command.
-    pub(crate) fn note_guess(
+    pub(crate) fn on_command_complete(
         &mut self,
         tag: &[u8],
         gate: &impl Gate,
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) {
-        match ends(tag) {
-            Some(true) => return self.charge_guesses(gate, cx),
-            Some(false) => return self.keep_guesses(),
+        match tag_rolls_back(tag) {
+            Some(true) => return self.charge_pending_bits(gate, cx),
+            Some(false) => return self.discard_after_commit(),
             None => {}
         }
-        self.last = 0;
+        self.last_bits = 0;
         let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
         else {
             return;
         };
-        if run.decision.frees_keys {
-            let freed = match says_changes(tag) && !run.decision.facts.uncounted_changes {
+        if run.decision.leaks_after_commit {
+            let freed = match tag_counts_changes(tag) && !run.decision.facts.uncounted_changes {
                 true => rows_affected(tag),
                 false => rows_affected(tag).max(UNCOUNTED_ROWS),
             };
-            charge_bits(gate, freed.saturating_sub(offered(&run.decision)), cx);
+            charge_bits(gate, freed.saturating_sub(on_conflict_guesses(&run.decision)), cx);
         }
-        let bits = u64::from(run.decision.guesses);
+        let bits = u64::from(run.decision.guesses_per_row);
         if bits > 0 {
             let uncounted = if run.decision.facts.uncounted_changes { UNCOUNTED_ROWS } else { 1 };
             let rows = rows_affected(tag).max(uncounted);
-            self.add(bits.saturating_mul(rows));
+            self.add_bits(bits.saturating_mul(rows));
         }
     }
 
     /// Accounts for a failed command. The transaction's earlier changes will be rolled back, and
     /// the error may answer a guess.
-    pub(crate) fn note_guess_failed(&mut self, replies: &ReplyTracker) {
+    pub(crate) fn on_command_failed(&mut self, replies: &ReplyTracker) {
         // A refused statement has not run.
         if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
             && run.refusal.is_none()
         {
-            let (guesses, tries) = (run.decision.guesses, run.decision.tries);
+            let (guesses, tries) = (run.decision.guesses_per_row, run.decision.values_tested);
             let bits = u64::from(guesses).saturating_mul(tries.into());
-            self.add(bits.saturating_sub(offered(&run.decision)));
+            self.add_bits(bits.saturating_sub(on_conflict_guesses(&run.decision)));
         }
-        self.undone = true;
+        self.has_rolled_back = true;
     }
 
     /// Accounts for a change that the edge rolls back for exceeding its row limit. The client
     /// learns nothing about individual rows, so they count as one.
-    pub(crate) fn note_guess_too_large(&mut self, replies: &ReplyTracker) {
-        let last = std::mem::take(&mut self.last);
-        self.open = self.open.saturating_sub(last);
-        self.note_guess_failed(replies);
+    pub(crate) fn on_row_limit_exceeded(&mut self, replies: &ReplyTracker) {
+        let last = std::mem::take(&mut self.last_bits);
+        self.pending_bits = self.pending_bits.saturating_sub(last);
+        self.on_command_failed(replies);
     }
 
     /// Records that the edge is rolling back a statement that it forwarded.
-    pub(crate) fn note_guess_undone(&mut self) {
-        self.undone = true;
+    pub(crate) fn on_rollback(&mut self) {
+        self.has_rolled_back = true;
     }
 
     /// Charges or discards the open guesses, according to the transaction status in ReadyForQuery.
-    pub(crate) fn settle_guesses(&mut self, status: &[u8], gate: &impl Gate, cx: &StepContext<'_>) {
+    pub(crate) fn on_transaction_status(
+        &mut self,
+        status: &[u8],
+        gate: &impl Gate,
+        cx: &StepContext<'_>,
+    ) {
         let failed = status.first() == Some(&b'E');
-        if failed || self.undone {
-            self.charge_guesses(gate, cx);
+        if failed || self.has_rolled_back {
+            self.charge_pending_bits(gate, cx);
         } else if status.first() == Some(&b'I') {
-            self.keep_guesses();
+            self.discard_after_commit();
         }
-        self.undone = false;
+        self.has_rolled_back = false;
     }
 
     /// Charges the open guesses and those of running statements at the end of the session, when the
     /// server rolls back.
-    pub(crate) fn leave_guesses(
+    pub(crate) fn charge_at_session_end(
         &mut self,
         gate: &impl Gate,
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) {
-        self.add(guesses_running(replies));
-        self.charge_guesses(gate, cx);
+        self.add_bits(guesses_in_flight(replies));
+        self.charge_pending_bits(gate, cx);
     }
 
     /// Discards the open guesses after a commit.
-    fn keep_guesses(&mut self) {
-        self.open = 0;
+    fn discard_after_commit(&mut self) {
+        self.pending_bits = 0;
     }
 
-    fn charge_guesses(&mut self, gate: &impl Gate, cx: &StepContext<'_>) {
-        let open = u64::from(std::mem::take(&mut self.open));
+    fn charge_pending_bits(&mut self, gate: &impl Gate, cx: &StepContext<'_>) {
+        let open = u64::from(std::mem::take(&mut self.pending_bits));
         charge_bits(gate, open, cx);
     }
 }
 
 /// Returns `Some(true)` if a command tag undoes earlier changes, `Some(false)` if it commits them,
 /// and otherwise `None`.
-fn ends(tag: &[u8]) -> Option<bool> {
+fn tag_rolls_back(tag: &[u8]) -> Option<bool> {
     match tag {
         b"COMMIT" => Some(false),
         // Includes ROLLBACK TO. The edge cannot see whether a prepared transaction commits, so it
@@ -189,22 +194,30 @@ fn ends(tag: &[u8]) -> Option<bool> {
 
 /// Returns true if a command tag counts changed rows. SELECT counts returned rows, and EXPLAIN has
 /// no count.
-fn says_changes(tag: &[u8]) -> bool {
+fn tag_counts_changes(tag: &[u8]) -> bool {
     [&b"DELETE"[..], b"UPDATE", b"MERGE", b"INSERT"].iter().any(|command| tag.starts_with(command))
 }
 
 /// Returns the number of values that a statement tests with ON CONFLICT on a masked key. The result
 /// reveals whether each one exists.
 #[inline]
-fn offered(decision: &PostgresDecision) -> u64 {
-    if decision.frees_keys && decision.facts.rows.upserts { decision.tries.into() } else { 0 }
+fn on_conflict_guesses(decision: &PostgresDecision) -> u64 {
+    if decision.leaks_after_commit && decision.facts.rows.upserts {
+        decision.values_tested.into()
+    } else {
+        0
+    }
 }
 
 /// Charges the guesses that a statement makes whether or not it commits. They are charged before it is forwarded, so the
 /// principal's other sessions see them while its transaction is open.
 #[inline]
-pub(crate) fn charge_offered(gate: &impl Gate, decision: &PostgresDecision, cx: &StepContext<'_>) {
-    charge_bits(gate, offered(decision), cx);
+pub(crate) fn charge_upfront_guesses(
+    gate: &impl Gate,
+    decision: &PostgresDecision,
+    cx: &StepContext<'_>,
+) {
+    charge_bits(gate, on_conflict_guesses(decision), cx);
 }
 
 #[inline]
@@ -216,16 +229,16 @@ fn charge_bits(gate: &impl Gate, bits: u64, cx: &StepContext<'_>) {
 
 /// Returns true if a change must wait for those in flight, because rolling them back could
 /// exhaust the budget.
-pub(crate) fn guesses_ahead(
+pub(crate) fn must_wait_for_guesses(
     gate: &impl Gate,
     decision: &PostgresDecision,
     replies: &ReplyTracker,
     cx: &StepContext<'_>,
 ) -> bool {
-    if decision.guesses == 0 {
+    if decision.guesses_per_row == 0 {
         return false;
     }
-    let ahead = guesses_running(replies);
+    let ahead = guesses_in_flight(replies);
     ahead > 0
         && gate
             .budgets()
@@ -233,10 +246,10 @@ pub(crate) fn guesses_ahead(
             .is_some_and(|b| ahead >= b.left)
 }
 
-fn guesses_running(replies: &ReplyTracker) -> u64 {
+fn guesses_in_flight(replies: &ReplyTracker) -> u64 {
     let running = replies.pending.iter().map(|pending| match pending {
         PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
-            run.decision.guesses
+            run.decision.guesses_per_row
         }
         _ => 0,
     });
@@ -244,9 +257,13 @@ fn guesses_running(replies: &ReplyTracker) -> u64 {
 }
 
 /// Accounts for a suspended portal. Its changes are already made, and it may never complete.
-pub(crate) fn note_guess_paused(gate: &impl Gate, replies: &ReplyTracker, cx: &StepContext<'_>) {
+pub(crate) fn charge_suspended_portal(
+    gate: &impl Gate,
+    replies: &ReplyTracker,
+    cx: &StepContext<'_>,
+) {
     if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
-        && run.decision.frees_keys
+        && run.decision.leaks_after_commit
     {
         charge_bits(gate, UNCOUNTED_ROWS, cx);
     }

@@ -15,16 +15,16 @@ const ENDED: &str = "the access that the running statement depends on has ended"
 /// The time from its start in which a write without result rows may finish although its access has ended.
 const WRITE_GRACE: DurationMs = DurationMs(250);
 
-/// Returns the time to wait before [`lost_access`], if only short writes are in flight. They would probably commit
+/// Returns the time to wait before [`lost_access_reason`], if only short writes are in flight. They would probably commit
 /// before a cancel request arrives, and then be reported as errors (E10).
-pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<DurationMs> {
+pub fn write_grace_period<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<DurationMs> {
     let left = WRITE_GRACE.0.checked_sub(now.since(session.running_since()?).0)?;
     let mut running = session
         .protocol
         .replies
         .pending
         .iter()
-        .filter_map(PendingReply::run)
+        .filter_map(PendingReply::running_statement)
         .map(|run| &run.decision);
     running
         .all(|it| {
@@ -35,20 +35,23 @@ pub fn write_grace<G: Gate>(session: &Session<G>, now: Timestamp) -> Option<Dura
 
 /// Returns the reason why the session must end, if a statement in flight may no longer run as it was
 /// forwarded. The caller cancels the statement, and ends the session.
-pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) -> Option<String> {
+pub fn lost_access_reason<G: Gate>(
+    session: &mut Session<G>,
+    cx: &mut StepContext<'_>,
+) -> Option<String> {
     let Session { gate, protocol, freshness, masking, .. } = session;
-    let running = protocol.replies.pending.iter().filter_map(PendingReply::run);
+    let running = protocol.replies.pending.iter().filter_map(PendingReply::running_statement);
     let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.decision));
     let running: Vec<Arc<PostgresDecision>> = running.collect();
     if running.is_empty() {
         return None;
     }
-    let stamp = gate.stamp();
+    let stamp = gate.version();
     if let Err(reason) = gate.refresh(cx.now) {
         return Some(reason);
     }
-    if gate.stamp() != stamp {
-        freshness.ddl_race.note_refreshed(&protocol.replies);
+    if gate.version() != stamp {
+        freshness.ddl_race.note_config_refreshed(&protocol.replies);
     }
     // New definitions and their classifications are a matter for `ddl_race`, which keeps the session.
     if !gate.take_access_change() {
@@ -57,23 +60,23 @@ pub fn lost_access<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) 
     let names = Arc::clone(gate.names());
     let is_lost = |before: &Arc<PostgresDecision>| {
         // The same facts are decided, because the statement itself may have changed what its names mean.
-        let now = gate.rule_execute(before, &[], cx.now);
+        let now = gate.decide_execute(before, &[], cx.now);
         let is_denied = matches!(now.policy.verdict, Verdict::Deny(_));
         (is_denied && now.sqlstate != sqlstate::UNAVAILABLE)
             || (!before.facts.cursors.is_empty()
                 && masking
                     .screening
-                    .fetches_outdated(before, gate, &protocol.replies, cx)
+                    .refuse_outdated_cursor(before, gate, &protocol.replies, cx)
                     .is_some())
-            || statements_run_by(&protocol.prepared, before)
-                .iter()
-                .any(|before| masks_more(before, &gate.rule_as(before, &names, cx.now)))
+            || statements_run_by(&protocol.prepared, before).iter().any(|before| {
+                has_stricter_masks(before, &gate.decide_with_names(before, &names, cx.now))
+            })
     };
     running.iter().any(is_lost).then(|| ENDED.to_owned())
 }
 
 /// Returns true if the decision `now` hides something that `before`, on the same SQL, did not.
-fn masks_more(before: &PostgresDecision, now: &PostgresDecision) -> bool {
+fn has_stricter_masks(before: &PostgresDecision, now: &PostgresDecision) -> bool {
     if now.facts.reads != before.facts.reads {
         // Other definitions are a matter for `ddl_race`.
         return false;
@@ -87,5 +90,5 @@ fn masks_more(before: &PostgresDecision, now: &PostgresDecision) -> bool {
     let (masked_before, masked_now) = (masked(before), masked(now));
     let has_fewer_masks = masked_now.len() < masked_before.len()
         && masked_now.iter().all(|column| masked_before.contains(column));
-    now.reads_masks() && now.sent() != before.sent() && !has_fewer_masks
+    now.reads_masks() && now.sql_to_send() != before.sql_to_send() && !has_fewer_masks
 }

@@ -68,7 +68,7 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.
 #[inline]
-pub(in crate::session) fn refusal(
+pub(in crate::session) fn refuse_write_back(
     gate: &mut impl Gate,
     decision: &PostgresDecision,
     bind: &[u8],
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn screened_text_is_told_from_ordinary_text() {
+    fn screened_text_is_distinguished_from_ordinary_text() {
         for (value, expected) in [
             ("paid with **** **** **** ****", true),
             ("mail *@*.**", true),

@@ -1,4 +1,4 @@
-//! Applies screening to results as they are forwarded (see [`crate::screen`]).
+//! Applies screening to results as they are forwarded (see [`crate::rules_for_tags`]).
 //!
 //! Screening needs the result's RowDescription. A simple query always returns one. Before an
 //! Execute, the edge sends its own Describe for the portal and hides the reply from the client.
@@ -14,10 +14,10 @@ use super::retained_access::RetainedData;
 use crate::gate::{Gate, PostgresDecision};
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
 use crate::session::limits::metering::PostgresUsage;
-use crate::session::masking::server_messages::put_parts;
+use crate::session::masking::server_messages::send_frame_parts;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::upstream::put;
+use crate::session::protocol::upstream::send_to_client;
 use crate::session::{ReplyHandler, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
@@ -28,11 +28,11 @@ pub(crate) struct ScreeningState {
     /// The screening plan for the current result.
     plan: ScreeningPlan,
     /// Boxed, because few sessions need it.
-    kept: Option<Box<RetainedScreening>>,
+    retained: Option<Box<RetainedScreening>>,
     /// True if the current COPY uses binary format.
     binary_copy: bool,
     /// The client was told that notifications are masked.
-    pub(crate) told: bool,
+    pub(crate) sent_mask_notice: bool,
 }
 
 /// Data from earlier statements that later statements may return.
@@ -43,33 +43,36 @@ struct RetainedScreening {
     /// The screening for data copied from screened columns to an untracked place, such as a
     /// temporary table.
     stored: Option<Arc<ScreeningRules>>,
-    taken: RetainedData,
+    data: RetainedData,
 }
 
 impl ScreeningState {
     /// Returns the session's open cursors and stored values, if it has any.
-    pub(crate) fn taken(&mut self) -> Option<&mut RetainedData> {
-        self.kept.as_deref_mut().map(|kept| &mut kept.taken)
+    pub(crate) fn retained_data(&mut self) -> Option<&mut RetainedData> {
+        self.retained.as_deref_mut().map(|kept| &mut kept.data)
     }
 
     /// Like `taken`, but creates the state if necessary.
-    pub(crate) fn take(&mut self) -> &mut RetainedData {
-        &mut self.kept.get_or_insert_default().taken
+    pub(crate) fn ensure_retained_data(&mut self) -> &mut RetainedData {
+        &mut self.retained.get_or_insert_default().data
     }
 
     /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
-    pub(crate) fn screen_of(&self, decision: &PostgresDecision) -> Option<Arc<ScreeningRules>> {
-        if decision.screen.is_some() {
-            return decision.screen.clone();
+    pub(crate) fn rules_for_statement(
+        &self,
+        decision: &PostgresDecision,
+    ) -> Option<Arc<ScreeningRules>> {
+        if decision.screening.is_some() {
+            return decision.screening.clone();
         }
         let fetches = |cursor: &CursorUse| matches!(cursor, CursorUse::Fetch(_));
-        let kept = self.kept.as_deref()?;
+        let kept = self.retained.as_deref()?;
         let fetched = kept.cursors.as_ref().filter(|_| decision.facts.cursors.iter().any(fetches));
         fetched.or(kept.stored.as_ref()).map(Arc::clone)
     }
 
     /// Returns the screening for the next server message, which has this tag.
-    pub(crate) fn screened_now(
+    pub(crate) fn rules_for_reply(
         &self,
         tag: u8,
         replies: &ReplyTracker,
@@ -79,7 +82,7 @@ impl ScreeningState {
         }
         match replies.pending.front() {
             Some(PendingReply::Query(run) | PendingReply::Execute(run)) => {
-                self.screen_of(&run.decision)
+                self.rules_for_statement(&run.decision)
             }
             _ => None,
         }
@@ -87,52 +90,58 @@ impl ScreeningState {
 
     /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
     /// are screened when they are read later.
-    pub(crate) fn note_screened(&mut self, decision: &PostgresDecision) {
-        let Some(screen) = decision.screen.as_deref().filter(|it| !it.hidden.is_empty()) else {
+    pub(crate) fn retain_rules(&mut self, decision: &PostgresDecision) {
+        let Some(screen) = decision.screening.as_deref().filter(|it| !it.masked_tags.is_empty())
+        else {
             return;
         };
         let facts = &decision.facts;
         let declares = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { .. });
         if facts.cursors.iter().any(declares) {
-            add(&mut self.kept.get_or_insert_default().cursors, screen);
+            merge_rules(&mut self.retained.get_or_insert_default().cursors, screen);
         }
         if facts.kinds.iter().any(|kind| kind.is_modifying()) {
-            add(&mut self.kept.get_or_insert_default().stored, screen);
+            merge_rules(&mut self.retained.get_or_insert_default().stored, screen);
         }
     }
 
     /// Sends Describe for a portal before its Execute, if its results are screened.
-    pub(crate) fn describe_screened(
+    pub(crate) fn describe_if_screened(
         &self,
         portal: &[u8],
         decision: &PostgresDecision,
         replies: &mut ReplyTracker,
         cx: &mut StepContext<'_>,
     ) {
-        if self.screen_of(decision).is_some() {
-            write::describe_portal(portal, cx.out.control());
+        if self.rules_for_statement(decision).is_some() {
+            write::describe_portal(portal, cx.out.control_buffer());
             replies.pending.push_back(PendingReply::Description);
         }
     }
 
     /// Handles the reply to the edge's own Describe.
-    pub(crate) fn own_description(&mut self, tag: u8, body: &[u8], replies: &mut ReplyTracker) {
+    pub(crate) fn on_own_describe_reply(
+        &mut self,
+        tag: u8,
+        body: &[u8],
+        replies: &mut ReplyTracker,
+    ) {
         replies.pending.pop_front();
         // The Execute that asked for it comes next.
         match tag {
-            b'T' => self.note_columns(body, replies),
+            b'T' => self.plan_from_description(body, replies),
             _ => self.plan = ScreeningPlan::default(),
         }
     }
 
-    fn note_columns(&mut self, description: &[u8], replies: &ReplyTracker) {
-        if let Some(screen) = self.screened_now(b'T', replies) {
-            self.plan = ScreeningPlan::of(&screen, description);
+    fn plan_from_description(&mut self, description: &[u8], replies: &ReplyTracker) {
+        if let Some(screen) = self.rules_for_reply(b'T', replies) {
+            self.plan = ScreeningPlan::from_description(&screen, description);
         }
     }
 
     /// Screens and forwards one complete message.
-    pub(crate) fn screened_frame(
+    pub(crate) fn screen_and_forward(
         &mut self,
         screen: &ScreeningRules,
         whole: &[u8],
@@ -144,14 +153,14 @@ impl ScreeningState {
         let start = cx.out.to_client.len();
         let tag = whole.first().copied().unwrap_or_default();
         match (screen.adds_costs && tag == b'D')
-            .then(|| plan_costs::row(frame::body(whole)))
+            .then(|| plan_costs::add_costs_to_row(frame::body(whole)))
             .flatten()
         {
-            Some(row) => put_parts(usage, b'D', &[&row], cx),
-            None => put(usage, whole, cx),
+            Some(row) => send_frame_parts(usage, b'D', &[&row], cx),
+            None => send_to_client(usage, whole, cx),
         }
         match tag {
-            b'T' => return self.note_columns(frame::body(whole), replies),
+            b'T' => return self.plan_from_description(frame::body(whole), replies),
             b'H' => {
                 self.binary_copy = frame::body(whole).first() == Some(&1);
                 return;
@@ -160,10 +169,10 @@ impl ScreeningState {
         }
         usage.rows_seen += u64::from(usage.counting);
         let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
-        let Some(detect) = gate.detect() else { return };
+        let Some(detect) = gate.detector() else { return };
         let hidden = match tag {
-            b'D' => screen::row(passed, &self.plan, screen, detect),
-            _ => screen::copied(passed, self.binary_copy, screen, detect),
+            b'D' => screen::redact_row(passed, &self.plan, screen, detect),
+            _ => screen::redact_copy_data(passed, self.binary_copy, screen, detect),
         };
         cx.out.values_screened += hidden;
     }
@@ -172,25 +181,25 @@ impl ScreeningState {
 impl<G: Gate> ReplyHandler<'_, G> {
     /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
     /// large.
-    pub(crate) fn has_whole(
+    pub(crate) fn has_complete_frame(
         &mut self,
         header: FrameHeader,
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> bool {
-        let bytes = header.total;
+        let bytes = header.total_len;
         if bytes > SCREENED_ROW_BYTES_MAX {
             let text =
                 format!("a row of {bytes} bytes is too large to be screened for sensitive values");
-            self.session.end_with(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
+            self.session.end_with_error(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
             return false;
         }
         rest.len() >= bytes
     }
 }
 
-fn add(to: &mut Option<Arc<ScreeningRules>>, screen: &ScreeningRules) {
+fn merge_rules(to: &mut Option<Arc<ScreeningRules>>, screen: &ScreeningRules) {
     let mut all = to.as_deref().cloned().unwrap_or_default();
-    all.and(screen);
+    all.merge(screen);
     *to = Some(Arc::new(all));
 }

@@ -6,14 +6,14 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate::SqlState;
 
 use crate::gate::Gate;
-use crate::message_redaction::{MARKER, RedactionRules, cleared, without_quoted};
+use crate::message_redaction::{MARKER, RedactionRules, redact_message, redact_quoted};
 use crate::screen::ValueDetector;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::upstream::put;
+use crate::session::protocol::upstream::send_to_client;
 use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, DiagnosticFrame};
@@ -34,7 +34,7 @@ impl ValueDetector for NoopDetector {
 
 /// Returns true if a function, trigger or DO block raised this message. Errors about the client's
 /// own COPY or Bind data also have a context, but do not count.
-fn is_of_code(body: &[u8]) -> bool {
+fn is_raised_by_code(body: &[u8]) -> bool {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
     let context = field(b'W');
     let of_client = [&b"COPY "[..], b"unnamed portal parameter $", b"portal \""];
@@ -52,44 +52,49 @@ const WITHOUT_VALUES: [&[u8]; 9] =
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
 /// stored expressions on them.
 fn may_quote_masked(gate: &impl Gate, replies: &ReplyTracker, ddl_race: &DdlRaceDetector) -> bool {
-    let front = replies.pending.front().and_then(PendingReply::run);
+    let front = replies.pending.front().and_then(PendingReply::running_statement);
     let maintains = front.is_some_and(|run| {
         run.decision.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
     });
-    (maintains || (front.is_some() && ddl_race.has_lost_race)) && gate.hides_values()
+    (maintains || (front.is_some() && ddl_race.has_lost_race)) && gate.has_masked_data()
 }
 
 impl<G: Gate> ReplyHandler<'_, G> {
     /// Forwards a notification. Its payload is redacted, because another session's code may have
     /// built it from rows.
-    pub(crate) fn notification(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn forward_notification(
+        &mut self,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
         // Nothing else refreshes the configuration between statements, and a session may listen for
         // days.
-        if self.session.protocol.replies.pending.is_empty() && !self.session.fresh(cx) {
+        if self.session.protocol.replies.pending.is_empty() && !self.session.refresh_config(cx) {
             return;
         }
         let Session { gate, enforcer, protocol, masking, .. } = self.session;
-        let Some(hidden) = gate.hidden_in_messages() else {
-            return put(&mut enforcer.usage, whole, cx);
+        let Some(hidden) = gate.redaction_rules() else {
+            return send_to_client(&mut enforcer.usage, whole, cx);
         };
         let mut rest = body;
         let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
         let channel = frame::take_cstr(&mut rest).unwrap_or_default();
         let payload = frame::take_cstr(&mut rest).unwrap_or_default();
-        let Some(seen) = cleared_bytes(gate, payload, &hidden, protocol) else {
-            return put(&mut enforcer.usage, whole, cx);
+        let Some(seen) = redact_bytes(gate, payload, &hidden, protocol) else {
+            return send_to_client(&mut enforcer.usage, whole, cx);
         };
-        if !std::mem::replace(&mut masking.screening.told, true) {
+        if !std::mem::replace(&mut masking.screening.sent_mask_notice, true) {
             let start = cx.out.to_client.len();
-            masked_notice().put_in(protocol.charset, b'N', &mut cx.out.to_client);
+            redaction_notice().write_encoded(protocol.charset, b'N', &mut cx.out.to_client);
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
         }
-        put_parts(&mut enforcer.usage, b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
+        send_frame_parts(&mut enforcer.usage, b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
     }
 }
 
 /// Forwards a notice, redacted if necessary.
-pub(crate) fn notice(
+pub(crate) fn forward_notice(
     gate: &impl Gate,
     whole: &[u8],
     body: &[u8],
@@ -103,14 +108,14 @@ pub(crate) fn notice(
     if is_debug && may_quote_masked(gate, &protocol.replies, ddl_race) {
         return;
     }
-    match cleared_fields(gate, body, protocol, ddl_race) {
-        None => put(usage, whole, cx),
-        Some(fields) => put_parts(usage, b'N', &[&fields], cx),
+    match redact_fields(gate, body, protocol, ddl_race) {
+        None => send_to_client(usage, whole, cx),
+        Some(fields) => send_frame_parts(usage, b'N', &[&fields], cx),
     }
 }
 
 /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
-pub(crate) fn cleared_fields(
+pub(crate) fn redact_fields(
     gate: &impl Gate,
     body: &[u8],
     protocol: &ProtocolState,
@@ -136,12 +141,12 @@ pub(crate) fn cleared_fields(
         );
     }
     let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
-    let of_code = is_of_code(body);
+    let of_code = is_raised_by_code(body);
     // PostgreSQL's own data errors can quote a value that screening would hide in a result.
     if !(of_code || of_value && is_screened(&protocol.replies)) {
         return None;
     }
-    let hidden = gate.hidden_in_messages()?;
+    let hidden = gate.redaction_rules()?;
     let (mut rest, mut out, mut changed) = (body, Vec::with_capacity(body.len()), false);
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
@@ -149,14 +154,14 @@ pub(crate) fn cleared_fields(
             // PostgreSQL quotes the offending value, as in `invalid input syntax for type
             // integer: "Ann"`.
             b'M' if of_code && of_value => {
-                rewritten_bytes(protocol, value, |text| without_quoted(text, '"'))
+                rewrite_encoded_text(protocol, value, |text| redact_quoted(text, '"'))
             }
             // Code can also put arbitrary text in the name fields.
             b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
-                cleared_bytes(gate, value, &hidden, protocol)
+                redact_bytes(gate, value, &hidden, protocol)
             }
             // Dynamic SQL has the values in its literals.
-            b'W' | b'q' => rewritten_bytes(protocol, value, |text| without_quoted(text, '\'')),
+            b'W' | b'q' => rewrite_encoded_text(protocol, value, |text| redact_quoted(text, '\'')),
             _ => None,
         };
         changed |= seen.is_some();
@@ -169,13 +174,13 @@ pub(crate) fn cleared_fields(
 }
 
 fn is_screened(replies: &ReplyTracker) -> bool {
-    let front = replies.pending.front().and_then(PendingReply::run);
-    front.is_some_and(|run| run.decision.screen.is_some())
+    let front = replies.pending.front().and_then(PendingReply::running_statement);
+    front.is_some_and(|run| run.decision.screening.is_some())
 }
 
 /// Returns the redacted value of a reported setting, or `None` if it needs no redaction. A
 /// value that the client sets itself is not redacted.
-pub(crate) fn cleared_setting(
+pub(crate) fn redact_setting(
     gate: &impl Gate,
     name: &[u8],
     value: &[u8],
@@ -184,15 +189,15 @@ pub(crate) fn cleared_setting(
     let own = |settings: &std::collections::BTreeSet<String>| {
         settings.iter().any(|setting| setting.as_bytes() == name)
     };
-    let front = protocol.replies.pending.front().and_then(PendingReply::run);
+    let front = protocol.replies.pending.front().and_then(PendingReply::running_statement);
     if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.decision.facts.settings)) {
         return None;
     }
-    cleared_bytes(gate, value, &*gate.hidden_in_messages()?, protocol)
+    redact_bytes(gate, value, &*gate.redaction_rules()?, protocol)
 }
 
 /// Sends the client a message whose body is the concatenation of `parts`.
-pub(crate) fn put_parts(
+pub(crate) fn send_frame_parts(
     usage: &mut PostgresUsage,
     tag: u8,
     parts: &[&[u8]],
@@ -204,19 +209,19 @@ pub(crate) fn put_parts(
     usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
 }
 
-fn cleared_bytes(
+fn redact_bytes(
     gate: &impl Gate,
     text: &[u8],
     hidden: &RedactionRules,
     protocol: &ProtocolState,
 ) -> Option<Vec<u8>> {
-    let detect = gate.detect().unwrap_or(&NoopDetector);
-    rewritten_bytes(protocol, text, |text| cleared(text, hidden, detect))
+    let detect = gate.detector().unwrap_or(&NoopDetector);
+    rewrite_encoded_text(protocol, text, |text| redact_message(text, hidden, detect))
 }
 
 /// Applies `rewrite` to text in the client's encoding. Text that cannot be decoded is redacted
 /// entirely.
-fn rewritten_bytes(
+fn rewrite_encoded_text(
     protocol: &ProtocolState,
     text: &[u8],
     rewrite: impl FnOnce(&str) -> Option<String>,
@@ -229,7 +234,7 @@ fn rewritten_bytes(
 }
 
 /// Returns the notice about redacted notifications, which is sent once per session.
-fn masked_notice() -> DiagnosticMessage {
+fn redaction_notice() -> DiagnosticMessage {
     DiagnosticMessage {
         severity: "NOTICE",
         code: SqlState("00000"),

@@ -15,7 +15,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::protocol::prepared_names::PreparedNames;
-use crate::session::running::finish;
+use crate::session::running::finish_statement;
 use crate::session::{PostgresEnforcer, RequestHandler, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self, DiagnosticFrame};
@@ -25,14 +25,14 @@ const CANCELLED: SqlState = SqlState("57014");
 
 impl ConnectionLease {
     /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
-    pub(crate) fn call_off(&mut self, code: SqlState) {
+    pub(crate) fn abort_wait(&mut self, code: SqlState) {
         if let Self::None { asked: true, instead } = self {
             *instead = Some(code);
         }
     }
 
     /// Clears the request for a connection. Returns true if there was one.
-    fn stop_asking(&mut self) -> bool {
+    fn clear_request(&mut self) -> bool {
         match self {
             Self::None { asked, .. } => std::mem::take(asked),
             Self::Own | Self::Shared { .. } | Self::Changing => false,
@@ -53,9 +53,9 @@ impl ConnectionLease {
 
     /// Clears the request for a connection if the session ends during an admission, which records
     /// the waiting statement itself.
-    pub(crate) fn end_waiting_with_admission(&mut self, enforcer: &PostgresEnforcer) {
+    pub(crate) fn clear_wait_if_admitting(&mut self, enforcer: &PostgresEnforcer) {
         if enforcer.admission.is_pending() {
-            let _ = self.stop_asking();
+            let _ = self.clear_request();
         }
     }
 }
@@ -63,21 +63,21 @@ impl ConnectionLease {
 impl<G: Gate> Session<G> {
     /// Records the statement that was waiting for a connection when the session ended. `input` is
     /// the client's unprocessed input.
-    pub fn note_unrun(&mut self, input: &[u8], cx: &mut StepContext<'_>) {
+    pub fn record_abandoned_wait(&mut self, input: &[u8], cx: &mut StepContext<'_>) {
         let ConnectionLease::None { asked: true, instead: Some(code) } = self.lease else { return };
-        let _ = self.lease.stop_asking();
-        if self.ended.is_none() {
+        let _ = self.lease.clear_request();
+        if self.end_reason.is_none() {
             return;
         }
-        if let FrameScan::Frame(header) = frame::scan(input) {
-            let whole = input.get(..header.total).unwrap_or_default();
-            let _ = self.record_unrun(header.tag, whole, code, cx);
+        if let FrameScan::Frame(header) = frame::scan_header(input) {
+            let whole = input.get(..header.total_len).unwrap_or_default();
+            let _ = self.record_not_run(header.tag, whole, code, cx);
         }
     }
 
     /// Records that a statement did not run, and returns the error for the client. Returns `None`
     /// if the message is not part of a statement.
-    fn record_unrun(
+    fn record_not_run(
         &mut self,
         tag: u8,
         whole: &[u8],
@@ -85,16 +85,16 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
         let body = frame::body(whole);
-        let mut rule = |text: &[u8]| self.gate.rule(text, cx.now);
+        let mut rule = |text: &[u8]| self.gate.decide(text, cx.now);
         let mut types = None;
         let (decision, protocol, bind) = match tag {
             b'Q' => (frame::query_text(body).map(&mut rule), ProtocolKind::Simple, None),
             b'P' => {
-                let parts = frame::parse(body);
+                let parts = frame::read_parse(body);
                 (parts.map(|parts| rule(parts.text)), ProtocolKind::Parse, None)
             }
             b'B' => {
-                let parts = frame::bind(body);
+                let parts = frame::read_bind(body);
                 let bound = parts
                     .as_ref()
                     .and_then(|parts| self.protocol.prepared.statements.get(parts.statement));
@@ -104,10 +104,10 @@ impl<G: Gate> Session<G> {
             }
             b'E' => (None, ProtocolKind::Execute, None),
             b'F' => (None, ProtocolKind::FunctionCall, None),
-            b'C' | b'D' => return Some(not_run(code)),
+            b'C' | b'D' => return Some(aborted_wait_error(code)),
             _ => return None,
         };
-        let message = not_run(code);
+        let message = aborted_wait_error(code);
         let decision: Arc<PostgresDecision> =
             decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
         let types = types.as_deref().unwrap_or_default();
@@ -117,7 +117,7 @@ impl<G: Gate> Session<G> {
             &decision,
             message.clone(),
         );
-        finish(
+        finish_statement(
             &self.gate,
             &run,
             true,
@@ -133,32 +133,32 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> RequestHandler<'_, G> {
     /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
     /// the message is not read. Returns true if the message was consumed.
-    pub(crate) fn answered_alone(
+    pub(crate) fn answer_aborted_wait(
         &mut self,
         tag: u8,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> bool {
         let Session { enforcer, protocol, lease, .. } = self.session;
-        if protocol.replies.skipping {
+        if protocol.replies.skipping_to_sync {
             // The messages skipped before this Sync never reached a server.
-            protocol.replies.skipping = false;
-            say_ready(&mut enforcer.usage, cx);
+            protocol.replies.skipping_to_sync = false;
+            send_ready_for_query(&mut enforcer.usage, cx);
             return true;
         }
         let ConnectionLease::None { instead, .. } = lease else { return false };
         let Some(code) = instead.take() else { return false };
-        if lease.stop_asking() {
+        if lease.clear_request() {
             cx.out.effects.push(Effect::StopAcquiring);
         }
         let held = self.session.abandon_admission("cancelled by the client", cx);
-        let told = held.or_else(|| self.session.record_unrun(tag, whole, code, cx));
+        let told = held.or_else(|| self.session.record_not_run(tag, whole, code, cx));
         let Session { enforcer, protocol, freshness, lease, .. } = self.session;
         if let Some(message) = told {
             let before = cx.out.to_client.len();
-            message.put_in(protocol.charset, b'E', &mut cx.out.to_client);
+            message.write_encoded(protocol.charset, b'E', &mut cx.out.to_client);
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
-            protocol.replies.skipping = !matches!(tag, b'Q' | b'F');
+            protocol.replies.skipping_to_sync = !matches!(tag, b'Q' | b'F');
         }
         match tag {
             b'Q' => lease.note_unnamed_dropped(&mut protocol.prepared),
@@ -166,7 +166,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             _ => {}
         }
         if matches!(tag, b'Q' | b'F' | b'S') {
-            say_ready(&mut enforcer.usage, cx);
+            send_ready_for_query(&mut enforcer.usage, cx);
         }
         freshness.end_message();
         enforcer.throttle.end_request();
@@ -177,19 +177,19 @@ impl<G: Gate> RequestHandler<'_, G> {
 impl PreparedNames {
     /// Drops the unnamed statement, as a failed Parse does in PostgreSQL.
     fn forget_unnamed(&mut self, whole: &[u8]) {
-        if frame::parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
+        if frame::read_parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
             self.statements.remove(b"");
         }
     }
 }
 
-fn say_ready(usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
+fn send_ready_for_query(usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
     let before = cx.out.to_client.len();
     write::framed(b'Z', &mut cx.out.to_client, |out| out.put_u8(b'I'));
     usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
 }
 
-fn not_run(code: SqlState) -> DiagnosticMessage {
+fn aborted_wait_error(code: SqlState) -> DiagnosticMessage {
     let what = match code {
         CANCELLED => "cancelled by the client while it waited for a connection to the database",
         _ => "the session ended while the statement waited for a connection to the database",

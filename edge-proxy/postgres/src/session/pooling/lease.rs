@@ -15,7 +15,7 @@ use writ_enforcement::{EndReason, PreparePermit};
 use writ_model::sqlstate::SqlState;
 use writ_model::{StatementFacts, StatementKind};
 
-use super::pinning::pin_of;
+use super::pinning::pin_reason;
 use crate::gate::{Gate, PostgresDecision, SessionNames};
 use crate::outbox::Effect;
 use crate::session::login_change::LoginState;
@@ -53,36 +53,36 @@ pub struct BackendStatements {
 impl BackendStatements {
     /// Returns true if the connection has too many statements and should be replaced.
     #[must_use]
-    pub fn is_worn(&self) -> bool {
+    pub fn has_too_many(&self) -> bool {
         self.statements.len() > BACKEND_STATEMENTS_MAX
     }
 
-    fn has(&self, name: &[u8], decision: &Arc<PostgresDecision>, types: &[u8]) -> bool {
+    fn has_statement(&self, name: &[u8], decision: &Arc<PostgresDecision>, types: &[u8]) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
-        let same =
-            Arc::ptr_eq(&known.decision, decision) || known.decision.sent() == decision.sent();
+        let same = Arc::ptr_eq(&known.decision, decision)
+            || known.decision.sql_to_send() == decision.sql_to_send();
         same && *known.types == *types
     }
 
     /// Returns true if the connection may have a statement under `name` other than the session's
     /// own.
-    fn has_other(&self, name: &[u8], own: Option<&PreparedStatement>) -> bool {
+    fn may_have_other(&self, name: &[u8], own: Option<&PreparedStatement>) -> bool {
         self.statements.contains_key(name)
-            && !own.is_some_and(|own| self.has(name, &own.decision, &own.types))
+            && !own.is_some_and(|own| self.has_statement(name, &own.decision, &own.types))
     }
 
     /// Returns true if the connection has this statement with the same SQL, facts and types, so
     /// that another Parse would give the same result.
-    fn has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+    fn has_identical(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
         let (known_of, own) = (&known.decision, &prepared.decision);
         let same = Arc::ptr_eq(known_of, own)
-            || (known_of.sent() == own.sent() && known_of.facts == own.facts);
+            || (known_of.sql_to_send() == own.sql_to_send() && known_of.facts == own.facts);
         same && known.types == prepared.types
     }
 
     /// Marks these names as unknown while a DEALLOCATE is in flight, because it may fail.
-    fn dropped(&mut self, names: &BTreeSet<Option<String>>) {
+    fn mark_unknown(&mut self, names: &BTreeSet<Option<String>>) {
         for name in names {
             match name {
                 Some(name) => drop(self.statements.insert(name.as_bytes().into(), None)),
@@ -93,7 +93,7 @@ impl BackendStatements {
 
     /// Marks all names as unknown, because a statement in flight may prepare or deallocate any of
     /// them.
-    pub(crate) fn doubt(&mut self) {
+    pub(crate) fn mark_all_unknown(&mut self) {
         self.statements.values_mut().for_each(|known| *known = None);
         self.changed_by_sql = true;
     }
@@ -118,13 +118,13 @@ impl ConnectionLease {
     const NOTHING: Self = Self::None { asked: false, instead: None };
 
     /// Returns a lease for a connection that no other session uses, but that may lack the session's statements.
-    pub(crate) fn private(backend: BackendStatements) -> Self {
+    pub(crate) fn unshared(backend: BackendStatements) -> Self {
         Self::Shared { backend, pin: Some("session pooling") }
     }
 
     /// Takes the lease of a connection that is set aside. The session's statements may change in the
     /// meantime, so even a dedicated connection is tracked from now on.
-    pub(crate) fn set_aside(&mut self, prepared: &PreparedNames) -> Self {
+    pub(crate) fn suspend(&mut self, prepared: &PreparedNames) -> Self {
         let lease = std::mem::replace(self, Self::Changing);
         let Self::Own = lease else { return lease };
         let known = |it: &PreparedStatement| BackendStatement {
@@ -133,13 +133,13 @@ impl ConnectionLease {
         };
         let statements =
             prepared.statements.named().map(|(name, it)| (name.into(), Some(known(it))));
-        Self::private(BackendStatements {
+        Self::unshared(BackendStatements {
             statements: statements.collect(),
             changed_by_sql: !prepared.by_sql.is_empty(),
         })
     }
 
-    fn backend(&mut self) -> Option<&mut BackendStatements> {
+    fn backend_statements(&mut self) -> Option<&mut BackendStatements> {
         match self {
             Self::Shared { backend, .. } => Some(backend),
             Self::Own | Self::None { .. } | Self::Changing => None,
@@ -148,7 +148,7 @@ impl ConnectionLease {
 
     /// Returns true if the client's next message has no connection to use, and requests one if
     /// necessary.
-    pub(crate) fn lacks_connection(
+    pub(crate) fn must_await_connection(
         &mut self,
         replies: &ReplyTracker,
         enforcer: &PostgresEnforcer,
@@ -160,7 +160,7 @@ impl ConnectionLease {
         let ConnectionLease::None { asked, instead } = self else {
             return matches!(*self, ConnectionLease::Changing);
         };
-        if replies.skipping || instead.is_some() {
+        if replies.skipping_to_sync || instead.is_some() {
             // The message is answered without a connection.
             return true;
         }
@@ -174,20 +174,20 @@ impl ConnectionLease {
     }
 
     /// Pins the connection if a forwarded statement leaves session state in it.
-    pub(crate) fn note_pin(&mut self, facts: &StatementFacts) {
+    pub(crate) fn pin_if_stateful(&mut self, facts: &StatementFacts) {
         let ConnectionLease::Shared { backend, pin } = self else { return };
-        backend.dropped(&facts.deallocates);
-        let Some(why) = pin_of(facts) else { return };
+        backend.mark_unknown(&facts.deallocates);
+        let Some(why) = pin_reason(facts) else { return };
         *pin = Some(why);
         let unnames = !facts.opaque.is_empty() || facts.kinds.contains(&StatementKind::Discard);
         if unnames || !facts.prepares.is_empty() {
-            backend.doubt();
+            backend.mark_all_unknown();
         }
     }
 
     /// Pins the connection because the server reported a changed setting, which other sessions
     /// would not know about.
-    pub(crate) fn note_told(&mut self) {
+    pub(crate) fn pin_for_setting(&mut self) {
         if let ConnectionLease::Shared { pin, .. } = self {
             *pin = Some("a setting that changed");
         }
@@ -195,7 +195,11 @@ impl ConnectionLease {
 
     /// Returns true if a statement could read another session's state. `currval` and `lastval` are
     /// per connection.
-    pub(crate) fn asks_of_another(&self, facts: &StatementFacts, replies: &ReplyTracker) -> bool {
+    pub(crate) fn may_read_others_state(
+        &self,
+        facts: &StatementFacts,
+        replies: &ReplyTracker,
+    ) -> bool {
         let remembers =
             |name: &String| matches!(name.as_str(), "pg_catalog.currval" | "pg_catalog.lastval");
         !matches!(*self, ConnectionLease::Own | ConnectionLease::Shared { pin: Some(_), .. })
@@ -205,40 +209,40 @@ impl ConnectionLease {
 
     /// Marks a statement name as unknown, because the server skipped a message about it after an
     /// error.
-    pub(crate) fn doubt_statement(&mut self, name: &[u8]) {
-        let known = self.backend().and_then(|backend| backend.statements.get_mut(name));
+    pub(crate) fn mark_name_unknown(&mut self, name: &[u8]) {
+        let known = self.backend_statements().and_then(|backend| backend.statements.get_mut(name));
         known.into_iter().for_each(|known| *known = None);
     }
 
     /// Returns true if the connection's statement under `name` is the one that this session
     /// prepared (E1).
-    pub(crate) fn backend_has(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+    pub(crate) fn backend_has_statement(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         match self {
             ConnectionLease::Own => true,
             ConnectionLease::None { .. } | ConnectionLease::Changing => false,
             ConnectionLease::Shared { backend, .. } => {
-                backend.has(name, &prepared.decision, &prepared.types)
+                backend.has_statement(name, &prepared.decision, &prepared.types)
             }
         }
     }
 
-    fn backend_has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
-        matches!(self, ConnectionLease::Shared { backend, .. } if backend.has_just(name, prepared))
+    fn backend_has_identical(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        matches!(self, ConnectionLease::Shared { backend, .. } if backend.has_identical(name, prepared))
     }
 
     /// Returns true if the session has a dedicated connection.
-    pub(crate) fn backend_is_own(&self) -> bool {
+    pub(crate) fn is_dedicated(&self) -> bool {
         matches!(*self, ConnectionLease::Own)
     }
 
     /// Returns true if `EXECUTE name` could run a statement that another session prepared on this
     /// connection (E1).
-    pub(crate) fn backend_has_other(&self, name: &[u8], prepared: &PreparedNames) -> bool {
+    pub(crate) fn backend_may_have_other(&self, name: &[u8], prepared: &PreparedNames) -> bool {
         match self {
             ConnectionLease::Own => false,
             ConnectionLease::None { .. } | ConnectionLease::Changing => true,
             ConnectionLease::Shared { backend, .. } => {
-                backend.has_other(name, prepared.statements.get(name))
+                backend.may_have_other(name, prepared.statements.get(name))
             }
         }
     }
@@ -246,7 +250,7 @@ impl ConnectionLease {
     /// Records that a forwarded Query drops the unnamed statement and the unnamed portal.
     pub(crate) fn note_unnamed_dropped(&mut self, prepared: &mut PreparedNames) {
         prepared.portals.remove(b"");
-        if !self.backend_is_own() {
+        if !self.is_dedicated() {
             self.note_prepared(b"", None);
             // It must not be prepared again on any later connection.
             prepared.statements.remove(b"");
@@ -255,7 +259,7 @@ impl ConnectionLease {
 
     /// Records that the connection's statement under `name` was replaced or closed.
     pub(crate) fn note_prepared(&mut self, name: &[u8], prepared: Option<&PreparedStatement>) {
-        let Some(backend) = self.backend() else { return };
+        let Some(backend) = self.backend_statements() else { return };
         match prepared {
             // The name stays unknown, because the Close has not been answered yet.
             None => backend.statements.insert(name.into(), None),
@@ -277,8 +281,10 @@ impl ConnectionLease {
         cx: &mut StepContext<'_>,
     ) {
         let (text, out) = match PreparePermit::new(&prepared.decision) {
-            Some(permit) => (protocol.bytes_of(&prepared.decision), cx.out.prepare(permit)),
-            None => (write::REFUSED_TEXT, cx.out.control()),
+            Some(permit) => {
+                (protocol.encoded_sql(&prepared.decision), cx.out.prepare_buffer(permit))
+            }
+            None => (write::REFUSED_TEXT, cx.out.control_buffer()),
         };
         write::close(b'S', name, out);
         write::parse(name, text, &prepared.types, out);
@@ -289,16 +295,21 @@ impl ConnectionLease {
         };
         protocol.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         protocol.replies.pending.push_back(PendingReply::Renewal(undo));
-        protocol.replies.in_series();
+        protocol.replies.mark_series_open();
         self.note_prepared(name, Some(prepared));
     }
 
     /// Closes another session's statement under `name`, so that this session can use the name.
-    fn vacate(&mut self, name: &[u8], replies: &mut ReplyTracker, cx: &mut StepContext<'_>) {
-        let Some(backend) = self.backend() else { return };
+    fn free_statement_name(
+        &mut self,
+        name: &[u8],
+        replies: &mut ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) {
+        let Some(backend) = self.backend_statements() else { return };
         let taken = backend.statements.get_mut(name).map(|known| *known = None).is_some();
         if taken && !name.is_empty() {
-            write::close(b'S', name, cx.out.control());
+            write::close(b'S', name, cx.out.control_buffer());
             replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
             replies.flushed = false;
         }
@@ -306,18 +317,18 @@ impl ConnectionLease {
 
     /// Prepares the connection for PREPARE and DEALLOCATE, so that each name is taken or free
     /// exactly as on a dedicated connection.
-    pub(crate) fn vacate_for(
+    pub(crate) fn sync_statement_names(
         &mut self,
         facts: &StatementFacts,
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) {
-        for name in names_of(facts) {
+        for name in prepared_names_in(facts) {
             let name = name.as_bytes();
             match protocol.prepared.statements.get(name).cloned() {
-                None => self.vacate(name, &mut protocol.replies, cx),
-                Some(own) if !self.backend_has(name, &own) => {
-                    self.occupy(name, &mut protocol.replies, cx)
+                None => self.free_statement_name(name, &mut protocol.replies, cx),
+                Some(own) if !self.backend_has_statement(name, &own) => {
+                    self.reserve_statement_name(name, &mut protocol.replies, cx)
                 }
                 Some(_) => {}
             }
@@ -325,41 +336,46 @@ impl ConnectionLease {
     }
 
     /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
-    pub(crate) fn names_unsettled(
+    pub(crate) fn are_names_pending(
         &self,
         facts: &StatementFacts,
         replies: &mut ReplyTracker,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        !self.backend_is_own()
-            && names_of(facts).any(|name| {
+        !self.is_dedicated()
+            && prepared_names_in(facts).any(|name| {
                 let name = name.as_bytes();
-                replies.statement_unsettled(name) || replies.awaits_deallocate(name, cx)
+                replies.is_statement_pending(name) || replies.awaits_deallocate(name, cx)
             })
     }
 
     /// Prepares an empty statement under a name that the session prepared on another connection, so
     /// that the server finds the name taken. Unlike the real statement, an empty one cannot fail to
     /// parse.
-    fn occupy(&mut self, name: &[u8], replies: &mut ReplyTracker, cx: &mut StepContext<'_>) {
-        let out = cx.out.control();
+    fn reserve_statement_name(
+        &mut self,
+        name: &[u8],
+        replies: &mut ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) {
+        let out = cx.out.control_buffer();
         write::close(b'S', name, out);
         write::parse(name, b"", &[], out);
         replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         self.note_prepared(name, None);
-        replies.in_series();
+        replies.mark_series_open();
     }
 
     /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
-    pub(crate) fn parse_shared(
+    pub(crate) fn handle_pooled_parse(
         &mut self,
         name: &[u8],
         prepared: &PreparedStatement,
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        if self.backend_is_own() {
+        if self.is_dedicated() {
             return false;
         }
         if !name.is_empty()
@@ -370,24 +386,24 @@ impl ConnectionLease {
             && let Some(own) = protocol.prepared.statements.get(name).cloned()
         {
             // The name must be taken, so that the server raises its own duplicate statement error.
-            if !self.backend_has(name, &own) {
-                self.occupy(name, &mut protocol.replies, cx);
+            if !self.backend_has_statement(name, &own) {
+                self.reserve_statement_name(name, &mut protocol.replies, cx);
             }
             return false;
         }
         if !name.is_empty()
-            && self.backend_has_just(name, prepared)
+            && self.backend_has_identical(name, prepared)
             && !protocol.replies.may_have_failed()
         {
             // The server already has the statement. Send a no-op, so that the reply arrives in
             // order.
-            write::close(b'S', NOTHING_NAME, cx.out.control());
-            protocol.replies.in_series();
+            write::close(b'S', NOTHING_NAME, cx.out.control_buffer());
+            protocol.replies.mark_series_open();
             let undo = protocol.prepared.set_statement(name, Some(prepared.clone()));
             protocol.replies.pending.push_back(PendingReply::Known(undo));
             return true;
         }
-        self.vacate(name, &mut protocol.replies, cx);
+        self.free_statement_name(name, &mut protocol.replies, cx);
         self.note_prepared(name, Some(prepared));
         false
     }
@@ -395,7 +411,7 @@ impl ConnectionLease {
 
 /// Returns the names of the prepared statements that the SQL creates or deallocates.
 #[inline]
-fn names_of(facts: &StatementFacts) -> impl Iterator<Item = &String> {
+fn prepared_names_in(facts: &StatementFacts) -> impl Iterator<Item = &String> {
     facts.prepares.iter().chain(facts.deallocates.iter().flatten())
 }
 
@@ -414,7 +430,7 @@ impl<G: Gate> Session<G> {
         names: &SessionNames,
         client_encoding: &str,
     ) {
-        self.protocol.note_charset(client_encoding);
+        self.protocol.set_client_encoding(client_encoding);
         if **self.gate.names() != *names {
             self.gate.set_names(names.clone());
         }
@@ -423,7 +439,7 @@ impl<G: Gate> Session<G> {
 
     /// Returns the reason that the connection is pinned to this session, if it is.
     #[must_use]
-    pub fn pinned(&self) -> Option<&'static str> {
+    pub fn pin_reason(&self) -> Option<&'static str> {
         match &self.lease {
             ConnectionLease::Own => Some("session pooling"),
             ConnectionLease::Shared { pin, .. } => *pin,
@@ -433,7 +449,7 @@ impl<G: Gate> Session<G> {
 
     /// Releases the connection if it holds no state of this session.
     pub fn detach(&mut self) -> Option<BackendStatements> {
-        if !self.is_at_rest() {
+        if !self.can_detach() {
             return None;
         }
         match std::mem::replace(&mut self.lease, ConnectionLease::NOTHING) {
@@ -444,19 +460,19 @@ impl<G: Gate> Session<G> {
 
     /// Returns true if the session has a pooled connection that can be released.
     #[must_use]
-    pub fn is_at_rest(&self) -> bool {
+    pub fn can_detach(&self) -> bool {
         let waits_on_it =
             self.enforcer.admission.is_pending() && !self.enforcer.admission.waits_for_votes();
         // After an abrupt end, the next session would receive the replies still in flight.
-        matches!(self.ended, None | Some(EndReason::Terminated))
+        matches!(self.end_reason, None | Some(EndReason::Terminated))
             && matches!(self.lease, ConnectionLease::Shared { pin: None, .. })
-            && self.protocol.replies.is_quiet()
-            && !self.protocol.replies.skipping
+            && self.protocol.replies.is_idle()
+            && !self.protocol.replies.skipping_to_sync
             && self.protocol.replies.copy_in == CopyInState::No
             && !self.enforcer.usage.must_run_alone()
             && self.freshness.probe.is_none()
             && !self.freshness.stale.names
-            && self.protocol.frames.are_whole()
+            && self.protocol.frames.is_at_boundary()
             && !waits_on_it
     }
 }
@@ -490,7 +506,8 @@ impl ReplyTracker {
             let names = &run.decision.facts.deallocates;
             names.iter().any(|dropped| dropped.as_ref().is_none_or(|n| n.as_bytes() == name))
         };
-        let awaits = !name.is_empty() && self.pending.iter().any(|p| p.run().is_some_and(drops));
+        let awaits = !name.is_empty()
+            && self.pending.iter().any(|p| p.running_statement().is_some_and(drops));
         if awaits {
             self.flush(cx);
         }

@@ -26,11 +26,11 @@ const CATALOG: &str = "pg_catalog.";
 
 /// Returns true if calling `function` may leave session state. User-defined functions may do
 /// anything (E2).
-fn keeps(function: &str) -> bool {
+fn may_leave_state(function: &str) -> bool {
     function.strip_prefix(CATALOG).is_none_or(|name| KEEPING.contains(&name))
 }
 
-fn pins(kind: StatementKind) -> Option<&'static str> {
+fn kind_pin_reason(kind: StatementKind) -> Option<&'static str> {
     use StatementKind as Kind;
     Some(match kind {
         Kind::SetRole => "a role",
@@ -45,7 +45,7 @@ fn pins(kind: StatementKind) -> Option<&'static str> {
 
 /// Returns the reason that a statement pins its connection, or `None` if it leaves no state after
 /// its transaction.
-pub(crate) fn pin_of(facts: &StatementFacts) -> Option<&'static str> {
+pub(crate) fn pin_reason(facts: &StatementFacts) -> Option<&'static str> {
     let held = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: true, .. });
     let session = |effect| facts.session.contains(&effect);
     if !facts.opaque.is_empty() {
@@ -54,13 +54,13 @@ pub(crate) fn pin_of(facts: &StatementFacts) -> Option<&'static str> {
         Some("SET")
     } else if !facts.prepares.is_empty() || !facts.executes.is_empty() {
         Some("PREPARE")
-    } else if let Some(why) = facts.kinds.iter().find_map(|kind| pins(*kind)) {
+    } else if let Some(why) = facts.kinds.iter().find_map(|kind| kind_pin_reason(*kind)) {
         Some(why)
     } else if session(SessionEffect::Names) {
         Some("temporary relations or names")
     } else if facts.cursors.iter().any(held) {
         Some("a cursor WITH HOLD")
-    } else if facts.functions.iter().any(|function| keeps(function)) {
+    } else if facts.functions.iter().any(|function| may_leave_state(function)) {
         Some("a function that may keep something")
     } else {
         None
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_with_its_transaction_pins_nothing() {
+    fn transaction_scoped_state_does_not_pin_the_connection() {
         for plain in [
             facts(|_| {}),
             facts(|f| f.functions.insert("pg_catalog.now".into())),
@@ -90,12 +90,12 @@ mod tests {
             facts(|f| f.session.insert(SessionEffect::TransactionEnd)),
             facts(|f| f.cursors.insert(CursorUse::Declare { name: "c".into(), hold: false })),
         ] {
-            assert_eq!(pin_of(&plain), None, "{plain:?}");
+            assert_eq!(pin_reason(&plain), None, "{plain:?}");
         }
     }
 
     #[test]
-    fn what_stays_in_a_connection_pins_it() {
+    fn session_scoped_state_pins_the_connection() {
         for (pinning, why) in [
             (facts(|f| f.settings.insert("work_mem".into())), "SET"),
             (facts(|f| f.prepares.insert("p".into())), "PREPARE"),
@@ -117,7 +117,7 @@ mod tests {
                 "a function that may keep something",
             ),
         ] {
-            assert_eq!(pin_of(&pinning), Some(why), "{pinning:?}");
+            assert_eq!(pin_reason(&pinning), Some(why), "{pinning:?}");
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::session::protocol::prepared_names::PreparedNames;
 use crate::wire::frame::{self, BindParameters};
 
 /// Returns true for a query that calls `set_config` and uses no relation. One that does might need a row estimate.
-fn only_sets(facts: &StatementFacts) -> bool {
+fn only_calls_set_config(facts: &StatementFacts) -> bool {
     facts.functions.contains("pg_catalog.set_config")
         && facts.kinds.iter().all(|kind| {
             !kind.is_modifying() && !matches!(kind, StatementKind::Prepare | StatementKind::Cursor)
@@ -25,14 +25,14 @@ fn only_sets(facts: &StatementFacts) -> bool {
 }
 
 #[cold]
-fn decide(
+fn decide_with_parameters(
     gate: &mut impl Gate,
     decision: Arc<PostgresDecision>,
     parameters: ParameterValues,
     now: Timestamp,
 ) -> Arc<PostgresDecision> {
-    match only_sets(&decision.facts) {
-        true => gate.rule_with(
+    match only_calls_set_config(&decision.facts) {
+        true => gate.decide_with_hints(
             &decision.text,
             StatementHints { parameters, ..StatementHints::default() },
             now,
@@ -43,20 +43,20 @@ fn decide(
 
 /// Returns the decision on preparing a statement.
 #[inline]
-pub(crate) fn provisional(
+pub(crate) fn decide_at_parse(
     gate: &mut impl Gate,
     decision: Arc<PostgresDecision>,
     now: Timestamp,
 ) -> Arc<PostgresDecision> {
     match decision.policy.verdict {
-        Verdict::Deny(_) => decide(gate, decision, ParameterValues::Unbound, now),
+        Verdict::Deny(_) => decide_with_parameters(gate, decision, ParameterValues::Unbound, now),
         _ => decision,
     }
 }
 
 /// Returns the decision on a statement with the formats and values `bind`, if `decision` is provisional.
 #[inline]
-pub(crate) fn bound(
+pub(crate) fn decide_at_bind(
     gate: &mut impl Gate,
     decision: &Arc<PostgresDecision>,
     bind: &[u8],
@@ -69,8 +69,10 @@ pub(crate) fn bound(
     frame::walk_values(bind, |_, value| names.push(value.and_then(writ_sql::setting_name)));
     let hints =
         StatementHints { parameters: ParameterValues::Bound(names), ..StatementHints::default() };
-    let bound = gate.rule_with(&decision.text, hints, now);
-    if matches!(bound.policy.verdict, Verdict::Deny(_)) || bound.sent() == decision.sent() {
+    let bound = gate.decide_with_hints(&decision.text, hints, now);
+    if matches!(bound.policy.verdict, Verdict::Deny(_))
+        || bound.sql_to_send() == decision.sql_to_send()
+    {
         return Some(bound);
     }
     let what = "the statement must be rewritten for this setting, but is already prepared";
@@ -80,7 +82,7 @@ pub(crate) fn bound(
 /// Keeps the bind values of a statement that changed a setting. Without them, an approver would see
 /// neither the setting's name nor its value (C4).
 #[cold]
-pub(crate) fn note_values(
+pub(crate) fn note_setting_values(
     prepared: &PreparedNames,
     portal: &[u8],
     decision: &PostgresDecision,
@@ -90,5 +92,5 @@ pub(crate) fn note_values(
     let bind =
         BindParameters { tail: &portal.bind, types: portal.types.as_deref().unwrap_or_default() };
     let values = approver_view(b"", &[], bind, decision.redact_binds).values;
-    changes.otherwise.note_values(&decision.text, &values);
+    changes.settings.note_bind_values(&decision.text, &values);
 }

@@ -13,7 +13,7 @@ use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::deferred_execution::runs_past_changes;
+use crate::session::freshness::deferred_execution::refuse_cursor_race;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::limits::indirect_data::end_copy_in;
 use crate::session::login_change::{self, LoginState};
@@ -56,22 +56,22 @@ impl<G: Gate> Session<G> {
     /// remaining bytes when more arrive or after any event.
     pub fn on_client(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         let mut used = 0;
-        while self.ended.is_none() {
+        while self.end_reason.is_none() {
             let rest = input.get(used..).unwrap_or_default();
-            if self.protocol.frames.client_pass > 0 || self.protocol.frames.client_drop > 0 {
+            if self.protocol.frames.client_forward > 0 || self.protocol.frames.client_discard > 0 {
                 if rest.is_empty() {
                     break;
                 }
-                used += self.protocol.frames.continue_client(rest, cx);
+                used += self.protocol.frames.continue_client_frame(rest, cx);
                 continue;
             }
-            match frame::scan(rest) {
+            match frame::scan_header(rest) {
                 FrameScan::Incomplete => break,
                 FrameScan::Malformed(length) => {
-                    self.protocol_violation(&format!("a message of {length} bytes"), cx);
+                    self.end_on_violation(&format!("a message of {length} bytes"), cx);
                 }
                 FrameScan::Frame(header) => {
-                    match self.request_handler().client_frame(header, rest, cx) {
+                    match self.request_handler().on_frame(header, rest, cx) {
                         Some(taken) => used += taken,
                         None => break,
                     }
@@ -83,25 +83,25 @@ impl<G: Gate> Session<G> {
 
     /// Loads the latest configuration. Ends the session and returns false if the principal has lost
     /// access.
-    pub(crate) fn fresh(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let stamp = self.gate.stamp();
+    pub(crate) fn refresh_config(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let stamp = self.gate.version();
         match self.gate.refresh(cx.now) {
             Ok(()) => {
-                if self.gate.stamp() != stamp {
-                    self.freshness.ddl_race.note_refreshed(&self.protocol.replies);
+                if self.gate.version() != stamp {
+                    self.freshness.ddl_race.note_config_refreshed(&self.protocol.replies);
                 }
                 self.enforcer.usage.set_counting(self.gate.counts_usage());
                 true
             }
             Err(reason) => {
-                self.end_with(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
+                self.end_with_error(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
                 false
             }
         }
     }
 
     /// Tracks the session state that a forwarded statement may change.
-    pub(crate) fn note_effects(
+    pub(crate) fn track_session_effects(
         &mut self,
         decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
@@ -113,29 +113,29 @@ impl<G: Gate> Session<G> {
         if facts.leaves_no_session_state() {
             return;
         }
-        self.freshness.ddl_race.note_late(facts);
-        self.lease.note_pin(facts);
-        self.changes.note_change(decision, cx.now, &self.gate);
+        self.freshness.ddl_race.note_late_resolution(facts);
+        self.lease.pin_if_stateful(facts);
+        self.changes.track_statement(decision, cx.now, &self.gate);
         // An opaque statement may change anything (E2).
         let unknown = !facts.opaque.is_empty();
         if unknown || facts.session.contains(&SessionEffect::Names) {
-            self.freshness.stale.names_changed();
+            self.freshness.stale.invalidate_names();
         }
         if unknown || facts.session.contains(&SessionEffect::Definitions) {
-            self.freshness.stale.definitions_changed();
+            self.freshness.stale.invalidate_catalog();
             let ends = unknown || self.protocol.replies.transaction != TransactionStatus::Open;
-            self.freshness.ddl_race.note_redefinition(decision, ends, cx);
+            self.freshness.ddl_race.note_ddl(decision, ends, cx);
             if has_temporary_relations(&self.gate) {
                 // The name resolution query also reports the code behind temporary relations.
-                self.freshness.stale.names_changed();
+                self.freshness.stale.invalidate_names();
             }
         }
         if facts.session.contains(&SessionEffect::TransactionEnd) {
-            self.freshness.ddl_race.may_redefine(cx);
-            self.freshness.stale.transaction_may_end();
+            self.freshness.ddl_race.note_possible_commit(cx);
+            self.freshness.stale.note_possible_rollback();
         }
-        self.masking.screening.note_screened(decision);
-        self.masking.screening.note_taken(decision, &self.gate, &self.freshness);
+        self.masking.screening.retain_rules(decision);
+        self.masking.screening.track_retained_data(decision, &self.gate, &self.freshness);
         for cursor in &facts.cursors {
             if let CursorUse::Declare { name, hold } = cursor {
                 self.enforcer.usage.open_cursor(name.as_bytes(), &decision.policy.limits, *hold);
@@ -159,66 +159,66 @@ impl<G: Gate> Session<G> {
 
 impl<G: Gate> RequestHandler<'_, G> {
     /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
-    fn client_frame(
+    fn on_frame(
         &mut self,
         header: FrameHeader,
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
         let Session { enforcer, protocol, .. } = self.session;
-        let FrameHeader { tag, total } = header;
+        let FrameHeader { tag, total_len: total } = header;
         if protocol.replies.would_be_ignored(tag) {
             // The server would ignore everything until Sync, so do not forward it.
-            protocol.frames.client_drop = total;
+            protocol.frames.client_discard = total;
             enforcer.throttle.end_request();
             return Some(0);
         }
         // A message that is already buffered needs no more memory.
         let fits = total <= client_message_bytes_max(tag)
-            && (total <= protocol.frames.message_room || rest.len() >= total);
+            && (total <= protocol.frames.message_limit || rest.len() >= total);
         match tag {
-            b'd' => return self.session.protocol.copy_data(total, cx),
-            b'Q' | b'P' | b'B' | b'F' if !fits => return self.oversize(header, cx),
+            b'd' => return self.session.protocol.forward_copy_data(total, cx),
+            b'Q' | b'P' | b'B' | b'F' if !fits => return self.refuse_oversized(header, cx),
             b'Q' | b'P' | b'B' | b'F' => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
-                self.session.protocol_violation("an oversized control message", cx);
+                self.session.end_on_violation("an oversized control message", cx);
                 return None;
             }
             // Reject an unknown type at its header, without waiting for its body.
             other => {
-                self.session.protocol_violation(&format!("message type 0x{other:02x}"), cx);
+                self.session.end_on_violation(&format!("message type 0x{other:02x}"), cx);
                 return None;
             }
         }
         if self.session.protocol.replies.copy_in == CopyInState::Running
             && !matches!(tag, b'c' | b'f' | b'S' | b'H')
         {
-            self.not_copied(tag, cx);
+            self.reject_during_copy(tag, cx);
             return None;
         }
         let Session { enforcer, protocol, .. } = self.session;
-        if protocol.replies.holds_back(tag, &enforcer.usage) {
+        if protocol.replies.must_wait_for_meter(tag, &enforcer.usage) {
             protocol.replies.flush(cx);
             return None;
         }
         let whole = rest.get(..total)?;
         if self.session.enforcer.throttle.is_limited()
-            && let Some(waits) = self.throttled(header, cx)
+            && let Some(waits) = self.apply_rate_limit(header, cx)
         {
             return waits;
         }
         let Session { enforcer, protocol, lease, .. } = self.session;
         if !matches!(tag, b'X' | b'c' | b'f')
-            && lease.lacks_connection(&protocol.replies, enforcer, cx)
+            && lease.must_await_connection(&protocol.replies, enforcer, cx)
         {
-            return self.answered_alone(tag, whole, cx).then_some(total);
+            return self.answer_aborted_wait(tag, whole, cx).then_some(total);
         }
         if protocol.replies.pending.len() >= PENDING_MAX {
             protocol.replies.flush(cx);
             return None;
         }
-        let step = self.client_message(tag, whole, cx);
+        let step = self.on_message(tag, whole, cx);
         if step == MessageOutcome::Taken {
             self.session.freshness.end_message();
             self.session.enforcer.throttle.end_request();
@@ -227,22 +227,17 @@ impl<G: Gate> RequestHandler<'_, G> {
     }
 
     /// Handles a complete message of a known type.
-    fn client_message(
-        &mut self,
-        tag: u8,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
+    fn on_message(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
         let Session { gate, enforcer, protocol, login, .. } = self.session;
         match tag {
-            b'Q' | b'P' | b'B' | b'E' | b'F' => self.client_request(tag, whole, cx),
-            b'D' => self.client_describe(whole, cx),
-            b'C' => self.client_close(whole, cx),
-            b'S' => protocol.client_sync(gate, login, enforcer, cx),
-            b'H' => protocol.replies.client_flush(cx),
-            b'c' | b'f' => protocol.replies.client_copy_end(whole, gate, cx),
+            b'Q' | b'P' | b'B' | b'E' | b'F' => self.on_statement_message(tag, whole, cx),
+            b'D' => self.on_describe(whole, cx),
+            b'C' => self.on_close(whole, cx),
+            b'S' => protocol.on_client_sync(gate, login, enforcer, cx),
+            b'H' => protocol.replies.on_client_flush(cx),
+            b'c' | b'f' => protocol.replies.on_client_copy_end(whole, gate, cx),
             // Statements sent before Terminate still run, and their outcomes are recorded.
-            b'X' if protocol.replies.drained(cx) => {
+            b'X' if protocol.replies.poll_drained(cx) => {
                 self.session.end(EndReason::Terminated, cx);
                 MessageOutcome::Taken
             }
@@ -253,17 +248,17 @@ impl<G: Gate> RequestHandler<'_, G> {
 
     /// Ends the session on a message that is not allowed during COPY FROM STDIN. The server is
     /// waiting for data, so the message would never be answered.
-    fn not_copied(&mut self, tag: u8, cx: &mut StepContext<'_>) {
+    fn reject_during_copy(&mut self, tag: u8, cx: &mut StepContext<'_>) {
         match tag {
             b'X' => self.session.end(EndReason::Terminated, cx),
-            _ => self.session.protocol_violation("an unexpected message during COPY", cx),
+            _ => self.session.end_on_violation("an unexpected message during COPY", cx),
         }
     }
 
     /// Refuses an oversized message, in order and without reading it (E1), and discards its body.
-    fn oversize(&mut self, header: FrameHeader, cx: &mut StepContext<'_>) -> Option<usize> {
+    fn refuse_oversized(&mut self, header: FrameHeader, cx: &mut StepContext<'_>) -> Option<usize> {
         let limit = client_message_bytes_max(header.tag);
-        let total = header.total;
+        let total = header.total_len;
         let decision = if total > limit {
             self.session.gate.refuse(
                 sqlstate::TOO_LARGE,
@@ -292,16 +287,17 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'E' => (false, ProtocolKind::Execute),
             _ => (false, ProtocolKind::Parse),
         };
-        if self.session.lease.lacks_connection(
+        if self.session.lease.must_await_connection(
             &self.session.protocol.replies,
             &self.session.enforcer,
             cx,
         ) {
-            let answered = self.answered_alone(header.tag, b"", cx);
-            self.session.protocol.frames.client_drop = if answered { header.total } else { 0 };
+            let answered = self.answer_aborted_wait(header.tag, b"", cx);
+            self.session.protocol.frames.client_discard =
+                if answered { header.total_len } else { 0 };
             return answered.then_some(0);
         }
-        if simple && !self.session.protocol.replies.drained(cx) {
+        if simple && !self.session.protocol.replies.poll_drained(cx) {
             return None;
         }
         match self.session.admit(decision, protocol, None, cx) {
@@ -316,37 +312,37 @@ impl<G: Gate> RequestHandler<'_, G> {
             AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
         }
         self.session.enforcer.throttle.end_request();
-        self.session.protocol.frames.client_drop = header.total;
+        self.session.protocol.frames.client_discard = header.total_len;
         Some(0)
     }
 }
 
 impl<G: Gate> StatementDecider<'_, G> {
     /// Decodes the client's SQL and decides it with [`Session::rule_read`].
-    pub(crate) fn rule(
+    pub(crate) fn decide(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        match self.session.protocol.read(text, &mut self.session.gate) {
-            Ok(text) => self.rule_read(&text, cx),
+        match self.session.protocol.decode_sql(text, &mut self.session.gate) {
+            Ok(text) => self.decide_decoded(&text, cx),
             Err(refused) => Some(refused),
         }
     }
 
     /// Decides SQL, and the prepared statements that it executes, under the configuration loaded by
-    /// [`Session::fresh`].
-    pub(crate) fn rule_read(
+    /// [`Session::refresh_config`].
+    pub(crate) fn decide_decoded(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let decision = self.rule_text(text, cx)?;
+        let decision = self.decide_with_estimate(text, cx)?;
         let Session { gate, protocol, freshness, masking, lease, .. } = self.session;
-        if let Some(refused) = protocol.unwritable(&decision, gate) {
+        if let Some(refused) = protocol.refuse_unencodable(&decision, gate) {
             return Some(refused);
         }
-        if freshness.uncertain_order(&decision, gate) && gate.deployment().is_none() {
+        if freshness.has_uncertain_names(&decision, gate) && gate.deployment().is_none() {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
                 "the query string both uses names and ends a transaction that changed name resolution",
@@ -354,49 +350,49 @@ impl<G: Gate> StatementDecider<'_, G> {
             ));
         }
         if let Some(refused) =
-            runs_past_changes(gate, &decision.facts, &protocol.replies, &mut masking.screening)
+            refuse_cursor_race(gate, &decision.facts, &protocol.replies, &mut masking.screening)
             && gate.deployment().is_none()
         {
             return Some(refused);
         }
-        if let Some(refused) = protocol.prepared.fetches_bound(&decision.facts, gate) {
+        if let Some(refused) = protocol.prepared.refuse_portal_fetch(&decision.facts, gate) {
             return if protocol.replies.awaits_end_of_portals(0, cx) {
                 None
             } else {
                 Some(refused)
             };
         }
-        if lease.asks_of_another(&decision.facts, &protocol.replies) {
+        if lease.may_read_others_state(&decision.facts, &protocol.replies) {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
                 "connections are pooled, so the last value of a sequence may belong to another session",
                 "use RETURNING, or read the value in the transaction that generated it",
             ));
         }
-        self.with_executed(decision, cx)
+        self.merge_executed(decision, cx)
     }
 
     /// Decides previously decided SQL again under the latest configuration.
-    pub(crate) fn rule_again(
+    pub(crate) fn decide_again(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let decision = self.rule_text(text, cx)?;
-        self.with_executed(decision, cx)
+        let decision = self.decide_with_estimate(text, cx)?;
+        self.merge_executed(decision, cx)
     }
 
     /// Combines a decision with the current decisions on the prepared statements that it executes.
-    fn with_executed(
+    fn merge_executed(
         &mut self,
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        if self.session.masking.screening.taken().is_some() {
-            if self.ends_with_stored(cx) {
+        if self.session.masking.screening.retained_data().is_some() {
+            if self.end_if_temp_data_revoked(cx) {
                 return None;
             }
-            if let Some(refused) = self.session.masking.screening.fetches_outdated(
+            if let Some(refused) = self.session.masking.screening.refuse_outdated_cursor(
                 &decision,
                 &mut self.session.gate,
                 &self.session.protocol.replies,
@@ -412,7 +408,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         for name in &decision.facts.executes {
             prepared.extend(self.executed_decisions(name.as_bytes(), cx)?);
         }
-        Some(self.session.gate.rule_execute(&decision, &prepared, cx.now))
+        Some(self.session.gate.decide_execute(&decision, &prepared, cx.now))
     }
 
     /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
@@ -426,44 +422,44 @@ impl<G: Gate> StatementDecider<'_, G> {
         let Session { protocol, lease, .. } = self.session;
         let mut known: Vec<_> = protocol.prepared.by_sql.get(name).cloned().unwrap_or_default();
         known.extend(protocol.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
-        if lease.backend_has_other(name, &protocol.prepared)
+        if lease.backend_may_have_other(name, &protocol.prepared)
             || known.is_empty()
             || known.len() > SQL_PREPARED_MAX
         {
             return Some(vec![None]);
         }
-        known.iter().map(|decision| self.still_valid(decision, cx)).collect()
+        known.iter().map(|decision| self.revalidate_decision(decision, cx)).collect()
     }
 
     /// Decides the same SQL under the latest configuration. Returns `Some(None)` if the SQL to send
     /// now differs from what the server has, and `None` if the decision is pending.
-    fn still_valid(
+    fn revalidate_decision(
         &mut self,
         before: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Option<Arc<PostgresDecision>>> {
-        let fresh = self.rule_text(&before.text, cx)?;
-        Some((fresh.sent() == before.sent()).then_some(fresh))
+        let fresh = self.decide_with_estimate(&before.text, cx)?;
+        Some((fresh.sql_to_send() == before.sql_to_send()).then_some(fresh))
     }
 }
 
 impl ProtocolState {
     /// Streams COPY data to the server. The COPY statement was already decided.
-    fn copy_data(&mut self, total: usize, cx: &mut StepContext<'_>) -> Option<usize> {
+    fn forward_copy_data(&mut self, total: usize, cx: &mut StepContext<'_>) -> Option<usize> {
         match self.replies.copy_in {
-            CopyInState::Running => self.frames.client_pass = total,
+            CopyInState::Running => self.frames.client_forward = total,
             // The server has not asked for data yet. Wait for the pending replies.
-            CopyInState::No if self.replies.copy_may_come() => {
+            CopyInState::No if self.replies.has_statement_in_flight() => {
                 self.replies.flush(cx);
                 return None;
             }
             // The server ignores it outside a COPY.
-            CopyInState::No => self.frames.client_drop = total,
+            CopyInState::No => self.frames.client_discard = total,
         }
         Some(0)
     }
 
-    fn client_sync(
+    fn on_client_sync(
         &mut self,
         gate: &impl Gate,
         login: &mut LoginState,
@@ -475,18 +471,18 @@ impl ProtocolState {
             // because the edge could not tell whether to expect a reply.
             return MessageOutcome::Taken;
         }
-        self.finish_bound(gate, login, enforcer, cx);
-        write::bare(b'S', cx.out.control());
+        self.finish_unexecuted_binds(gate, login, enforcer, cx);
+        write::empty_frame(b'S', cx.out.control_buffer());
         self.replies.flushed = true;
         self.replies.pending.push_back(PendingReply::Sync);
         self.replies.series_open = false;
-        self.replies.skipping = false;
+        self.replies.skipping_to_sync = false;
         MessageOutcome::Taken
     }
 }
 
 impl ReplyTracker {
-    fn client_copy_end(
+    fn on_client_copy_end(
         &mut self,
         whole: &[u8],
         gate: &impl Gate,
@@ -500,7 +496,7 @@ impl ReplyTracker {
                 self.flushed = false;
                 MessageOutcome::Taken
             }
-            CopyInState::No if self.copy_may_come() => {
+            CopyInState::No if self.has_statement_in_flight() => {
                 self.flush(cx);
                 MessageOutcome::Wait
             }
@@ -508,8 +504,8 @@ impl ReplyTracker {
         }
     }
 
-    fn client_flush(&mut self, cx: &mut StepContext<'_>) -> MessageOutcome {
-        write::bare(b'H', cx.out.control());
+    fn on_client_flush(&mut self, cx: &mut StepContext<'_>) -> MessageOutcome {
+        write::empty_frame(b'H', cx.out.control_buffer());
         self.flushed = true;
         MessageOutcome::Taken
     }
@@ -519,23 +515,23 @@ impl FreshnessTracker {
     /// Returns true if one query string both uses names and ends a transaction in which earlier
     /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
     /// the string itself.
-    fn uncertain_order(&self, decision: &PostgresDecision, gate: &impl Gate) -> bool {
+    fn has_uncertain_names(&self, decision: &PostgresDecision, gate: &impl Gate) -> bool {
         let facts = &decision.facts;
         let uses_names = !facts.reads.is_empty()
             || !facts.writes.is_empty()
             // The server replans a prepared statement with the names in effect when it runs.
             || !facts.executes.is_empty()
-            || self.uses_unlisted(facts, gate);
+            || self.may_use_unlisted(facts, gate);
         facts.statements > 1
             && uses_names
             && facts.session.contains(&SessionEffect::TransactionEnd)
-            && self.stale.any()
+            && self.stale.is_any_set()
     }
 
     /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
     /// relations that it creates itself, and temporary relations, whose names resolve to other
     /// relations once they are dropped.
-    fn uses_unlisted(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
+    fn may_use_unlisted(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
         use StatementKind as K;
         let uses_none =
             |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);

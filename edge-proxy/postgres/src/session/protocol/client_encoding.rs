@@ -22,7 +22,7 @@ const UNTRANSLATABLE: SqlState = SqlState("22P05");
 impl ProtocolState {
     /// Records the server's `client_encoding`. An unknown name is an encoding that PostgreSQL
     /// supports and the edge does not.
-    pub(crate) fn note_charset(&mut self, name: &str) {
+    pub(crate) fn set_client_encoding(&mut self, name: &str) {
         // This runs whenever a pooled connection is attached, so skip the lookup in the common
         // case.
         self.charset = match name {
@@ -32,7 +32,7 @@ impl ProtocolState {
     }
 
     /// Decodes the client's SQL to UTF-8, or returns a refusal that explains why it cannot.
-    pub(crate) fn read<'t>(
+    pub(crate) fn decode_sql<'t>(
         &self,
         text: &'t [u8],
         gate: &mut impl Gate,
@@ -58,13 +58,14 @@ impl ProtocolState {
     }
 
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.
-    pub(crate) fn unwritable(
+    pub(crate) fn refuse_unencodable(
         &self,
         decision: &PostgresDecision,
         gate: &mut impl Gate,
     ) -> Option<Arc<PostgresDecision>> {
-        let sure =
-            self.server_reads_utf8() || decision.sent().is_ascii() || decision.in_ascii().is_some();
+        let sure = self.server_reads_utf8()
+            || decision.sql_to_send().is_ascii()
+            || decision.ascii_sql().is_some();
         (!sure).then(|| {
             gate.refuse(
                 sqlstate::REFUSED,
@@ -75,23 +76,23 @@ impl ProtocolState {
     }
 
     /// Returns the bytes to send for a decided statement, given the server's current encoding.
-    pub(crate) fn bytes_of<'r>(&self, decision: &'r PostgresDecision) -> &'r [u8] {
-        let sent = decision.sent();
+    pub(crate) fn encoded_sql<'r>(&self, decision: &'r PostgresDecision) -> &'r [u8] {
+        let sent = decision.sql_to_send();
         if self.server_reads_utf8() || sent.is_ascii() {
             return sent;
         }
         // A statement without an ASCII form was already refused. If not, fail closed.
-        decision.in_ascii().unwrap_or(write::REFUSED_TEXT)
+        decision.ascii_sql().unwrap_or(write::REFUSED_TEXT)
     }
 
     /// Returns true if the server is certain to read a portal or statement name as the edge does.
-    pub(crate) fn name_is_sure(&self, name: &[u8]) -> bool {
+    pub(crate) fn is_name_unambiguous(&self, name: &[u8]) -> bool {
         name.is_ascii() || self.server_reads_utf8()
     }
 }
 
 /// Builds the refusal for a non-ASCII name that could be confused with another.
-pub(crate) fn unsure_name(gate: &mut impl Gate) -> Arc<PostgresDecision> {
+pub(crate) fn refuse_ambiguous_name(gate: &mut impl Gate) -> Arc<PostgresDecision> {
     gate.refuse(
         sqlstate::REFUSED,
         "the name of a prepared statement or portal is not in ASCII",

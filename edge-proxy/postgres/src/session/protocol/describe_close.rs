@@ -7,40 +7,36 @@ use writ_audit::ProtocolKind;
 use super::client::MessageOutcome;
 use super::pending::{DescribeTarget, PendingReply};
 use crate::gate::Gate;
-use crate::session::protocol::client_encoding::unsure_name;
+use crate::session::protocol::client_encoding::refuse_ambiguous_name;
 use crate::session::{RequestHandler, Session, StepContext};
 use crate::wire::frame;
 
 impl<G: Gate> RequestHandler<'_, G> {
-    pub(crate) fn client_describe(
-        &mut self,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
+    pub(crate) fn on_describe(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
         let Session { gate, protocol, lease, .. } = self.session;
-        let Some((what, name)) = frame::target(frame::body(whole)) else {
-            return self.malformed(b'D', cx);
+        let Some((what, name)) = frame::read_target(frame::body(whole)) else {
+            return self.reject_malformed(b'D', cx);
         };
-        if !protocol.name_is_sure(name) {
-            let decision = unsure_name(gate);
+        if !protocol.is_name_unambiguous(name) {
+            let decision = refuse_ambiguous_name(gate);
             return self.refuse_series(&decision, ProtocolKind::Parse, cx);
         }
         if what == b'S'
-            && (protocol.replies.shares_unsettled(name, lease)
+            && (protocol.replies.is_pooled_name_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
         {
             return MessageOutcome::Wait;
         }
-        if what == b'S' && !self.session.lease.backend_is_own() {
-            match self.session.decider().restore(name, cx) {
+        if what == b'S' && !self.session.lease.is_dedicated() {
+            match self.session.decider().ensure_prepared(name, cx) {
                 None => return MessageOutcome::Wait,
                 Some(Err(refused)) => return self.refuse_series(&refused, ProtocolKind::Parse, cx),
                 Some(Ok(())) => {}
             }
         }
         let Session { protocol, .. } = self.session;
-        cx.out.control().extend_from_slice(whole);
-        protocol.replies.in_series();
+        cx.out.control_buffer().extend_from_slice(whole);
+        protocol.replies.mark_series_open();
         let prepared = if what == b'S' { protocol.prepared.statements.get(name) } else { None };
         let described = prepared.map(|prepared| {
             Box::new(DescribeTarget { name: name.into(), types: Arc::clone(&prepared.types) })
@@ -49,27 +45,23 @@ impl<G: Gate> RequestHandler<'_, G> {
         MessageOutcome::Taken
     }
 
-    pub(crate) fn client_close(
-        &mut self,
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
+    pub(crate) fn on_close(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
         let Session { gate, protocol, lease, .. } = self.session;
-        let Some((what, name)) = frame::target(frame::body(whole)) else {
-            return self.malformed(b'C', cx);
+        let Some((what, name)) = frame::read_target(frame::body(whole)) else {
+            return self.reject_malformed(b'C', cx);
         };
-        if !protocol.name_is_sure(name) {
-            let decision = unsure_name(gate);
+        if !protocol.is_name_unambiguous(name) {
+            let decision = refuse_ambiguous_name(gate);
             return self.refuse_series(&decision, ProtocolKind::Parse, cx);
         }
         if what == b'S'
-            && (protocol.replies.shares_unsettled(name, lease)
+            && (protocol.replies.is_pooled_name_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
         {
             return MessageOutcome::Wait;
         }
-        cx.out.control().extend_from_slice(whole);
-        protocol.replies.in_series();
+        cx.out.control_buffer().extend_from_slice(whole);
+        protocol.replies.mark_series_open();
         let undo = if what == b'S' {
             lease.note_prepared(name, None);
             protocol.prepared.set_statement(name, None)

@@ -12,17 +12,17 @@ use writ_model::{StatementFacts, Verdict, sqlstate};
 use super::bound_settings;
 use super::client::MessageOutcome;
 use super::pending::{PendingReply, UndoRecord};
-use super::prepared_names::{Portal, PreparedStatement, portal_name};
+use super::prepared_names::{Portal, PreparedStatement, truncate_portal_name};
 use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
 use crate::session::admission::AdmissionOutcome;
 use crate::session::bind_admission::AdmittedBind;
-use crate::session::freshness::deferred_execution::{looks_up_late, runs_past_changes};
+use crate::session::freshness::deferred_execution::{refuse_cursor_race, resolves_names_late};
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{reads_what_others_define, unboundable};
+use crate::session::limits::metering::{is_exposed_to_ddl_race, why_unenforceable};
 use crate::session::login_change::routing::{self, RouteStage};
-use crate::session::masking::rollback_oracle::guesses_ahead;
+use crate::session::masking::rollback_oracle::must_wait_for_guesses;
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
@@ -43,11 +43,11 @@ pub(crate) const REFUSED_NAME: &[u8] = b"writ_refused";
 pub(crate) struct RevalidatedStatement {
     prepared: PreparedStatement,
     /// True if the server has different SQL under this name, or none.
-    lacks: bool,
+    needs_prepare: bool,
     /// True if the statement was decided again.
-    changed: bool,
+    was_decided_again: bool,
     /// The decision on the bind values, if the statement's own is provisional.
-    bound: Option<Arc<PostgresDecision>>,
+    bind_decision: Option<Arc<PostgresDecision>>,
 }
 
 impl RevalidatedStatement {
@@ -56,18 +56,22 @@ impl RevalidatedStatement {
     fn omit_masks(&mut self, gate: &mut impl Gate, tail: &[u8], cx: &StepContext<'_>) {
         let prepared = &mut self.prepared;
         let bind = BindParameters { tail, types: prepared.known_types() };
-        let values = omitted_masks::find(&prepared.decision.written_back, bind);
-        let decision =
-            omitted_masks::with_values(gate, Arc::clone(&prepared.decision), &values, cx.now);
+        let values = omitted_masks::find_mask_parameters(&prepared.decision.mask_write_backs, bind);
+        let decision = omitted_masks::rewrite_for_values(
+            gate,
+            Arc::clone(&prepared.decision),
+            &values,
+            cx.now,
+        );
         if !Arc::ptr_eq(&decision, &prepared.decision) {
             // No gate has this stamp, so the next Bind starts from the client's SQL again.
-            (prepared.decision, prepared.stamp) = (decision, DecisionVersion(u64::MAX));
-            (self.lacks, self.changed) = (true, true);
+            (prepared.decision, prepared.version) = (decision, DecisionVersion(u64::MAX));
+            (self.needs_prepare, self.was_decided_again) = (true, true);
         }
     }
 
     fn decision(&self) -> &Arc<PostgresDecision> {
-        self.bound.as_ref().unwrap_or(&self.prepared.decision)
+        self.bind_decision.as_ref().unwrap_or(&self.prepared.decision)
     }
 }
 
@@ -80,8 +84,8 @@ pub(crate) struct ExecuteMessage<'m> {
 
 impl<'m> ExecuteMessage<'m> {
     /// Parses an Execute message's body. Returns `None` if it is malformed.
-    pub(crate) fn read(body: &'m [u8]) -> Option<Self> {
-        let (portal, row_limit) = frame::execute(body)?;
+    pub(crate) fn parse(body: &'m [u8]) -> Option<Self> {
+        let (portal, row_limit) = frame::read_execute(body)?;
         Some(Self { portal, row_limit: u32::try_from(row_limit).unwrap_or(0) })
     }
 }
@@ -103,23 +107,23 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     type Run = ();
     type Permit = PreparePermit;
 
-    fn new_name(&self) -> &[u8] {
+    fn defined_name(&self) -> &[u8] {
         self.name
     }
 
-    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         let unsettled = !self.name.is_empty()
-            && session.protocol.replies.shares_unsettled(self.name, &session.lease);
+            && session.protocol.replies.is_pooled_name_pending(self.name, &session.lease);
         !unsettled && !session.protocol.replies.awaits_deallocate(self.name, cx)
     }
 
-    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.knows_names(&session.gate)
-            || session.decider().ready_to_rule(Some(self.text), cx) == DecisionReadiness::Yes)
-            && session.fresh(cx)
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        (session.freshness.are_names_current(&session.gate)
+            || session.decider().prepare_to_decide(Some(self.text), cx) == DecisionReadiness::Yes)
+            && session.refresh_config(cx)
     }
 
-    fn ruled(
+    fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
@@ -129,7 +133,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         let oids = self.types.get(2..).unwrap_or_default().chunks_exact(4);
         let oids = oids.filter_map(|oid| oid.try_into().ok());
         let mut types = oids.map(u32::from_be_bytes).filter(of_users);
-        if let Some(name) = session.gate.type_with_code(&mut types) {
+        if let Some(name) = session.gate.find_type_with_code(&mut types) {
             // E2: the SQL does not show that this code runs.
             let what = format!(
                 "a parameter has the type {name}, which runs user-defined code on its input"
@@ -137,18 +141,18 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
             return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
         }
-        let decision = session.decider().rule(self.text, cx)?;
-        Some(Ok(bound_settings::provisional(&mut session.gate, decision, cx.now)))
+        let decision = session.decider().decide(self.text, cx)?;
+        Some(Ok(bound_settings::decide_at_parse(&mut session.gate, decision, cx.now)))
     }
 
-    fn bounds(
+    fn check_limits(
         &self,
         session: &mut Session<G>,
         decision: &mut Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         routing::route(session, decision, RouteStage::Parse, cx).unwrap_or_else(|| {
-            too_many(
+            check_count_limit(
                 &mut session.gate,
                 session.protocol.prepared.statements.len(),
                 "prepared statements",
@@ -156,13 +160,13 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         })
     }
 
-    fn admitted(
+    fn admit(
         &self,
         session: &mut Session<G>,
         decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, ()> {
-        session.admit_prepared(decision, cx)
+        session.admit_for_prepare(decision, cx)
     }
 
     fn send(
@@ -174,18 +178,18 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, protocol, lease, .. } = session;
-        let (types, stamp) = (self.types.into(), gate.stamp());
-        let prepared = PreparedStatement { decision, types, described: None, stamp };
-        if lease.parse_shared(self.name, &prepared, protocol, cx) {
+        let (types, stamp) = (self.types.into(), gate.version());
+        let prepared = PreparedStatement { decision, types, described_types: None, version: stamp };
+        if lease.handle_pooled_parse(self.name, &prepared, protocol, cx) {
             return;
         }
         if prepared.decision.changed_sql().is_none() && self.text.is_ascii() {
-            cx.out.prepare(permit).extend_from_slice(whole);
+            cx.out.prepare_buffer(permit).extend_from_slice(whole);
         } else {
-            let text = protocol.bytes_of(&prepared.decision);
-            write::parse(self.name, text, self.types, cx.out.prepare(permit));
+            let text = protocol.encoded_sql(&prepared.decision);
+            write::parse(self.name, text, self.types, cx.out.prepare_buffer(permit));
         }
-        protocol.replies.in_series();
+        protocol.replies.mark_series_open();
         let undo = protocol.prepared.set_statement(self.name, Some(prepared));
         protocol.replies.pending.push_back(PendingReply::Parse(undo, None));
     }
@@ -197,22 +201,22 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     type Run = Option<Box<AdmittedBind>>;
     type Permit = PreparePermit;
 
-    fn new_name(&self) -> &[u8] {
+    fn defined_name(&self) -> &[u8] {
         self.portal
     }
 
-    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.protocol.replies.statement_unsettled(self.statement)
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        !session.protocol.replies.is_statement_pending(self.statement)
             && !session.protocol.replies.awaits_deallocate(self.statement, cx)
     }
 
-    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.knows_names(&session.gate)
-            || session.decider().ready_to_bind(self.statement, cx) == DecisionReadiness::Yes)
-            && session.fresh(cx)
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        (session.freshness.are_names_current(&session.gate)
+            || session.decider().prepare_to_bind(self.statement, cx) == DecisionReadiness::Yes)
+            && session.refresh_config(cx)
     }
 
-    fn ruled(
+    fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
@@ -221,47 +225,53 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let known = names.statements.get(self.statement);
         match known.filter(|_| !names.by_sql.contains_key(self.statement)).cloned() {
             Some(prepared) => {
-                Some(session.decider().renewed(self.statement, prepared, cx)?.map(|mut renewed| {
-                    renewed.bound = bound_settings::bound(
-                        &mut session.gate,
-                        &renewed.prepared.decision,
-                        self.tail,
-                        cx.now,
-                    );
-                    if !renewed.prepared.decision.written_back.is_empty() {
-                        renewed.omit_masks(&mut session.gate, self.tail, cx);
-                    }
-                    renewed
-                }))
+                Some(session.decider().revalidate_prepared(self.statement, prepared, cx)?.map(
+                    |mut renewed| {
+                        renewed.bind_decision = bound_settings::decide_at_bind(
+                            &mut session.gate,
+                            &renewed.prepared.decision,
+                            self.tail,
+                            cx.now,
+                        );
+                        if !renewed.prepared.decision.mask_write_backs.is_empty() {
+                            renewed.omit_masks(&mut session.gate, self.tail, cx);
+                        }
+                        renewed
+                    },
+                ))
             }
             None => Some(Err(session
                 .protocol
                 .prepared
-                .unknown_statement(self.statement, &mut session.gate))),
+                .refuse_unknown_name(self.statement, &mut session.gate))),
         }
     }
 
-    fn bounds(
+    fn check_limits(
         &self,
         session: &mut Session<G>,
         ruled: &mut RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        screened_write_back::refusal(&mut session.gate, ruled.decision(), self.tail)
+        screened_write_back::refuse_write_back(&mut session.gate, ruled.decision(), self.tail)
             .or_else(|| routing::route(session, ruled.decision(), RouteStage::Start, cx))
             .unwrap_or_else(|| {
-                too_many(&mut session.gate, session.protocol.prepared.portals.len(), "portals")
+                check_count_limit(
+                    &mut session.gate,
+                    session.protocol.prepared.portals.len(),
+                    "portals",
+                )
             })
     }
 
-    fn admitted(
+    fn admit(
         &self,
         session: &mut Session<G>,
         ruled: &RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
-        session.admit_bound(ruled.decision(), bind, cx)
+        session.admit_bind(ruled.decision(), bind, cx)
     }
 
     fn send(
@@ -275,25 +285,25 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let Session { gate, enforcer, protocol, lease, .. } = session;
         let is_binary = frame::has_binary(self.tail);
         let types = is_binary.then(|| Arc::clone(renewed.prepared.known_types()));
-        let decision = protocol.renew(self.statement, renewed, lease, cx);
+        let decision = protocol.store_revalidated(self.statement, renewed, lease, cx);
         // The server plans the statement now, which may run functions.
-        lease.note_pin(&decision.facts);
-        cx.out.prepare(permit).extend_from_slice(whole);
-        protocol.replies.in_series();
+        lease.pin_if_stateful(&decision.facts);
+        cx.out.prepare_buffer(permit).extend_from_slice(whole);
+        protocol.replies.mark_series_open();
         if self.portal.is_empty() {
             // The unnamed portal is replaced even if the Bind fails.
             enforcer.usage.forget_cursor(self.portal);
         } else {
-            protocol.prepared.bound.insert(portal_name(self.portal).into());
+            protocol.prepared.bound_portals.insert(truncate_portal_name(self.portal).into());
         }
-        let (stamp, bind) = (gate.stamp(), self.tail.into());
+        let (stamp, bind) = (gate.version(), self.tail.into());
         let names = Arc::clone(gate.names());
         let grant = run.as_ref().and_then(|it| it.0.grant());
         if let Some(mut admitted) = run {
             admitted.1.decision = Arc::clone(&decision);
-            protocol.planned.push_back((self.portal.into(), *admitted));
+            protocol.recorded_binds.push_back((self.portal.into(), *admitted));
         }
-        let portal = Portal { decision, stamp, names, bind, types, grant };
+        let portal = Portal { decision, version: stamp, names, bind, types, grant };
         enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
         let undo = protocol.prepared.set_portal(self.portal, Some(portal));
         protocol.replies.pending.push_back(PendingReply::Bind(undo));
@@ -306,24 +316,24 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     type Run = RunningStatement;
     type Permit = Permit;
 
-    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.protocol.portal_unsettled(self.portal, cx)
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        !session.protocol.is_portal_pending(self.portal, cx)
     }
 
-    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         // The statement's own names were resolved at Bind, but the functions that it calls resolve
         // theirs when they run.
-        let knows = session.freshness.knows_names(&session.gate)
-            || !looks_up_late(
+        let knows = session.freshness.are_names_current(&session.gate)
+            || !resolves_names_late(
                 &session.protocol.prepared,
                 self.portal,
                 &mut session.masking.screening,
             )
-            || session.decider().ready_to_rule(None, cx) == DecisionReadiness::Yes;
-        knows && session.fresh(cx)
+            || session.decider().prepare_to_decide(None, cx) == DecisionReadiness::Yes;
+        knows && session.refresh_config(cx)
     }
 
-    fn ruled(
+    fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
@@ -335,19 +345,19 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         };
         let (bind, types, grant) = (Arc::clone(&portal.bind), portal.types.clone(), portal.grant);
         let stands =
-            portal.stamp == session.gate.stamp() && portal.decision.facts.executes.is_empty();
+            portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
         let decision = match stands {
             true => Some(Arc::clone(&portal.decision)),
             false => {
                 let portal = portal.clone();
-                session.decider().portal_decision(&portal, cx)?
+                session.decider().revalidate_portal(&portal, cx)?
             }
         };
         let Some(decision) = decision else {
             let what = "names, definitions or rules changed between Bind and Execute";
             return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
         };
-        if let Some(refused) = runs_past_changes(
+        if let Some(refused) = refuse_cursor_race(
             &mut session.gate,
             &decision.facts,
             &session.protocol.replies,
@@ -355,14 +365,14 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ) {
             return Some(Err(refused));
         }
-        match session.protocol.prepared.fetches_bound(&decision.facts, &mut session.gate) {
+        match session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate) {
             Some(_) if session.protocol.replies.awaits_end_of_portals(0, cx) => None,
             Some(refused) => Some(Err(refused)),
             None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
         }
     }
 
-    fn bounds(
+    fn check_limits(
         &self,
         session: &mut Session<G>,
         ruled: &mut ExecuteDecision,
@@ -376,9 +386,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return LimitCheck::Kept;
         }
         // A suspended portal resumes even if its names have been redefined in the meantime.
-        let suspends = self.row_limit > 0 && reads_what_others_define(&session.gate, facts);
+        let suspends = self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
         ruled.metered = suspends
-            || session.protocol.replies.is_metered(
+            || session.protocol.replies.needs_meter(
                 facts,
                 &policy.limits,
                 Some(self.portal),
@@ -388,11 +398,11 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             )
             || session.enforcer.has_approved_limit(&ruled.decision);
         if ruled.metered
-            && let Some((what, next)) = unboundable(facts, &policy.limits)
+            && let Some((what, next)) = why_unenforceable(facts, &policy.limits)
         {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
-        match session.protocol.replies.runs_behind(
+        match session.protocol.replies.must_delay_execute(
             &ruled.decision,
             ruled.metered,
             &session.gate,
@@ -404,15 +414,15 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
     }
 
-    fn admitted(
+    fn admit(
         &self,
         session: &mut Session<G>,
         ruled: &ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
         let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
-        if session.protocol.has_planned()
-            && let Some(planned) = session.protocol.take_planned(self.portal, decision, cx)
+        if session.protocol.has_recorded_binds()
+            && let Some(planned) = session.protocol.take_recorded_bind(self.portal, decision, cx)
         {
             return planned;
         }
@@ -440,7 +450,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_limit(&decision) {
             session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
-            approved_rows::count_before(
+            approved_rows::count_rows_before(
                 &mut session.protocol,
                 &mut session.freshness,
                 &mut session.enforcer.usage,
@@ -450,10 +460,10 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         if let Some(portal) = session.protocol.prepared.portals.get_mut(self.portal) {
             portal.grant = permit.grant();
         }
-        if !decision.written_back.is_empty() || decision.rewritten.is_some() {
+        if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
             let portal = session.protocol.prepared.portals.get(self.portal);
             let bind = portal.map(|portal| Arc::clone(&portal.bind));
-            session.masking.tell_written_back(
+            session.masking.warn_mask_write_back(
                 &decision,
                 &bind.unwrap_or_default(),
                 &session.protocol,
@@ -461,18 +471,18 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 cx,
             );
         }
-        session.masking.screening.describe_screened(
+        session.masking.screening.describe_if_screened(
             self.portal,
             &decision,
             &mut session.protocol.replies,
             cx,
         );
-        session.lease.vacate_for(&decision.facts, &mut session.protocol, cx);
-        cx.out.statement(permit).extend_from_slice(whole);
-        session.protocol.replies.in_series();
-        session.note_effects(&decision, cx);
+        session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
+        cx.out.statement_buffer(permit).extend_from_slice(whole);
+        session.protocol.replies.mark_series_open();
+        session.track_session_effects(&decision, cx);
         if !decision.facts.settings.is_empty() {
-            bound_settings::note_values(
+            bound_settings::note_setting_values(
                 &session.protocol.prepared,
                 self.portal,
                 &decision,
@@ -486,7 +496,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
 impl<G: Gate> Session<G> {
     /// Admits or refuses a message that executes nothing yet. A held statement may be prepared,
     /// because nothing runs before its Execute.
-    pub(crate) fn admit_prepared(
+    pub(crate) fn admit_for_prepare(
         &mut self,
         decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
@@ -504,31 +514,41 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Revalidates a prepared statement under the latest configuration. Returns `Err` if it is now
     /// denied, and `None` if the decision is pending.
-    fn renewed(
+    fn revalidate_prepared(
         &mut self,
         name: &[u8],
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
-        let stamp = self.session.gate.stamp();
+        let stamp = self.session.gate.version();
         // E1: the target of an EXECUTE can change without a change of configuration.
-        if prepared.stamp == stamp && prepared.decision.facts.executes.is_empty() {
-            let lacks = !self.session.lease.backend_has(name, &prepared);
-            return Some(Ok(RevalidatedStatement { prepared, lacks, changed: false, bound: None }));
+        if prepared.version == stamp && prepared.decision.facts.executes.is_empty() {
+            let lacks = !self.session.lease.backend_has_statement(name, &prepared);
+            return Some(Ok(RevalidatedStatement {
+                prepared,
+                needs_prepare: lacks,
+                was_decided_again: false,
+                bind_decision: None,
+            }));
         }
-        let fresh = self.rule_again(&prepared.decision.text, cx)?;
-        let fresh = bound_settings::provisional(&mut self.session.gate, fresh, cx.now);
+        let fresh = self.decide_again(&prepared.decision.text, cx)?;
+        let fresh = bound_settings::decide_at_parse(&mut self.session.gate, fresh, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
-        let differs = fresh.sent() != prepared.decision.sent();
-        let prepared = PreparedStatement { decision: fresh, stamp, ..prepared };
-        let lacks = differs || !self.session.lease.backend_has(name, &prepared);
-        Some(Ok(RevalidatedStatement { prepared, lacks, changed: true, bound: None }))
+        let differs = fresh.sql_to_send() != prepared.decision.sql_to_send();
+        let prepared = PreparedStatement { decision: fresh, version: stamp, ..prepared };
+        let lacks = differs || !self.session.lease.backend_has_statement(name, &prepared);
+        Some(Ok(RevalidatedStatement {
+            prepared,
+            needs_prepare: lacks,
+            was_decided_again: true,
+            bind_decision: None,
+        }))
     }
 
     /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
-    fn ready_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
+    fn prepare_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
         let decision = self
             .session
             .protocol
@@ -536,29 +556,36 @@ impl<G: Gate> StatementDecider<'_, G> {
             .statements
             .get(name)
             .map(|prepared| Arc::clone(&prepared.decision));
-        self.ready_to_rule(decision.as_ref().map(|decision| &*decision.text), cx)
+        self.prepare_to_decide(decision.as_ref().map(|decision| &*decision.text), cx)
     }
 
     /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
     /// the statement is now denied, and `None` if the decision is pending.
-    pub(super) fn restore(
+    pub(super) fn ensure_prepared(
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), Arc<PostgresDecision>>> {
         let Session { gate, protocol, lease, .. } = self.session;
         let Some(prepared) = protocol.prepared.statements.get(name).cloned() else {
-            return Some(Err(protocol.prepared.unknown_statement(name, gate)));
+            return Some(Err(protocol.prepared.refuse_unknown_name(name, gate)));
         };
-        if lease.backend_has(name, &prepared) {
+        if lease.backend_has_statement(name, &prepared) {
             return Some(Ok(()));
         }
         // E1: decide the statement again before sending it, however long ago it was prepared.
-        if self.ready_to_bind(name, cx) == DecisionReadiness::Wait || !self.session.fresh(cx) {
+        if self.prepare_to_bind(name, cx) == DecisionReadiness::Wait
+            || !self.session.refresh_config(cx)
+        {
             return None;
         }
-        Some(self.renewed(name, prepared, cx)?.map(|renewed| {
-            drop(self.session.protocol.renew(name, renewed, &mut self.session.lease, cx))
+        Some(self.revalidate_prepared(name, prepared, cx)?.map(|renewed| {
+            drop(self.session.protocol.store_revalidated(
+                name,
+                renewed,
+                &mut self.session.lease,
+                cx,
+            ))
         }))
     }
 }
@@ -580,13 +607,15 @@ impl<G: Gate> RequestHandler<'_, G> {
 impl PreparedNames {
     /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
     /// Execute (E1).
-    pub(crate) fn fetches_bound(
+    pub(crate) fn refuse_portal_fetch(
         &self,
         facts: &StatementFacts,
         gate: &mut impl Gate,
     ) -> Option<Arc<PostgresDecision>> {
         let bound = |cursor: &CursorUse| match cursor {
-            CursorUse::Fetch(name) => self.bound.contains(portal_name(name.as_bytes())),
+            CursorUse::Fetch(name) => {
+                self.bound_portals.contains(truncate_portal_name(name.as_bytes()))
+            }
             _ => false,
         };
         if !facts.cursors.iter().any(bound) {
@@ -599,7 +628,7 @@ impl PreparedNames {
         ))
     }
 
-    fn unknown_statement(&self, name: &[u8], gate: &mut impl Gate) -> Arc<PostgresDecision> {
+    fn refuse_unknown_name(&self, name: &[u8], gate: &mut impl Gate) -> Arc<PostgresDecision> {
         if self.by_sql.contains_key(name) {
             return gate.refuse(
                 sqlstate::UNKNOWN_STATEMENT,
@@ -621,7 +650,7 @@ impl PreparedNames {
 impl ReplyTracker {
     /// Returns true if an Execute must wait for the pending replies, either because it is metered
     /// and its rows must not mix with others, or because its admission depends on those replies.
-    fn runs_behind(
+    fn must_delay_execute(
         &mut self,
         decision: &PostgresDecision,
         metered: bool,
@@ -629,10 +658,10 @@ impl ReplyTracker {
         lease: &ConnectionLease,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        let counts = metered && self.copy_may_come();
+        let counts = metered && self.has_statement_in_flight();
         let waits = counts
-            || guesses_ahead(gate, decision, self, cx)
-            || lease.names_unsettled(&decision.facts, self, cx);
+            || must_wait_for_guesses(gate, decision, self, cx)
+            || lease.are_names_pending(&decision.facts, self, cx);
         if waits {
             self.flush(cx);
         }
@@ -642,8 +671,8 @@ impl ReplyTracker {
     /// Sends a Parse that fails in place of the refused message, so that the server raises the
     /// error and skips to Sync (E4).
     pub(crate) fn send_refused_series(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
-        write::parse(REFUSED_NAME, write::REFUSED_TEXT, &[], cx.out.control());
-        self.in_series();
+        write::parse(REFUSED_NAME, write::REFUSED_TEXT, &[], cx.out.control_buffer());
+        self.mark_series_open();
         self.pending.push_back(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
     }
 }
@@ -651,14 +680,19 @@ impl ReplyTracker {
 impl ProtocolState {
     /// Stores a revalidated statement, and prepares it again if the server has different SQL or
     /// none.
-    fn renew(
+    fn store_revalidated(
         &mut self,
         name: &[u8],
         renewed: RevalidatedStatement,
         lease: &mut ConnectionLease,
         cx: &mut StepContext<'_>,
     ) -> Arc<PostgresDecision> {
-        let RevalidatedStatement { prepared, lacks, changed, bound } = renewed;
+        let RevalidatedStatement {
+            prepared,
+            needs_prepare: lacks,
+            was_decided_again: changed,
+            bind_decision: bound,
+        } = renewed;
         let undo = match changed {
             true => self.prepared.set_statement(name, Some(prepared.clone())),
             false => UndoRecord::Nothing,
@@ -671,7 +705,7 @@ impl ProtocolState {
 }
 
 /// Refuses another prepared statement or portal if `count` has reached the limit.
-fn too_many(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
+fn check_count_limit(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
     if count < PREPARED_MAX {
         return LimitCheck::Kept;
     }

@@ -26,23 +26,24 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     type Run = RunningStatement;
     type Permit = Permit;
 
-    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.protocol.replies.drained(cx)
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        session.protocol.replies.poll_drained(cx)
     }
 
-    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.decider().ready_to_rule(None, cx) == DecisionReadiness::Yes && session.fresh(cx)
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        session.decider().prepare_to_decide(None, cx) == DecisionReadiness::Yes
+            && session.refresh_config(cx)
     }
 
-    fn ruled(
+    fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<Arc<PostgresDecision>, Arc<PostgresDecision>>> {
-        session.decider().rule_called(self, cx).map(Ok)
+        session.decider().decide_function_call(self, cx).map(Ok)
     }
 
-    fn bounds(
+    fn check_limits(
         &self,
         session: &mut Session<G>,
         decision: &mut Arc<PostgresDecision>,
@@ -52,7 +53,7 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         routing::route(session, decision, RouteStage::Start, cx).unwrap_or(LimitCheck::Kept)
     }
 
-    fn admitted(
+    fn admit(
         &self,
         session: &mut Session<G>,
         decision: &Arc<PostgresDecision>,
@@ -74,41 +75,41 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        cx.out.statement(permit).extend_from_slice(whole);
-        session.note_effects(&decision, cx);
+        cx.out.statement_buffer(permit).extend_from_slice(whole);
+        session.track_session_effects(&decision, cx);
         session.protocol.replies.push_query(run);
     }
 }
 
 impl<G: Gate> StatementDecider<'_, G> {
     /// Decides a call as the equivalent SELECT. Returns `None` if the decision is pending.
-    fn rule_called(
+    fn decide_function_call(
         &mut self,
         call: &frame::FunctionCall,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let Some(text) = self.session.gate.function_call_text(call.oid, call.arguments) else {
             let what = "the OID in the fast-path function call is unknown";
-            return Some(only_by_select(&mut self.session.gate, what));
+            return Some(refuse_with_select_hint(&mut self.session.gate, what));
         };
-        let decision = self.rule_read(text.as_bytes(), cx)?;
+        let decision = self.decide_decoded(text.as_bytes(), cx)?;
         let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         // Deciding loads the latest catalog, in which the function may have been renamed.
         if gate.function_call_text(call.oid, call.arguments) != Some(text) {
-            return Some(only_by_select(gate, "the function was renamed concurrently"));
+            return Some(refuse_with_select_hint(gate, "the function was renamed concurrently"));
         }
-        Some(protocol.replies.as_call(decision, gate, freshness, &enforcer.usage))
+        Some(protocol.replies.refuse_restricted_call(decision, gate, freshness, &enforcer.usage))
     }
 }
 
 impl ReplyTracker {
     pub(crate) fn send_refused_call(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
-        write::refused_call(cx.out.control());
+        write::refused_call(cx.out.control_buffer());
         self.push_query(run);
     }
 
     /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
-    fn as_call(
+    fn refuse_restricted_call(
         &self,
         decision: Arc<PostgresDecision>,
         gate: &mut impl Gate,
@@ -119,17 +120,17 @@ impl ReplyTracker {
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return decision;
         }
-        let what = if decision.rewritten.is_some() || decision.screen.is_some() {
+        let what = if decision.rewritten.is_some() || decision.screening.is_some() {
             "the result of a fast-path function call cannot be masked"
-        } else if self.is_metered(&decision.facts, &policy.limits, None, gate, freshness, usage) {
+        } else if self.needs_meter(&decision.facts, &policy.limits, None, gate, freshness, usage) {
             "the result of a fast-path function call cannot be counted against limits"
         } else {
             return decision;
         };
-        only_by_select(gate, what)
+        refuse_with_select_hint(gate, what)
     }
 }
 
-fn only_by_select(gate: &mut impl Gate, what: &str) -> Arc<PostgresDecision> {
+fn refuse_with_select_hint(gate: &mut impl Gate, what: &str) -> Arc<PostgresDecision> {
     gate.refuse(sqlstate::REFUSED, what, "call the function with SELECT")
 }

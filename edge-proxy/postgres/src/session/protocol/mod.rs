@@ -26,7 +26,7 @@ pub(crate) struct ProtocolState {
     pub(crate) replies: ReplyTracker,
     pub(crate) prepared: PreparedNames,
     pub(crate) frames: PartialFrames,
-    pub(crate) planned: RecordedBinds,
+    pub(crate) recorded_binds: RecordedBinds,
     /// The client encoding, as last reported by the server.
     pub(crate) charset: Charset,
 }
@@ -37,7 +37,7 @@ impl Default for ProtocolState {
             replies: ReplyTracker::default(),
             prepared: PreparedNames::default(),
             frames: PartialFrames::default(),
-            planned: RecordedBinds::default(),
+            recorded_binds: RecordedBinds::default(),
             charset: Charset::UTF8,
         }
     }

@@ -6,54 +6,55 @@ use crate::session::{CONTROL_BYTES_MAX, StepContext};
 #[derive(Debug)]
 pub(crate) struct PartialFrames {
     /// Bytes of the client's current frame to forward.
-    pub(crate) client_pass: usize,
+    pub(crate) client_forward: usize,
     /// Bytes of the client's current frame to discard.
-    pub(crate) client_drop: usize,
+    pub(crate) client_discard: usize,
     /// Bytes of the server's current frame to forward.
-    pub(crate) upstream_pass: usize,
+    pub(crate) upstream_forward: usize,
     /// Bytes of the server's current frame to discard.
-    pub(crate) upstream_drop: usize,
+    pub(crate) upstream_discard: usize,
     /// The current limit on the size of a buffered message.
-    pub(crate) message_room: usize,
+    pub(crate) message_limit: usize,
 }
 
 impl Default for PartialFrames {
     fn default() -> Self {
         Self {
-            client_pass: 0,
-            client_drop: 0,
-            upstream_pass: 0,
-            upstream_drop: 0,
-            message_room: usize::MAX,
+            client_forward: 0,
+            client_discard: 0,
+            upstream_forward: 0,
+            upstream_discard: 0,
+            message_limit: usize::MAX,
         }
     }
 }
 
 impl PartialFrames {
     /// Returns true if both directions are at a frame boundary.
-    pub(crate) fn are_whole(&self) -> bool {
-        self.client_pass | self.client_drop | self.upstream_pass | self.upstream_drop == 0
+    pub(crate) fn is_at_boundary(&self) -> bool {
+        self.client_forward | self.client_discard | self.upstream_forward | self.upstream_discard
+            == 0
     }
 
     /// Sets the limit on the size of a buffered message, to no less than [`CONTROL_BYTES_MAX`].
-    pub(crate) fn set_message_room(&mut self, bytes: usize) {
-        self.message_room = bytes.max(CONTROL_BYTES_MAX);
+    pub(crate) fn set_message_limit(&mut self, bytes: usize) {
+        self.message_limit = bytes.max(CONTROL_BYTES_MAX);
     }
 
     /// Forwards or discards more of the client's current frame. Returns the number of bytes of
     /// `rest` consumed.
-    pub(crate) fn continue_client(&mut self, rest: &[u8], cx: &mut StepContext<'_>) -> usize {
-        if self.client_drop > 0 {
-            return take(&mut self.client_drop, rest.len());
+    pub(crate) fn continue_client_frame(&mut self, rest: &[u8], cx: &mut StepContext<'_>) -> usize {
+        if self.client_discard > 0 {
+            return take_up_to(&mut self.client_discard, rest.len());
         }
-        let count = take(&mut self.client_pass, rest.len());
-        cx.out.control().extend_from_slice(rest.get(..count).unwrap_or_default());
+        let count = take_up_to(&mut self.client_forward, rest.len());
+        cx.out.control_buffer().extend_from_slice(rest.get(..count).unwrap_or_default());
         count
     }
 }
 
 /// Subtracts up to `there_is` from `count` and returns the amount subtracted.
-pub(crate) fn take(count: &mut usize, there_is: usize) -> usize {
+pub(crate) fn take_up_to(count: &mut usize, there_is: usize) -> usize {
     let taken = there_is.min(*count);
     *count -= taken;
     taken

@@ -83,7 +83,7 @@ pub(crate) struct DescribeTarget {
 
 impl PendingReply {
     /// Returns the statement whose outcome must be recorded, if any.
-    pub(crate) fn into_run(self) -> Option<RunningStatement> {
+    pub(crate) fn into_running(self) -> Option<RunningStatement> {
         match self {
             Self::Query(run) | Self::Execute(run) | Self::Wrap(run) | Self::Parse(_, Some(run)) => {
                 Some(run)
@@ -93,7 +93,7 @@ impl PendingReply {
     }
 
     /// Returns the statement that this message runs, if any.
-    pub(crate) fn run(&self) -> Option<&RunningStatement> {
+    pub(crate) fn running_statement(&self) -> Option<&RunningStatement> {
         match self {
             Self::Query(run) | Self::Execute(run) | Self::Wrap(run) => Some(run),
             _ => None,
@@ -101,8 +101,8 @@ impl PendingReply {
     }
 
     /// Returns the number of the statement that this message runs.
-    pub(crate) fn run_number(&self) -> Option<u64> {
-        self.run().map(|run| run.number)
+    pub(crate) fn statement_number(&self) -> Option<u64> {
+        self.running_statement().map(|run| run.number)
     }
 
     /// Returns the error that replaces the server's error, if this message is a refusal.
@@ -117,7 +117,7 @@ impl PendingReply {
 
     /// Records that the server rejected this message. Even a failed Parse drops the previous
     /// unnamed statement, so it is not restored.
-    pub(crate) fn note_refused(&mut self) {
+    pub(crate) fn note_server_rejection(&mut self) {
         if let Self::Parse(UndoRecord::Statement(name, before), _) = self
             && name.is_empty()
         {
@@ -130,11 +130,11 @@ impl PendingReply {
         let ends = |run: &RunningStatement| {
             run.decision.facts.session.contains(&SessionEffect::TransactionEnd)
         };
-        matches!(self, Self::Sync | Self::Query(_)) || self.run().is_some_and(ends)
+        matches!(self, Self::Sync | Self::Query(_)) || self.running_statement().is_some_and(ends)
     }
 
     /// Returns the undo record for the message's assumed effect.
-    pub(crate) fn assumed(&self) -> Option<&UndoRecord> {
+    pub(crate) fn undo_record(&self) -> Option<&UndoRecord> {
         match self {
             Self::Parse(undo, _)
             | Self::Known(undo)
@@ -145,7 +145,7 @@ impl PendingReply {
         }
     }
 
-    pub(crate) fn undo(&mut self) -> Option<&mut UndoRecord> {
+    pub(crate) fn undo_record_mut(&mut self) -> Option<&mut UndoRecord> {
         match self {
             Self::Parse(undo, _)
             | Self::Known(undo)
@@ -157,7 +157,7 @@ impl PendingReply {
     }
 
     /// Returns true if the replies to this message are hidden from the client.
-    pub(crate) fn is_ours(&self) -> bool {
+    pub(crate) fn is_internal(&self) -> bool {
         matches!(
             self,
             Self::Own { .. }
@@ -184,15 +184,15 @@ fn ends_transaction(run: &RunningStatement) -> bool {
 impl ReplyTracker {
     /// Returns true if the connection is pooled and the statement under `name` depends on pending
     /// replies, which determine what to send.
-    pub(crate) fn shares_unsettled(&self, name: &[u8], lease: &ConnectionLease) -> bool {
-        !lease.backend_is_own() && self.statement_unsettled(name)
+    pub(crate) fn is_pooled_name_pending(&self, name: &[u8], lease: &ConnectionLease) -> bool {
+        !lease.is_dedicated() && self.is_statement_pending(name)
     }
 }
 
 impl ProtocolState {
     /// Returns true if the portal under `name` depends on pending replies, including one that may
     /// end the transaction.
-    pub(crate) fn portal_unsettled(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn is_portal_pending(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
         let sets = |pending: &PendingReply| match pending {
             PendingReply::Bind(undo) | PendingReply::Close(undo) => undo.portal() == Some(name),
             _ => false,
@@ -220,27 +220,27 @@ impl ProtocolState {
             .iter()
             .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
             .unwrap_or(self.replies.pending.len());
-        self.replies.skipping = end == self.replies.pending.len();
+        self.replies.skipping_to_sync = end == self.replies.pending.len();
         // A reading of row counts is skipped with its statement.
         freshness.probe.take_if(|probe| probe.counts_rows());
         let (mut runs, mut skips_query) = (Vec::new(), false);
         for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
-            if let Some(undo) = pending.undo() {
+            if let Some(undo) = pending.undo_record_mut() {
                 let undo = std::mem::replace(undo, UndoRecord::Nothing);
                 if let Some(name) = undo.statement() {
-                    lease.doubt_statement(name);
+                    lease.mark_name_unknown(name);
                 }
                 self.prepared.undo(undo, &mut self.replies.pending);
             }
             skips_query |= matches!(pending, PendingReply::Query(_));
-            runs.extend(pending.into_run());
+            runs.extend(pending.into_running());
         }
-        if skips_query && self.replies.skipping {
+        if skips_query && self.replies.skipping_to_sync {
             // One of the edge's own messages failed before a Query. The client waits for
             // ReadyForQuery and will not send Sync.
-            write::bare(b'S', cx.out.control());
+            write::empty_frame(b'S', cx.out.control_buffer());
             self.replies.pending.push_back(PendingReply::Sync);
-            self.replies.skipping = false;
+            self.replies.skipping_to_sync = false;
         }
         runs.reverse();
         runs

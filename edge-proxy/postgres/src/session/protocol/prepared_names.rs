@@ -17,14 +17,14 @@ pub(crate) struct PreparedStatement {
     /// Parameter types as the client sent them.
     pub(crate) types: Arc<[u8]>,
     /// The types of all parameters, once the server has described them.
-    pub(crate) described: Option<Arc<[u8]>>,
-    pub(crate) stamp: DecisionVersion,
+    pub(crate) described_types: Option<Arc<[u8]>>,
+    pub(crate) version: DecisionVersion,
 }
 
 impl PreparedStatement {
     /// The types of the parameters, as far as they are known.
     pub(crate) fn known_types(&self) -> &Arc<[u8]> {
-        self.described.as_ref().unwrap_or(&self.types)
+        self.described_types.as_ref().unwrap_or(&self.types)
     }
 }
 
@@ -32,7 +32,7 @@ impl PreparedStatement {
 #[derive(Debug, Clone)]
 pub(crate) struct Portal {
     pub(crate) decision: Arc<PostgresDecision>,
-    pub(crate) stamp: DecisionVersion,
+    pub(crate) version: DecisionVersion,
     /// The name resolution state at Bind.
     pub(crate) names: Arc<SessionNames>,
     /// The Bind message's formats and values.
@@ -51,13 +51,13 @@ pub(crate) struct PreparedNames {
     pub(crate) statements: NameMap<PreparedStatement>,
     pub(crate) portals: NameMap<Portal>,
     /// The names of the portals bound in this transaction, truncated as FETCH would truncate them.
-    pub(crate) bound: HashSet<Box<[u8]>, ahash::RandomState>,
+    pub(crate) bound_portals: HashSet<Box<[u8]>, ahash::RandomState>,
     /// Every statement forwarded with SQL's PREPARE, by name.
     pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<PostgresDecision>>>,
 }
 
 /// Truncates a portal name as PostgreSQL does.
-pub(crate) fn portal_name(name: &[u8]) -> &[u8] {
+pub(crate) fn truncate_portal_name(name: &[u8]) -> &[u8] {
     name.get(..PORTAL_NAME_BYTES).unwrap_or(name)
 }
 
@@ -91,7 +91,7 @@ impl PreparedNames {
     /// If one of those has redefined the name, its definition stays and it inherits this message's
     /// undo record (E1).
     pub(crate) fn undo(&mut self, undo: UndoRecord, later: &mut VecDeque<PendingReply>) {
-        let mut later = later.iter_mut().filter_map(PendingReply::undo);
+        let mut later = later.iter_mut().filter_map(PendingReply::undo_record_mut);
         match undo {
             UndoRecord::Nothing => {}
             UndoRecord::Statement(name, before) => {
@@ -126,13 +126,15 @@ impl PreparedNames {
     pub(crate) fn forget_portals(&mut self, unanswered: &mut VecDeque<PendingReply>) {
         if unanswered.is_empty() {
             self.portals.clear();
-            return self.bound.clear();
+            return self.bound_portals.clear();
         }
         let mut later = HashSet::<&[u8], ahash::RandomState>::default();
         let mut changed = HashSet::<&[u8], ahash::RandomState>::default();
         for pending in unanswered {
             let binds = matches!(pending, PendingReply::Bind(_));
-            let Some(UndoRecord::Portal(name, before)) = pending.undo() else { continue };
+            let Some(UndoRecord::Portal(name, before)) = pending.undo_record_mut() else {
+                continue;
+            };
             // The name's previous portal is gone, unless an earlier pending message created it.
             if changed.insert(name) {
                 *before = None;
@@ -143,8 +145,8 @@ impl PreparedNames {
         }
         self.portals.retain(|name| later.contains(name));
         let later: HashSet<&[u8], ahash::RandomState> =
-            later.into_iter().map(portal_name).collect();
-        self.bound.retain(|name| later.contains(&**name));
+            later.into_iter().map(truncate_portal_name).collect();
+        self.bound_portals.retain(|name| later.contains(&**name));
     }
 }
 
@@ -216,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_empty_name_is_a_name_like_any_other() {
+    fn name_map_treats_the_empty_name_like_any_other() {
         for name in [&b""[..], b"a"] {
             let mut map = NameMap::default();
             assert_eq!((map.get(name), map.len()), (None, 0));

@@ -31,7 +31,7 @@ pub(crate) struct ReplyTracker {
     pub(crate) pending: VecDeque<PendingReply>,
     pub(crate) transaction: TransactionStatus,
     /// The server ignores everything until Sync.
-    pub(crate) skipping: bool,
+    pub(crate) skipping_to_sync: bool,
     /// Extended messages were forwarded since the last Sync.
     pub(crate) series_open: bool,
     pub(crate) series: SeriesProgress,
@@ -45,7 +45,7 @@ impl Default for ReplyTracker {
         Self {
             pending: VecDeque::new(),
             transaction: TransactionStatus::Idle,
-            skipping: false,
+            skipping_to_sync: false,
             series_open: false,
             series: SeriesProgress::default(),
             flushed: true,
@@ -57,7 +57,7 @@ impl Default for ReplyTracker {
 impl ReplyTracker {
     /// Returns true if no reply is pending, and no transaction or series is open.
     #[inline]
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.transaction == TransactionStatus::Idle && !self.series_open
     }
 
@@ -65,7 +65,7 @@ impl ReplyTracker {
     /// or ends in a refusal. Such a message is neither decided nor recorded.
     #[inline]
     pub(crate) fn would_be_ignored(&self, tag: u8) -> bool {
-        if self.skipping {
+        if self.skipping_to_sync {
             return !matches!(tag, b'S' | b'X');
         }
         matches!(self.pending.back(), Some(PendingReply::Parse(_, Some(_))))
@@ -76,7 +76,7 @@ impl ReplyTracker {
     #[inline]
     pub(crate) fn flush(&mut self, cx: &mut StepContext<'_>) {
         if !self.flushed {
-            write::bare(b'H', cx.out.control());
+            write::empty_frame(b'H', cx.out.control_buffer());
             self.flushed = true;
         }
     }
@@ -84,7 +84,7 @@ impl ReplyTracker {
     /// Returns true if every forwarded message has been answered. Otherwise flushes. A simple query
     /// starts only after this.
     #[inline]
-    pub(crate) fn drained(&mut self, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn poll_drained(&mut self, cx: &mut StepContext<'_>) -> bool {
         if self.pending.is_empty() {
             return true;
         }
@@ -94,7 +94,7 @@ impl ReplyTracker {
 
     /// Records that an extended-query message was forwarded.
     #[inline]
-    pub(crate) fn in_series(&mut self) {
+    pub(crate) fn mark_series_open(&mut self) {
         self.series_open = true;
         self.flushed = false;
     }
@@ -109,7 +109,7 @@ impl ReplyTracker {
 
     /// Returns true if a statement is in flight, and so may request COPY data or return rows.
     #[inline]
-    pub(crate) fn copy_may_come(&self) -> bool {
+    pub(crate) fn has_statement_in_flight(&self) -> bool {
         let runs = |p: &PendingReply| {
             matches!(p, PendingReply::Query(_) | PendingReply::Execute(_) | PendingReply::Wrap(_))
         };
@@ -117,18 +117,18 @@ impl ReplyTracker {
     }
 
     /// Returns true if the transaction is known to have failed.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.transaction == TransactionStatus::Failed && !self.is_undecided()
+    pub(crate) fn is_transaction_failed(&self) -> bool {
+        self.transaction == TransactionStatus::Failed && !self.is_status_pending()
     }
 
     /// Returns true if a message in flight may end the transaction or make it fail.
-    fn is_undecided(&self) -> bool {
+    fn is_status_pending(&self) -> bool {
         self.pending.iter().any(|p| matches!(p, PendingReply::Sync | PendingReply::Query(_)))
     }
 
     /// Returns true if the transaction has failed or its status is not known yet.
     pub(crate) fn may_have_failed(&self) -> bool {
-        self.transaction == TransactionStatus::Failed || self.is_undecided()
+        self.transaction == TransactionStatus::Failed || self.is_status_pending()
     }
 
     /// Returns true if a pending message from an earlier series redefines the name (E1).
@@ -136,16 +136,16 @@ impl ReplyTracker {
     /// The server may reject or skip that message, so only its reply settles the name. A message in
     /// the same series does not count, because a failure also skips everything after it.
     #[inline]
-    pub(crate) fn is_unsettled(&self, names: impl Fn(&UndoRecord) -> bool) -> bool {
-        let sets = |pending: &PendingReply| pending.assumed().is_some_and(&names);
+    pub(crate) fn is_name_pending(&self, names: impl Fn(&UndoRecord) -> bool) -> bool {
+        let sets = |pending: &PendingReply| pending.undo_record().is_some_and(&names);
         let Some(at) = self.pending.iter().rposition(sets) else { return false };
         self.pending.iter().skip(at).any(|pending| matches!(pending, PendingReply::Sync))
     }
 
-    /// Calls `is_unsettled` for the name of a prepared statement.
+    /// Calls `is_name_pending` for the name of a prepared statement.
     #[inline]
-    pub(crate) fn statement_unsettled(&self, name: &[u8]) -> bool {
-        self.is_unsettled(|undo| undo.statement() == Some(name))
+    pub(crate) fn is_statement_pending(&self, name: &[u8]) -> bool {
+        self.is_name_pending(|undo| undo.statement() == Some(name))
     }
 
     /// Returns true if a pending message at index `at` or later may drop portals. Makes sure that

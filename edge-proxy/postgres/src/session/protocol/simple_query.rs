@@ -11,7 +11,9 @@ use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{ends_transactions, reads_what_others_define, unboundable};
+use crate::session::limits::metering::{
+    ends_transactions, is_exposed_to_ddl_race, why_unenforceable,
+};
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
@@ -37,34 +39,35 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     type Run = RunningStatement;
     type Permit = Permit;
 
-    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.protocol.replies.drained(cx)
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        session.protocol.replies.poll_drained(cx)
     }
 
-    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.knows_names(&session.gate)
-            || session.decider().ready_to_rule(Some(self.0), cx) == DecisionReadiness::Yes)
-            && session.fresh(cx)
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        (session.freshness.are_names_current(&session.gate)
+            || session.decider().prepare_to_decide(Some(self.0), cx) == DecisionReadiness::Yes)
+            && session.refresh_config(cx)
     }
 
-    fn ruled(
+    fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<QueryDecision, Arc<PostgresDecision>>> {
         session
             .decider()
-            .rule(self.0, cx)
+            .decide(self.0, cx)
             .map(|decision| Ok(QueryDecision { decision, metered: false }))
     }
 
-    fn bounds(
+    fn check_limits(
         &self,
         session: &mut Session<G>,
         ruled: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        let refusal = screened_write_back::refusal(&mut session.gate, &ruled.decision, &[]);
+        let refusal =
+            screened_write_back::refuse_write_back(&mut session.gate, &ruled.decision, &[]);
         if let Some(check) =
             refusal.or_else(|| routing::route(session, &ruled.decision, RouteStage::Start, cx))
         {
@@ -72,7 +75,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
         let policy = &ruled.decision.policy;
         let denied = matches!(policy.verdict, Verdict::Deny(_));
-        if !denied && races_with_itself(&session.gate, &ruled.decision) {
+        if !denied && commits_ddl_before_check(&session.gate, &ruled.decision) {
             return LimitCheck::Refused(session.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string commits DDL and also returns rows, so the masks of those rows cannot be checked",
@@ -80,7 +83,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             ));
         }
         ruled.metered = !denied
-            && (session.protocol.replies.is_metered(
+            && (session.protocol.replies.needs_meter(
                 &ruled.decision.facts,
                 &policy.limits,
                 None,
@@ -91,7 +94,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         match ruled
             .metered
             .then(|| {
-                session.protocol.replies.unwrappable(
+                session.protocol.replies.refuse_unmeterable(
                     &ruled.decision,
                     &mut session.gate,
                     &session.lease,
@@ -101,13 +104,13 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         {
             Some(refused) => LimitCheck::Refused(refused),
             None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
-                session.decider().seal_for(&ruled.decision, cx)
+                session.decider().recheck_irreversible(&ruled.decision, cx)
             }
             None => LimitCheck::Kept,
         }
     }
 
-    fn admitted(
+    fn admit(
         &self,
         session: &mut Session<G>,
         ruled: &QueryDecision,
@@ -124,7 +127,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         _: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        session.masking.tell_written_back(
+        session.masking.warn_mask_write_back(
             &decision,
             &[],
             &session.protocol,
@@ -134,8 +137,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_limit(&decision) {
             session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
-            if session.protocol.replies.needs_wrap(&decision.facts) {
-                return session.protocol.begin_wrap(
+            if session.protocol.replies.needs_implicit_tx(&decision.facts) {
+                return session.protocol.begin_implicit_tx(
                     permit,
                     run,
                     &mut session.lease,
@@ -143,17 +146,17 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                     cx,
                 );
             }
-            approved_rows::count_before(
+            approved_rows::count_rows_before(
                 &mut session.protocol,
                 &mut session.freshness,
                 &mut session.enforcer.usage,
                 cx,
             );
         }
-        session.lease.vacate_for(&decision.facts, &mut session.protocol, cx);
+        session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
         session.lease.note_unnamed_dropped(&mut session.protocol.prepared);
-        write::query(session.protocol.bytes_of(&decision), cx.out.statement(permit));
-        session.note_effects(&decision, cx);
+        write::query(session.protocol.encoded_sql(&decision), cx.out.statement_buffer(permit));
+        session.track_session_effects(&decision, cx);
         session.protocol.replies.push_query(run);
     }
 }
@@ -161,40 +164,40 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
 /// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
 /// told from another session's, so the committed change would get an error (E10).
 #[inline]
-fn races_with_itself(gate: &impl Gate, decision: &PostgresDecision) -> bool {
+fn commits_ddl_before_check(gate: &impl Gate, decision: &PostgresDecision) -> bool {
     let facts = &decision.facts;
     ends_transactions(facts)
         && facts.kinds.contains(&StatementKind::Transaction)
         && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
         && facts.has_permanent_ddl()
         && facts.may_redefine_objects()
-        && reads_what_others_define(gate, facts)
+        && is_exposed_to_ddl_race(gate, facts)
         && writ_sql::may_return_rows(&String::from_utf8_lossy(&decision.text))
         && (!is_approved_ddl_under_locks(decision) || gate.calls_user_functions(decision))
 }
 
 impl ReplyTracker {
     /// Refuses a query whose limits cannot be enforced in this form.
-    fn unwrappable(
+    fn refuse_unmeterable(
         &self,
         decision: &PostgresDecision,
         gate: &mut impl Gate,
         lease: &ConnectionLease,
     ) -> Option<Arc<PostgresDecision>> {
-        let (what, next) = self.why_unwrappable(decision, lease)?;
+        let (what, next) = self.why_unmeterable(decision, lease)?;
         Some(gate.refuse(sqlstate::REFUSED, what, next))
     }
 
-    fn why_unwrappable(
+    fn why_unmeterable(
         &self,
         decision: &PostgresDecision,
         lease: &ConnectionLease,
     ) -> Option<(&'static str, &'static str)> {
         let facts = &decision.facts;
-        if let Some(why) = unboundable(facts, &decision.policy.limits) {
+        if let Some(why) = why_unenforceable(facts, &decision.policy.limits) {
             return Some(why);
         }
-        if self.series_open && self.needs_wrap(facts) {
+        if self.series_open && self.needs_implicit_tx(facts) {
             return Some((
                 "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",
@@ -202,7 +205,7 @@ impl ReplyTracker {
         }
         // Another session's statement with the same name cannot be closed while a statement is
         // metered.
-        (facts.changes_prepared_names() && !lease.backend_is_own()).then_some((
+        (facts.changes_prepared_names() && !lease.is_dedicated()).then_some((
             "limits cannot be enforced for PREPARE and DEALLOCATE on pooled connections",
             "use the driver's prepared statements instead",
         ))
@@ -217,7 +220,7 @@ impl ProtocolState {
         cx: &mut StepContext<'_>,
     ) {
         lease.note_unnamed_dropped(&mut self.prepared);
-        write::query(write::REFUSED_TEXT, cx.out.control());
+        write::query(write::REFUSED_TEXT, cx.out.control_buffer());
         self.replies.push_query(run);
     }
 }

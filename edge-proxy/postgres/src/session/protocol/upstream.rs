@@ -6,7 +6,7 @@ use std::sync::Arc;
 use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::Timestamp;
 
-use super::partial_frames::take;
+use super::partial_frames::take_up_to;
 use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::Gate;
@@ -15,14 +15,14 @@ use crate::session::freshness::probe::Probe;
 use crate::session::limits::approved_rows;
 use crate::session::limits::indirect_data::shortened_error;
 use crate::session::limits::metering::{FrameAction, PostgresUsage, meter_copy_in};
-use crate::session::masking::mask_notices::masks_as_data;
-use crate::session::masking::rollback_oracle::note_guess_paused;
+use crate::session::masking::mask_notices::rejected_masks_error;
+use crate::session::masking::rollback_oracle::charge_suspended_portal;
 use crate::session::masking::server_messages::{
-    cleared_fields, cleared_setting, notice, put_parts,
+    forward_notice, redact_fields, redact_setting, send_frame_parts,
 };
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::running::finish;
+use crate::session::running::finish_statement;
 use crate::session::{REPLY_BYTES_MAX, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
 use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
@@ -36,17 +36,17 @@ impl<G: Gate> Session<G> {
     /// message may have been waiting for these replies.
     pub fn on_upstream(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
-        if self.protocol.frames.upstream_pass > 0
-            && self.freshness.ddl_race.is_late()
+        if self.protocol.frames.upstream_forward > 0
+            && self.freshness.ddl_race.resolves_names_late()
             && let Some((rest, next @ [_, ..])) =
-                input.split_at_checked(self.protocol.frames.upstream_pass)
+                input.split_at_checked(self.protocol.frames.upstream_forward)
         {
             let used = self.on_upstream(rest, cx);
             return if used < rest.len() { used } else { used + self.on_upstream(next, cx) };
         }
         if !input.is_empty()
-            && self.protocol.frames.upstream_pass == 0
-            && self.reply_handler().keeps_back(input, cx)
+            && self.protocol.frames.upstream_forward == 0
+            && self.reply_handler().must_withhold(input, cx)
         {
             return 0;
         }
@@ -54,9 +54,9 @@ impl<G: Gate> Session<G> {
         if self.enforcer.usage.must_charge_eagerly() {
             self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
-        match self.freshness.ddl_race.drops_answer() {
-            true => self.reply_handler().on_dropped(input, cx),
-            false => self.reply_handler().on_answer(input, cx),
+        match self.freshness.ddl_race.is_discarding() {
+            true => self.reply_handler().discard_replies(input, cx),
+            false => self.reply_handler().forward_replies(input, cx),
         }
     }
 
@@ -73,22 +73,22 @@ impl<G: Gate> Session<G> {
 }
 
 impl<G: Gate> ReplyHandler<'_, G> {
-    fn on_answer(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
+    fn forward_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // `from` is the start of a run of frames that are forwarded with one copy.
         let (mut used, mut from) = (0, 0);
         let mut fault = None;
-        while self.session.ended.is_none()
+        while self.session.end_reason.is_none()
             && used < input.len()
-            && self.session.freshness.ddl_race.passes_answer()
+            && self.session.freshness.ddl_race.is_forwarding()
         {
             let rest = input.get(used..).unwrap_or_default();
-            if self.session.protocol.frames.upstream_pass > 0 {
-                used += take(&mut self.session.protocol.frames.upstream_pass, rest.len());
+            if self.session.protocol.frames.upstream_forward > 0 {
+                used += take_up_to(&mut self.session.protocol.frames.upstream_forward, rest.len());
                 continue;
             }
-            if self.session.protocol.frames.upstream_drop > 0 {
+            if self.session.protocol.frames.upstream_discard > 0 {
                 // Everything before the dropped frame has been forwarded.
-                used += take(&mut self.session.protocol.frames.upstream_drop, rest.len());
+                used += take_up_to(&mut self.session.protocol.frames.upstream_discard, rest.len());
                 from = used;
                 continue;
             }
@@ -105,12 +105,17 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 .session
                 .masking
                 .screening
-                .screened_now(header.tag, &self.session.protocol.replies);
+                .rules_for_reply(header.tag, &self.session.protocol.replies);
             if screen.is_some() {
-                pass(&mut self.session.enforcer.usage, input, from, used, cx);
+                forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
                 from = used;
-                if !self.has_whole(header, rest, cx)
-                    || self.session.freshness.describes_hidden(header, rest, &self.session.gate, cx)
+                if !self.has_complete_frame(header, rest, cx)
+                    || self.session.freshness.check_row_description(
+                        header,
+                        rest,
+                        &self.session.gate,
+                        cx,
+                    )
                 {
                     break;
                 }
@@ -118,90 +123,93 @@ impl<G: Gate> ReplyHandler<'_, G> {
             if self.session.enforcer.usage.meter.is_some()
                 && self.meter_frame(header, rest, cx) == FrameAction::Drop
             {
-                pass(&mut self.session.enforcer.usage, input, from, used, cx);
-                self.session.protocol.frames.upstream_drop = header.total;
+                forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
+                self.session.protocol.frames.upstream_discard = header.total_len;
                 continue;
             }
             if let Some(screen) = screen {
-                self.session.masking.screening.screened_frame(
+                self.session.masking.screening.screen_and_forward(
                     &screen,
-                    rest.get(..header.total).unwrap_or_default(),
+                    rest.get(..header.total_len).unwrap_or_default(),
                     &self.session.gate,
                     &self.session.protocol.replies,
                     &mut self.session.enforcer.usage,
                     cx,
                 );
-                used += header.total;
+                used += header.total_len;
                 from = used;
                 continue;
             }
-            if self.session.freshness.is_stream(header.tag) {
+            if self.session.freshness.is_streamed_message(header.tag) {
                 self.session.enforcer.usage.rows_seen +=
                     u64::from(self.session.enforcer.usage.counting);
-                self.session.protocol.frames.upstream_pass = header.total;
+                self.session.protocol.frames.upstream_forward = header.total_len;
                 continue;
             }
-            let Some(whole) = rest.get(..header.total) else { break };
-            if self.session.freshness.describes_hidden(header, rest, &self.session.gate, cx) {
+            let Some(whole) = rest.get(..header.total_len) else { break };
+            if self.session.freshness.check_row_description(header, rest, &self.session.gate, cx) {
                 break;
             }
-            if self.session.protocol.replies.is_plain(header.tag) {
-                if let Err(what) =
-                    self.session.protocol.replies.count(header, &mut self.session.enforcer.usage)
+            if self.session.protocol.replies.is_pass_through(header.tag) {
+                if let Err(what) = self
+                    .session
+                    .protocol
+                    .replies
+                    .match_pass_through(header, &mut self.session.enforcer.usage)
                 {
                     fault = Some(what);
                     break;
                 }
-                used += header.total;
+                used += header.total_len;
                 continue;
             }
-            pass(&mut self.session.enforcer.usage, input, from, used, cx);
-            self.reply(header.tag, whole, cx);
-            used += header.total;
+            forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
+            self.dispatch_reply(header.tag, whole, cx);
+            used += header.total_len;
             from = used;
         }
-        pass(&mut self.session.enforcer.usage, input, from, used, cx);
-        self.passed(fault, cx);
+        forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
+        self.finish_batch(fault, cx);
         used
     }
 
     /// Consumes a result that is being discarded after a DDL race (see [`crate::session::freshness::ddl_race`]).
-    fn on_dropped(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        let mut used = take(&mut self.session.protocol.frames.upstream_drop, input.len());
-        while self.session.ended.is_none() && self.session.freshness.ddl_race.drops_answer() {
+    fn discard_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
+        let mut used = take_up_to(&mut self.session.protocol.frames.upstream_discard, input.len());
+        while self.session.end_reason.is_none() && self.session.freshness.ddl_race.is_discarding() {
             let rest = input.get(used..).unwrap_or_default();
             let header =
                 match self.session.protocol.replies.next_header(rest, &self.session.freshness) {
                     Ok(Some(header)) => header,
                     Ok(None) => break,
                     Err(what) => {
-                        self.broken(what, cx);
+                        self.end_on_unexpected_reply(what, cx);
                         break;
                     }
                 };
-            if self.session.freshness.is_stream(header.tag) {
-                self.session.protocol.frames.upstream_drop = header.total;
-                used += take(&mut self.session.protocol.frames.upstream_drop, rest.len());
+            if self.session.freshness.is_streamed_message(header.tag) {
+                self.session.protocol.frames.upstream_discard = header.total_len;
+                used += take_up_to(&mut self.session.protocol.frames.upstream_discard, rest.len());
                 continue;
             }
-            let Some(whole) = rest.get(..header.total) else { break };
-            used += header.total;
-            if self.is_told(header.tag, cx) {
-                self.reply(header.tag, whole, cx);
+            let Some(whole) = rest.get(..header.total_len) else { break };
+            used += header.total_len;
+            if self.is_always_forwarded(header.tag, cx) {
+                self.dispatch_reply(header.tag, whole, cx);
                 continue;
             }
             let (start, counted) =
                 (cx.out.to_client.len(), self.session.enforcer.usage.bytes_to_client);
-            match self.session.protocol.replies.is_plain(header.tag) {
+            match self.session.protocol.replies.is_pass_through(header.tag) {
                 true => self
                     .session
                     .protocol
                     .replies
-                    .count(header, &mut self.session.enforcer.usage)
-                    .unwrap_or_else(|what| self.broken(what, cx)),
-                false => self.reply(header.tag, whole, cx),
+                    .match_pass_through(header, &mut self.session.enforcer.usage)
+                    .unwrap_or_else(|what| self.end_on_unexpected_reply(what, cx)),
+                false => self.dispatch_reply(header.tag, whole, cx),
             }
-            if self.session.ended.is_none() {
+            if self.session.end_reason.is_none() {
                 cx.out.to_client.truncate(start);
             }
             self.session.enforcer.usage.bytes_to_client = counted;
@@ -210,9 +218,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     /// Finishes a batch of input by reporting any protocol violation and charging usage.
-    fn passed(&mut self, fault: Option<&str>, cx: &mut StepContext<'_>) {
+    fn finish_batch(&mut self, fault: Option<&str>, cx: &mut StepContext<'_>) {
         if let Some(what) = fault {
-            self.broken(what, cx);
+            self.end_on_unexpected_reply(what, cx);
         }
         let Session { gate, enforcer, .. } = self.session;
         if enforcer.usage.must_charge_eagerly() {
@@ -221,75 +229,83 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     /// Handles a message that must be parsed.
-    fn reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
+    fn dispatch_reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
         match (tag, protocol.replies.pending.front()) {
             (b'N' | b'E', Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
-                approved_rows::on_message(self.session, tag, whole, cx)
+                approved_rows::on_notice_or_error(self.session, tag, whole, cx)
             }
-            (b'N', _) => {
-                notice(gate, whole, body, protocol, &freshness.ddl_race, &mut enforcer.usage, cx)
-            }
-            (b'A', _) => self.notification(whole, body, cx),
-            (b'S', _) => self.parameter_status(whole, body, cx),
+            (b'N', _) => forward_notice(
+                gate,
+                whole,
+                body,
+                protocol,
+                &freshness.ddl_race,
+                &mut enforcer.usage,
+                cx,
+            ),
+            (b'A', _) => self.forward_notification(whole, body, cx),
+            (b'S', _) => self.on_parameter_status(whole, body, cx),
             (b'Z', Some(PendingReply::OwnSync)) => {
                 protocol.replies.pending.pop_front();
-                self.note_transaction(body, cx);
-                self.probe_done(cx);
+                self.on_transaction_status(body, cx);
+                self.finish_probe(cx);
             }
             (b'1' | b'3', Some(PendingReply::Renewal(_))) => {
                 protocol.replies.pending.pop_front();
             }
             (b'3', Some(PendingReply::Known(_))) => {
                 protocol.replies.pending.pop_front();
-                put(&mut enforcer.usage, PARSE_COMPLETE, cx);
+                send_to_client(&mut enforcer.usage, PARSE_COMPLETE, cx);
             }
             (b'T' | b'n', Some(PendingReply::Description)) => {
-                masking.screening.own_description(tag, body, &mut protocol.replies)
+                masking.screening.on_own_describe_reply(tag, body, &mut protocol.replies)
             }
             (
                 b'E',
                 Some(PendingReply::Renewal(_) | PendingReply::Known(_) | PendingReply::Description),
             ) => {
-                self.error(whole, body, cx);
+                self.on_error_response(whole, body, cx);
             }
-            (_, Some(PendingReply::Wrap(_))) => self.wrap_reply(tag, whole, body, cx),
+            (_, Some(PendingReply::Wrap(_))) => self.on_implicit_tx_reply(tag, whole, body, cx),
             (_, Some(PendingReply::Own { .. } | PendingReply::OwnSync)) => {
-                self.probe_reply(tag, body, cx)
+                self.on_probe_reply(tag, body, cx)
             }
-            (b't', _) => protocol.parameter_types(whole, body, &mut enforcer.usage, cx),
-            (b'C' | b'I' | b's', _) => self.completed(tag, whole, body, cx),
-            (b'G', _) => self.copy_in_started(whole, cx),
-            (b'E', _) => self.error(whole, body, cx),
-            (b'Z', _) => self.ready(whole, body, cx),
-            (other, _) => self.broken(&format!("message type 0x{other:02x}"), cx),
+            (b't', _) => protocol.on_parameter_description(whole, body, &mut enforcer.usage, cx),
+            (b'C' | b'I' | b's', _) => self.on_command_complete(tag, whole, body, cx),
+            (b'G', _) => self.on_copy_in_response(whole, cx),
+            (b'E', _) => self.on_error_response(whole, body, cx),
+            (b'Z', _) => self.on_ready_for_query(whole, body, cx),
+            (other, _) => self.end_on_unexpected_reply(&format!("message type 0x{other:02x}"), cx),
         }
     }
 
-    fn parameter_status(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    fn on_parameter_status(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, lease, .. } = self.session;
         let mut rest = body;
         let name = frame::take_cstr(&mut rest).unwrap_or_default();
         let value = frame::take_cstr(&mut rest).unwrap_or_default();
         match name {
-            b"client_encoding" => protocol.note_charset(&String::from_utf8_lossy(value)),
+            b"client_encoding" => protocol.set_client_encoding(&String::from_utf8_lossy(value)),
             b"standard_conforming_strings" | b"session_authorization" | b"search_path" => {
-                freshness.stale.names_changed();
+                freshness.stale.invalidate_names();
             }
             _ => {}
         }
-        lease.note_told();
-        match cleared_setting(gate, name, value, protocol) {
-            None => put(&mut enforcer.usage, whole, cx),
-            Some(value) => put_parts(&mut enforcer.usage, b'S', &[name, b"\0", &value, b"\0"], cx),
+        lease.pin_for_setting();
+        match redact_setting(gate, name, value, protocol) {
+            None => send_to_client(&mut enforcer.usage, whole, cx),
+            Some(value) => {
+                send_frame_parts(&mut enforcer.usage, b'S', &[name, b"\0", &value, b"\0"], cx)
+            }
         }
     }
 
     /// CommandComplete, EmptyQueryResponse or PortalSuspended.
-    pub(crate) fn completed(
+    pub(crate) fn on_command_complete(
         &mut self,
         tag: u8,
         whole: &[u8],
@@ -298,7 +314,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if enforcer.usage.meter.is_some()
-            && approved_rows::defers_completion(protocol, whole, freshness, &mut enforcer.usage, cx)
+            && approved_rows::defer_completion(protocol, whole, freshness, &mut enforcer.usage, cx)
         {
             return;
         }
@@ -307,8 +323,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let command =
             if tag == b'C' { frame::take_cstr(&mut rest).unwrap_or_default() } else { b"" };
         match tag {
-            b'C' => masking.guesses.note_guess(command, gate, &protocol.replies, cx),
-            b's' => note_guess_paused(gate, &protocol.replies, cx),
+            b'C' => masking.guesses.on_command_complete(command, gate, &protocol.replies, cx),
+            b's' => charge_suspended_portal(gate, &protocol.replies, cx),
             _ => {}
         }
         if self.session.enforcer.usage.meter.is_some()
@@ -317,14 +333,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
             if let Some(PendingReply::Query(run)) =
                 self.session.protocol.replies.pending.front_mut()
             {
-                run.note_tag(command, frame::rows_of_tag(command));
+                run.note_tag(command, frame::tag_row_count(command));
             }
             return;
         }
-        put(&mut self.session.enforcer.usage, whole, cx);
+        send_to_client(&mut self.session.enforcer.usage, whole, cx);
         match self.session.protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
-                run.note_tag(command, frame::rows_of_tag(command))
+                run.note_tag(command, frame::tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
                 if let Some(mut run) = self
@@ -333,20 +349,20 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     .replies
                     .pending
                     .pop_front()
-                    .and_then(PendingReply::into_run)
+                    .and_then(PendingReply::into_running)
                 {
-                    run.note_tag(command, frame::rows_of_tag(command));
+                    run.note_tag(command, frame::tag_row_count(command));
                     if tag == b's' {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
                     }
-                    self.session
-                        .masking
-                        .screening
-                        .note_cursors(&run.decision.facts, &mut self.session.enforcer.usage);
+                    self.session.masking.screening.forget_closed_cursors(
+                        &run.decision.facts,
+                        &mut self.session.enforcer.usage,
+                    );
                     self.session.protocol.note_portals_ended(&run);
                     self.session.protocol.replies.series.note_completed(&run.decision.facts);
-                    finish(
+                    finish_statement(
                         &self.session.gate,
                         &run,
                         false,
@@ -357,12 +373,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     );
                 }
             }
-            _ => self.broken("an unexpected command completion", cx),
+            _ => self.end_on_unexpected_reply("an unexpected command completion", cx),
         }
-        self.note_completed(cx);
+        self.note_statement_end(cx);
     }
 
-    fn copy_in_started(&mut self, whole: &[u8], cx: &mut StepContext<'_>) {
+    fn on_copy_in_response(&mut self, whole: &[u8], cx: &mut StepContext<'_>) {
         let Session { enforcer, protocol, .. } = self.session;
         if meter_copy_in(&enforcer.usage, cx) == FrameAction::Drop {
             return;
@@ -371,51 +387,56 @@ impl<G: Gate> ReplyHandler<'_, G> {
             protocol.replies.pending.front(),
             Some(PendingReply::Execute(_) | PendingReply::Query(_))
         ) {
-            self.broken("an unexpected CopyInResponse", cx);
+            self.end_on_unexpected_reply("an unexpected CopyInResponse", cx);
             return;
         }
         // A Sync that the server will ignore did not end the series.
         protocol.replies.drop_syncs();
         protocol.replies.copy_in = CopyInState::Running;
-        put(&mut enforcer.usage, whole, cx);
+        send_to_client(&mut enforcer.usage, whole, cx);
     }
 
-    pub(crate) fn error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn on_error_response(
+        &mut self,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
         let code = frame::error_field(body, b'C').unwrap_or_default();
         self.session.protocol.replies.copy_in = CopyInState::No;
-        self.session.freshness.stale.transaction_may_end();
-        self.session.masking.guesses.note_guess_failed(&self.session.protocol.replies);
-        self.session.changes.note_undone();
+        self.session.freshness.stale.note_possible_rollback();
+        self.session.masking.guesses.on_command_failed(&self.session.protocol.replies);
+        self.session.changes.note_rollback();
         self.session.login.limited.iter_mut().for_each(|login| login.note_error());
         match self.session.protocol.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
-                self.put_error(whole, body, None, ErrorPositions::Kept, cx);
+                self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
             }
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
-                let positions = run.decision.positions(body);
-                self.put_error(whole, body, refusal.as_deref(), positions, cx);
+                let positions = run.decision.error_positions(body);
+                self.forward_error(whole, body, refusal.as_deref(), positions, cx);
             }
             Some(front) => {
                 // The server rejected the front message, and skips the others until Sync.
                 let refusal = front.refusal().cloned();
-                let positions = self.session.protocol.positions_of_front(body);
-                self.put_error(whole, body, refusal.as_ref(), positions, cx);
+                let positions = self.session.protocol.error_positions(body);
+                self.forward_error(whole, body, refusal.as_ref(), positions, cx);
                 self.session
                     .protocol
                     .replies
                     .pending
                     .front_mut()
                     .into_iter()
-                    .for_each(PendingReply::note_refused);
+                    .for_each(PendingReply::note_server_rejection);
                 for mut run in self.session.protocol.skip_to_sync(
                     &mut self.session.freshness,
                     &mut self.session.lease,
                     cx,
                 ) {
                     run.note_error(code);
-                    finish(
+                    finish_statement(
                         &self.session.gate,
                         &run,
                         false,
@@ -425,7 +446,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                         cx,
                     );
                 }
-                if self.session.protocol.replies.skipping {
+                if self.session.protocol.replies.skipping_to_sync {
                     // E1: the waiting message will be skipped, and the next one needs its own
                     // admission.
                     self.session.abandon_admission("an earlier message in its series failed", cx);
@@ -434,7 +455,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
     }
 
-    fn put_error(
+    fn forward_error(
         &mut self,
         whole: &[u8],
         body: &[u8],
@@ -443,10 +464,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) {
         let before = cx.out.to_client.len();
-        let own = if refusal.is_none() { masks_as_data(body) } else { None };
+        let own = if refusal.is_none() { rejected_masks_error(body) } else { None };
         let refusal = refusal.or(own.as_ref());
         let cleared = if refusal.is_none() {
-            cleared_fields(
+            redact_fields(
                 &self.session.gate,
                 body,
                 &self.session.protocol,
@@ -467,18 +488,18 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let hides = self.session.protocol.check_quoted_row(body, &self.session.gate, cx);
         match refusal {
             Some(message) => {
-                message.put_in(self.session.protocol.charset, b'E', &mut cx.out.to_client)
+                message.write_encoded(self.session.protocol.charset, b'E', &mut cx.out.to_client)
             }
             None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
-                let left_out = write::ErrorRedaction { positions, row: hides };
-                write::error_without(body, left_out, &mut cx.out.to_client);
+                let left_out = write::ErrorRedaction { positions, redacts_row: hides };
+                write::redacted_error(body, left_out, &mut cx.out.to_client);
             }
             None => cx.out.to_client.extend_from_slice(whole),
         }
         self.session.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 
-    pub(crate) fn note_transaction(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
+    pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
         self.session.protocol.replies.series = Default::default();
         let failed = self.session.protocol.replies.transaction == TransactionStatus::Failed;
         self.session.protocol.replies.transaction = match body.first() {
@@ -488,7 +509,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         if self.session.protocol.replies.transaction != TransactionStatus::Idle {
             if self.session.protocol.replies.pending.is_empty() {
-                self.session.freshness.ddl_race.end_redefinition(true, cx);
+                self.session.freshness.ddl_race.on_transaction_status(true, cx);
             }
             return;
         }
@@ -505,21 +526,21 @@ impl<G: Gate> ReplyHandler<'_, G> {
             return;
         }
         // The transaction's DDL is now either committed or gone.
-        self.session.freshness.ddl_race.end_redefinition(false, cx);
+        self.session.freshness.ddl_race.on_transaction_status(false, cx);
         self.session.masking.screening.drop_cursors(&mut self.session.enforcer.usage);
         self.session.freshness.stale.names_in_transaction = false;
         if self.session.freshness.stale.catalog_in_transaction {
             self.session.freshness.stale.catalog_in_transaction = false;
             self.session.freshness.stale.catalog = true;
             // Dropping the session's own catalog cannot fail.
-            let _ = self.session.gate.set_own_catalog(None);
+            let _ = self.session.gate.set_local_catalog(None);
         }
     }
 
-    fn ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
         if enforcer.usage.meter.is_some()
-            && (approved_rows::defers_ready(protocol, freshness, &mut enforcer.usage, cx)
+            && (approved_rows::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
                 || protocol.replies.meter_ready(
                     body,
                     &mut masking.guesses,
@@ -532,33 +553,43 @@ impl<G: Gate> ReplyHandler<'_, G> {
         match protocol.replies.pending.front() {
             Some(PendingReply::Query(_)) => {
                 if let Some(run) =
-                    protocol.replies.pending.pop_front().and_then(PendingReply::into_run)
+                    protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
-                    put(&mut enforcer.usage, whole, cx);
+                    send_to_client(&mut enforcer.usage, whole, cx);
                     if run.sqlstate.is_none() {
-                        masking.screening.note_cursors(&run.decision.facts, &mut enforcer.usage);
+                        masking
+                            .screening
+                            .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
                     }
-                    finish(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
+                    finish_statement(
+                        gate,
+                        &run,
+                        false,
+                        &mut protocol.prepared,
+                        login,
+                        enforcer,
+                        cx,
+                    );
                 }
             }
             Some(PendingReply::Sync) => {
                 protocol.replies.pending.pop_front();
-                put(&mut enforcer.usage, whole, cx);
+                send_to_client(&mut enforcer.usage, whole, cx);
             }
             _ => {
-                self.broken("an unexpected ReadyForQuery", cx);
+                self.end_on_unexpected_reply("an unexpected ReadyForQuery", cx);
                 return;
             }
         }
         protocol.replies.copy_in = CopyInState::No;
-        masking.guesses.settle_guesses(body, gate, cx);
-        self.note_transaction(body, cx);
+        masking.guesses.on_transaction_status(body, gate, cx);
+        self.on_transaction_status(body, cx);
     }
 
     /// Ends the session because the server's replies do not match the forwarded messages.
-    pub(crate) fn broken(&mut self, what: &str, cx: &mut StepContext<'_>) {
+    pub(crate) fn end_on_unexpected_reply(&mut self, what: &str, cx: &mut StepContext<'_>) {
         let text = format!("the database sent {what}");
-        self.session.end_with(
+        self.session.end_with_error(
             writ_model::sqlstate::PROTOCOL_VIOLATION,
             &text,
             EndReason::Protocol,
@@ -575,7 +606,7 @@ impl ReplyTracker {
         rest: &[u8],
         freshness: &FreshnessTracker,
     ) -> Result<Option<FrameHeader>, &'static str> {
-        match frame::scan(rest) {
+        match frame::scan_header(rest) {
             FrameScan::Incomplete => Ok(None),
             FrameScan::Malformed(_) => Err("a malformed message"),
             // E3: without a matching request, the edge cannot know how to mask the reply.
@@ -586,7 +617,8 @@ impl ReplyTracker {
                 Err("an unexpected message")
             }
             FrameScan::Frame(header)
-                if header.total > REPLY_BYTES_MAX && !freshness.is_stream(header.tag) =>
+                if header.total_len > REPLY_BYTES_MAX
+                    && !freshness.is_streamed_message(header.tag) =>
             {
                 Err("an oversized message")
             }
@@ -596,14 +628,14 @@ impl ReplyTracker {
 
     /// Returns true for messages that only need accounting, and are forwarded together with their
     /// neighbours.
-    fn is_plain(&self, tag: u8) -> bool {
+    fn is_pass_through(&self, tag: u8) -> bool {
         matches!(tag, b'1' | b'2' | b'3' | b'T' | b'n' | b'c' | b'H' | b'V')
-            && !self.pending.front().is_some_and(PendingReply::is_ours)
+            && !self.pending.front().is_some_and(PendingReply::is_internal)
     }
 
     /// Matches a pass-through message to the pending queue. The error describes an unexpected
     /// reply.
-    fn count(
+    fn match_pass_through(
         &mut self,
         header: FrameHeader,
         usage: &mut PostgresUsage,
@@ -634,7 +666,7 @@ impl ReplyTracker {
 
 impl FreshnessTracker {
     /// Returns true for messages that are streamed without being parsed.
-    fn is_stream(&self, tag: u8) -> bool {
+    fn is_streamed_message(&self, tag: u8) -> bool {
         matches!(tag, b'D' | b'd') && self.probe.is_none()
     }
 }
@@ -642,7 +674,7 @@ impl FreshnessTracker {
 impl ProtocolState {
     /// Records the parameter types that the server inferred for a prepared statement, and forwards
     /// the message.
-    fn parameter_types(
+    fn on_parameter_description(
         &mut self,
         whole: &[u8],
         types: &[u8],
@@ -654,19 +686,21 @@ impl ProtocolState {
             && Arc::ptr_eq(&prepared.types, &described.types)
             && **prepared.known_types() != *types
         {
-            prepared.described = Some(types.into());
+            prepared.described_types = Some(types.into());
         }
-        put(usage, whole, cx);
+        send_to_client(usage, whole, cx);
     }
 
     /// Returns how to translate the positions in an error about the front message.
-    fn positions_of_front(&self, error: &[u8]) -> ErrorPositions {
+    fn error_positions(&self, error: &[u8]) -> ErrorPositions {
         match self.replies.pending.front() {
-            Some(PendingReply::Execute(run)) => run.decision.positions(error),
+            Some(PendingReply::Execute(run)) => run.decision.error_positions(error),
             Some(PendingReply::Parse(undo, _)) => undo
                 .statement()
                 .and_then(|name| self.prepared.statements.get(name))
-                .map_or(ErrorPositions::LeftOut, |prepared| prepared.decision.positions(error)),
+                .map_or(ErrorPositions::LeftOut, |prepared| {
+                    prepared.decision.error_positions(error)
+                }),
             _ => ErrorPositions::LeftOut,
         }
     }
@@ -685,7 +719,7 @@ impl ProtocolState {
         };
         // A missing or undecodable name could be any relation.
         let Some((schema, table)) = text(b's').zip(text(b't')) else { return true };
-        let is_hidden = gate.hides_rows(&schema, &table);
+        let is_hidden = gate.must_redact_rows(&schema, &table);
         if !is_hidden {
             gate.note_row_quoted((&schema, &table), cx.now);
         }
@@ -693,14 +727,20 @@ impl ProtocolState {
     }
 }
 
-fn pass(usage: &mut PostgresUsage, input: &[u8], from: usize, to: usize, cx: &mut StepContext<'_>) {
+fn forward_range(
+    usage: &mut PostgresUsage,
+    input: &[u8],
+    from: usize,
+    to: usize,
+    cx: &mut StepContext<'_>,
+) {
     if let Some(bytes) = input.get(from..to).filter(|b| !b.is_empty()) {
         usage.bytes_to_client += bytes.len() as u64;
         cx.out.to_client.extend_from_slice(bytes);
     }
 }
 
-pub(crate) fn put(usage: &mut PostgresUsage, whole: &[u8], cx: &mut StepContext<'_>) {
+pub(crate) fn send_to_client(usage: &mut PostgresUsage, whole: &[u8], cx: &mut StepContext<'_>) {
     usage.bytes_to_client += whole.len() as u64;
     cx.out.to_client.extend_from_slice(whole);
 }

@@ -60,7 +60,7 @@ impl ProtocolVersion {
     /// The newest supported version. Version 3.1 was never defined.
     pub const NEWEST: Self = Self { major: 3, minor: 2 };
 
-    fn of(code: u32) -> Self {
+    fn from_code(code: u32) -> Self {
         let [a, b, c, d] = code.to_be_bytes();
         Self { major: u16::from_be_bytes([a, b]), minor: u16::from_be_bytes([c, d]) }
     }
@@ -80,7 +80,7 @@ pub fn is_direct_tls(first: u8) -> bool {
 /// cross-protocol attacks, in which a peer believes that it talks to another service with the same
 /// certificate.
 #[must_use]
-pub fn is_alpn_ours(negotiated: Option<&[u8]>) -> bool {
+pub fn is_postgres_alpn(negotiated: Option<&[u8]>) -> bool {
     negotiated == Some(ALPN)
 }
 
@@ -90,7 +90,7 @@ pub struct StartupMessage {
     /// Name and value, in the client's order.
     pub parameters: Vec<(String, String)>,
     /// The version that the client requested. Its major version is supported.
-    pub asked: ProtocolVersion,
+    pub requested: ProtocolVersion,
     /// The names of the protocol extension options that the client sent. The edge supports none.
     pub unknown_options: Vec<String>,
 }
@@ -105,7 +105,7 @@ impl StartupMessage {
     /// Returns the negotiated protocol version.
     #[must_use]
     pub fn version(&self) -> ProtocolVersion {
-        self.asked.min(ProtocolVersion::NEWEST)
+        self.requested.min(ProtocolVersion::NEWEST)
     }
 
     /// Returns the length of the client's cancel key, in bytes.
@@ -121,8 +121,8 @@ impl StartupMessage {
     /// Returns the NegotiateProtocolVersion to send before authentication, if the client requested
     /// an unsupported version or option. A request for 3.1 is accepted and behaves like 3.0.
     #[must_use]
-    pub fn negotiation(&self) -> Option<BytesMut> {
-        if self.asked <= ProtocolVersion::NEWEST && self.unknown_options.is_empty() {
+    pub fn negotiation_message(&self) -> Option<BytesMut> {
+        if self.requested <= ProtocolVersion::NEWEST && self.unknown_options.is_empty() {
             return None;
         }
         let mut out = BytesMut::new();
@@ -176,7 +176,7 @@ impl StartupNegotiation {
 
     /// Returns the next action. `received` has the bytes of the current packet read so far, and is
     /// empty at first.
-    pub fn next(&mut self, received: &[u8]) -> StartupAction {
+    pub fn next_action(&mut self, received: &[u8]) -> StartupAction {
         let mut rest = received;
         let Some(length) = take_array(&mut rest) else {
             return StartupAction::Read(LENGTH_BYTES.saturating_sub(received.len()));
@@ -192,20 +192,20 @@ impl StartupNegotiation {
         };
         let code = u32::from_be_bytes(code);
         if length > LENGTH_BYTES + STARTUP_BYTES_MAX {
-            return too_long(length, code);
+            return reject_oversized(length, code);
         }
         match received.len() {
             less if less < length => StartupAction::Read(length - less),
             more if more > length => {
                 StartupAction::Close("extra bytes after a start-up packet".to_owned())
             }
-            _ => self.packet(code, rest),
+            _ => self.on_packet(code, rest),
         }
     }
 
-    fn packet(&mut self, code: u32, body: &[u8]) -> StartupAction {
+    fn on_packet(&mut self, code: u32, body: &[u8]) -> StartupAction {
         match code {
-            CANCEL_REQUEST => cancel(body),
+            CANCEL_REQUEST => parse_cancel_request(body),
             // Stricter than PostgreSQL: reject trailing bytes instead of ignoring them.
             SSL_REQUEST | GSSENC_REQUEST if !body.is_empty() => {
                 StartupAction::Close("an encryption request with trailing bytes".to_owned())
@@ -224,13 +224,13 @@ impl StartupNegotiation {
                 StartupAction::Decline
             }
             // A repeated encryption request is rejected as an unsupported version.
-            _ => startup(ProtocolVersion::of(code), body),
+            _ => parse_startup(ProtocolVersion::from_code(code), body),
         }
     }
 }
 
-fn too_long(length: usize, code: u32) -> StartupAction {
-    if ProtocolVersion::of(code).major != ProtocolVersion::NEWEST.major {
+fn reject_oversized(length: usize, code: u32) -> StartupAction {
+    if ProtocolVersion::from_code(code).major != ProtocolVersion::NEWEST.major {
         return StartupAction::Close(format!("a start-up packet of {length} bytes"));
     }
     StartupAction::Refuse(DiagnosticMessage::fatal(
@@ -240,7 +240,7 @@ fn too_long(length: usize, code: u32) -> StartupAction {
     ))
 }
 
-fn cancel(body: &[u8]) -> StartupAction {
+fn parse_cancel_request(body: &[u8]) -> StartupAction {
     let mut key = body;
     match take_array(&mut key) {
         Some(process_id) if CANCEL_KEY_BYTES.contains(&key.len()) => {
@@ -253,11 +253,11 @@ fn cancel(body: &[u8]) -> StartupAction {
     }
 }
 
-fn startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
+fn parse_startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
     if asked.major != ProtocolVersion::NEWEST.major {
-        return StartupAction::Refuse(unsupported(asked));
+        return StartupAction::Refuse(unsupported_version(asked));
     }
-    match parameters(asked, body) {
+    match parse_parameters(asked, body) {
         Ok(startup) if startup.get("user").is_none_or(str::is_empty) => {
             StartupAction::Refuse(DiagnosticMessage::fatal(
                 sqlstate::AUTHENTICATION,
@@ -274,7 +274,7 @@ fn startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
     }
 }
 
-fn unsupported(asked: ProtocolVersion) -> DiagnosticMessage {
+fn unsupported_version(asked: ProtocolVersion) -> DiagnosticMessage {
     let (oldest, newest) = (ProtocolVersion::OLDEST, ProtocolVersion::NEWEST);
     DiagnosticMessage::fatal(
         sqlstate::NOT_SUPPORTED,
@@ -286,9 +286,10 @@ fn unsupported(asked: ProtocolVersion) -> DiagnosticMessage {
     )
 }
 
-fn parameters(asked: ProtocolVersion, body: &[u8]) -> Result<StartupMessage, &'static str> {
+fn parse_parameters(asked: ProtocolVersion, body: &[u8]) -> Result<StartupMessage, &'static str> {
     const LAYOUT: &str = "invalid startup packet layout: expected terminator as last byte";
-    let mut startup = StartupMessage { parameters: Vec::new(), asked, unknown_options: Vec::new() };
+    let mut startup =
+        StartupMessage { parameters: Vec::new(), requested: asked, unknown_options: Vec::new() };
     let mut rest = body;
     loop {
         let name = take_cstr(&mut rest).ok_or(LAYOUT)?;

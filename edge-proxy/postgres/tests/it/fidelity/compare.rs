@@ -32,11 +32,11 @@ pub(crate) fn compare(
     let (mut reads, mut optional, mut writes) = (Columns::new(), Columns::new(), Columns::new());
     for (oid, used) in seen {
         let Some(relation) = catalog.relation_by_oid(*oid) else { continue };
-        optional.entry(*oid).or_default().extend(names(relation, &used.may_read));
+        optional.entry(*oid).or_default().extend(column_names(relation, &used.may_read));
         let hidden = flat && may_be_below_system_view(*oid, used);
         let reads = if hidden { &mut optional } else { &mut reads };
         if let Some(columns) = &used.read {
-            reads.entry(*oid).or_default().extend(names(relation, columns));
+            reads.entry(*oid).or_default().extend(column_names(relation, columns));
         }
         if let Some(columns) = &used.written {
             if planned {
@@ -44,7 +44,7 @@ pub(crate) fn compare(
                 reads.entry(*oid).or_default();
             } else {
                 let written = writes.entry(*oid).or_default();
-                written.extend(names(relation, columns));
+                written.extend(column_names(relation, columns));
                 if used.deleted {
                     written.extend(relation.columns.iter().map(|c| c.name.clone()));
                 }
@@ -52,29 +52,29 @@ pub(crate) fn compare(
         }
     }
     let mut difference = Difference::default();
-    missing("reads", &reads, &facts.reads, catalog, &mut difference.under);
-    missing("writes", &writes, &facts.writes, catalog, &mut difference.under);
+    report_missing("reads", &reads, &facts.reads, catalog, &mut difference.under);
+    report_missing("writes", &writes, &facts.writes, catalog, &mut difference.under);
     for (oid, columns) in optional {
         reads.entry(oid).or_default().extend(columns);
     }
-    surplus("reads", &reads, &facts.reads, catalog, &mut difference.over);
+    report_surplus("reads", &reads, &facts.reads, catalog, &mut difference.over);
     // What a utility statement changes is in no tree.
     let utility = [Kind::CopyIn, Kind::CopyServerFile, Kind::Maintenance, Kind::Truncate];
     if facts.kinds.iter().any(|k| utility.contains(k)) {
         return difference;
     }
-    surplus("writes", &writes, &facts.writes, catalog, &mut difference.over);
+    report_surplus("writes", &writes, &facts.writes, catalog, &mut difference.over);
     difference
 }
 
 /// Maps column numbers to names. Omits system columns, which hold no user data.
-fn names(relation: &Relation, numbers: &BTreeSet<i64>) -> Vec<String> {
+fn column_names(relation: &Relation, numbers: &BTreeSet<i64>) -> Vec<String> {
     let whole = numbers.contains(&0);
     let used = |number: i16| whole || numbers.contains(&i64::from(number));
     relation.columns.iter().filter(|c| used(c.number)).map(|c| c.name.clone()).collect()
 }
 
-fn missing(
+fn report_missing(
     what: &str,
     wanted: &Columns,
     said: &BTreeSet<RelationUse>,
@@ -95,7 +95,7 @@ fn missing(
     }
 }
 
-fn surplus(
+fn report_surplus(
     what: &str,
     wanted: &Columns,
     said: &BTreeSet<RelationUse>,
@@ -104,7 +104,7 @@ fn surplus(
 ) {
     let mut allowed = Columns::new();
     for (oid, columns) in wanted {
-        for member in family(catalog, *oid) {
+        for member in inheritance_family(catalog, *oid) {
             allowed.entry(member).or_default().extend(columns.iter().cloned());
         }
     }
@@ -123,7 +123,7 @@ fn surplus(
 
 /// Returns a relation with its ancestors and descendants. They share rows, so a mask on one applies
 /// to all and the facts list them all.
-fn family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
+fn inheritance_family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     let mut found = BTreeSet::from([oid]);
     let (mut up, mut down) = (vec![oid], vec![oid]);
     while let Some(next) = up.pop() {
@@ -137,7 +137,7 @@ fn family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
 }
 
 /// Returns true if `kinds` is consistent with the command tag.
-pub(crate) fn fits(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
+pub(crate) fn kinds_match_tag(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
     let any = |wanted: &[Kind]| wanted.iter().any(|k| kinds.contains(k));
     let word = |n: usize| tag.split(' ').nth(n).unwrap_or_default();
     match word(0) {

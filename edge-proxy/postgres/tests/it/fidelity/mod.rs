@@ -22,7 +22,7 @@ const REPORT: &str = "WRIT_FIDELITY_REPORT";
 const FILES: &str = "WRIT_FIDELITY_FILES";
 
 #[test]
-fn regression_statements_are_described_as_the_server_sees_them() {
+fn facts_match_postgres_query_trees_for_its_regression_suite() {
     let Some(regress) = std::env::var_os(REGRESS) else {
         eprintln!("{REGRESS} is not set: the test did not run; see tests/README.md");
         return;
@@ -40,10 +40,10 @@ fn regression_statements_are_described_as_the_server_sees_them() {
         Err(_) => all,
     };
     let observer = observe::Observer::start().expect("PostgreSQL is installed");
-    observer.prepare(&regress);
+    observer.create_regression_db(&regress);
     for file in &files {
         let counted = !file.starts_with('-');
-        observer.file(&regress, file.trim_start_matches('-'));
+        observer.run_regression_file(&regress, file.trim_start_matches('-'));
         if !counted {
             *observer.tally() = tally::Tally::default();
         }
@@ -54,16 +54,16 @@ fn regression_statements_are_described_as_the_server_sees_them() {
     }
     let tally = observer.tally();
     eprintln!("{}", tally.summary());
-    assert!(tally.wrong.is_empty(), "{}", tally.first_wrong());
+    assert!(tally.wrong.is_empty(), "{}", tally.first_failures());
 }
 
 #[test]
-fn every_shape_of_statement_is_described_as_the_server_sees_it() {
+fn facts_match_postgres_query_trees_for_every_statement_shape() {
     let Some(observer) = observe::Observer::start() else { return };
     let lines: Vec<&str> = own::STATEMENTS.lines().filter(|l| !l.is_empty()).collect();
-    assert_eq!(observer.script(own::SCHEMA), "");
+    assert_eq!(observer.run_script(own::SCHEMA), "");
     let before = observer.tally().statements;
-    assert_eq!(observer.script(&format!("{};\n", lines.join(";\n"))), "");
+    assert_eq!(observer.run_script(&format!("{};\n", lines.join(";\n"))), "");
     let tally = observer.tally();
     assert_eq!(tally.statements - before, lines.len() as u64);
     assert!(

@@ -31,11 +31,15 @@ impl Observer {
         let server = PostgresServer::start()?;
         let upstream = socket_dir(&server).join(SOCKET);
         let dir = socket_dir(&server).join("observer");
-        let mkdir =
-            as_server(&server, "mkdir").arg("-m777").arg(&dir).status().expect("mkdir runs");
+        let mkdir = command_as_server_user(&server, "mkdir")
+            .arg("-m777")
+            .arg(&dir)
+            .status()
+            .expect("mkdir runs");
         assert!(mkdir.success());
         let results = socket_dir(&server).join("results");
-        let mkdir = as_server(&server, "mkdir").arg(&results).status().expect("mkdir runs");
+        let mkdir =
+            command_as_server_user(&server, "mkdir").arg(&results).status().expect("mkdir runs");
         assert!(mkdir.success());
         let listener = UnixListener::bind(dir.join(SOCKET)).expect("a socket");
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o777);
@@ -63,7 +67,7 @@ impl Observer {
     }
 
     /// Creates the database with the settings that the regression tests expect.
-    pub(crate) fn prepare(&self, _regress: &Path) {
+    pub(crate) fn create_regression_db(&self, _regress: &Path) {
         let script = "CREATE DATABASE regression TEMPLATE template0; \
             ALTER DATABASE regression SET log_min_messages TO fatal; \
             ALTER DATABASE regression SET lc_messages TO 'C'; \
@@ -76,7 +80,7 @@ impl Observer {
     }
 
     /// Runs one file of the regression tests through the observer.
-    pub(crate) fn file(&self, regress: &Path, file: &str) {
+    pub(crate) fn run_regression_file(&self, regress: &Path, file: &str) {
         *self.shared.file.lock().expect("the file") = file.to_owned();
         let mut psql = self.psql(DATABASE);
         psql.env("PG_ABS_SRCDIR", regress)
@@ -87,11 +91,11 @@ impl Observer {
             .env("PGDATESTYLE", "Postgres, MDY")
             .args(["-a", "-v", "HIDE_TABLEAM=on", "-v", "HIDE_TOAST_COMPRESSION=on", "-f"])
             .arg(regress.join("sql").join(format!("{file}.sql")));
-        self.finish(psql);
+        self.run_psql(psql);
     }
 
     /// Runs a script through the observer. Returns psql's standard error.
-    pub(crate) fn script(&self, script: &str) -> String {
+    pub(crate) fn run_script(&self, script: &str) -> String {
         let mut psql = self.psql("postgres");
         psql.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = psql.spawn().expect("psql runs");
@@ -111,7 +115,7 @@ impl Observer {
         psql
     }
 
-    fn finish(&self, mut psql: Command) {
+    fn run_psql(&self, mut psql: Command) {
         let output = psql.stdin(Stdio::null()).output().expect("psql runs");
         if let Some(dir) = std::env::var_os("WRIT_FIDELITY_OUTPUT") {
             let name = self.shared.file.lock().expect("the file").clone();
@@ -141,7 +145,7 @@ fn socket_dir(server: &PostgresServer) -> PathBuf {
 }
 
 /// Returns a command that runs `program` as the server's operating system user.
-fn as_server(server: &PostgresServer, program: &str) -> Command {
+fn command_as_server_user(server: &PostgresServer, program: &str) -> Command {
     let psql = server.client_command("psql");
     let mut command = Command::new(psql.get_program());
     let args: Vec<_> = psql.get_args().collect();

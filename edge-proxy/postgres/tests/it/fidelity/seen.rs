@@ -40,20 +40,20 @@ pub(crate) type Seen = BTreeMap<u32, Use>;
 const ROW_SECURITY: [&str; 2] = ["securityQuals", "withCheckOptions"];
 
 /// Adds the relations that a tree uses to `seen`, except those in row security conditions.
-pub(crate) fn collect(value: &Value, catalog: &Catalog, seen: &mut Seen) {
+pub(crate) fn collect_relations(value: &Value, catalog: &Catalog, seen: &mut Seen) {
     match value {
         Value::Atom(_) => {}
-        Value::List(items) => items.iter().for_each(|item| collect(item, catalog, seen)),
+        Value::List(items) => items.iter().for_each(|item| collect_relations(item, catalog, seen)),
         Value::Node(node) => {
             if ENTRIES.contains(&node.name.as_str()) {
-                entry(node, seen);
+                add_range_table_entry(node, seen);
                 if is_system_view(node, catalog, seen) {
                     return;
                 }
             }
             for (_, values) in node.fields.iter().filter(|f| !ROW_SECURITY.contains(&f.0.as_str()))
             {
-                values.iter().for_each(|value| collect(value, catalog, seen));
+                values.iter().for_each(|value| collect_relations(value, catalog, seen));
             }
         }
     }
@@ -69,7 +69,7 @@ pub(crate) fn collect_row_security(value: &Value, catalog: &Catalog, seen: &mut 
         Value::Node(node) => {
             for (name, values) in &node.fields {
                 let wanted = ROW_SECURITY.contains(&name.as_str());
-                let add = if wanted { collect } else { collect_row_security };
+                let add = if wanted { collect_relations } else { collect_row_security };
                 values.iter().for_each(|value| add(value, catalog, seen));
             }
         }
@@ -85,12 +85,12 @@ fn is_system_view(node: &Node, catalog: &Catalog, seen: &mut Seen) -> bool {
     let view = catalog.relation_by_oid(old.number("relid"));
     let of_server = view.is_some_and(|v| v.is_system() && v.kind == RelationKind::View);
     if of_server {
-        entry(old, seen);
+        add_range_table_entry(old, seen);
     }
     of_server
 }
 
-fn entry(node: &Node, seen: &mut Seen) {
+fn add_range_table_entry(node: &Node, seen: &mut Seen) {
     let (oid, rights) = (node.number("relid"), node.number("requiredPerms"));
     // EXCLUDED is the row that a statement brings along, not a stored one.
     if node.number("rtekind") != 0 || oid == 0 || rights == 0 || node.word("relkind") == "c" {

@@ -15,8 +15,8 @@ use writ_model::facts::SessionEffect;
 use writ_model::{Catalog, StatementFacts};
 use writ_sql::{NameContext, analyze};
 
-use super::compare::{compare, fits};
-use super::seen::{Seen, collect, collect_row_security};
+use super::compare::{compare, kinds_match_tag};
+use super::seen::{Seen, collect_relations, collect_row_security};
 use super::tally::Tally;
 use super::tree;
 use super::wire::{Message, Peer};
@@ -93,8 +93,8 @@ impl Session {
         session.upstream.write_startup(&startup)?;
         session.upstream.flush()?;
         session.relay(&mut Log::default())?;
-        session.upstream.ask(BE_QUIET)?.map_err(io::Error::other)?;
-        session.look(false)?;
+        session.upstream.run_query(BE_QUIET)?.map_err(io::Error::other)?;
+        session.reload_names_and_catalog(false)?;
         session.new_stored_trees()?;
         session.serve()
     }
@@ -165,7 +165,7 @@ impl Session {
         let facts = text.as_deref().map(|t| self.facts(t));
         if self.status != b'E' {
             // A session whose settings a text has bent may refuse; then there is nothing to compare.
-            let _ = self.upstream.ask(TELL)?;
+            let _ = self.upstream.run_query(TELL)?;
         }
         self.upstream.write(message)?;
         self.upstream.flush()?;
@@ -173,15 +173,15 @@ impl Session {
         self.relay(&mut log)?;
         let (before, names) = (Arc::clone(&self.catalog), self.names.clone());
         let mut stored = Vec::new();
-        if self.may_look(&log, text.as_deref().unwrap_or_default()) {
-            let _ = self.upstream.ask(BE_QUIET)?;
+        if self.can_query_internally(&log, text.as_deref().unwrap_or_default()) {
+            let _ = self.upstream.run_query(BE_QUIET)?;
             let plain = facts.as_ref().is_some_and(|f| f.opaque.is_empty())
                 && log.tags.iter().all(|t| changes_rows_only(t));
-            self.look(plain)?;
-            if !Arc::ptr_eq(&before, &self.catalog) || log.tags.iter().any(|t| stores(t)) {
+            self.reload_names_and_catalog(plain)?;
+            if !Arc::ptr_eq(&before, &self.catalog) || log.tags.iter().any(|t| may_store_trees(t)) {
                 stored = self.new_stored_trees()?;
             }
-            if !log.tags.iter().any(|t| stores(t)) {
+            if !log.tags.iter().any(|t| may_store_trees(t)) {
                 stored.clear();
             }
         }
@@ -194,8 +194,8 @@ impl Session {
                 for name in &facts.prepares {
                     self.prepared.insert(name.clone(), text.clone());
                 }
-                self.stale(&before, &names, &facts, &text, &mut tally);
-                self.judge(&text, &facts, &log, &before, &stored, &mut tally);
+                self.check_changes_predicted(&before, &names, &facts, &text, &mut tally);
+                self.compare_facts_with_trees(&text, &facts, &log, &before, &stored, &mut tally);
             }
             _ => tally.not_text += 1,
         }
@@ -219,7 +219,7 @@ impl Session {
 
     /// Returns true if internal queries may be sent now. They must not run before the client has
     /// set its transaction's characteristics.
-    fn may_look(&self, log: &Log, text: &str) -> bool {
+    fn can_query_internally(&self, log: &Log, text: &str) -> bool {
         let begins =
             log.tags.last().is_some_and(|t| t.starts_with("BEGIN") || t.starts_with("START"));
         let sets = log.tags.last().is_some_and(|t| t == "SET")
@@ -229,8 +229,8 @@ impl Session {
 
     /// Reloads the name context, and the catalog if it may have changed. Set `plain` if the last
     /// query cannot have changed the catalog.
-    fn look(&mut self, plain: bool) -> io::Result<()> {
-        let Ok(rows) = self.upstream.ask(&format!("{NAMES_QUERY};{TRANSACTIONS}"))? else {
+    fn reload_names_and_catalog(&mut self, plain: bool) -> io::Result<()> {
+        let Ok(rows) = self.upstream.run_query(&format!("{NAMES_QUERY};{TRANSACTIONS}"))? else {
             return Ok(());
         };
         let [names, transactions] = rows.as_slice() else {
@@ -239,14 +239,14 @@ impl Session {
         let columns: Vec<Option<&[u8]>> = names.iter().map(|c| Some(c.as_bytes())).collect();
         let mut row = parse_names(&columns).map_err(io::Error::other)?;
         row.temp_relations.sort();
-        row.temp_active.sort();
+        row.temp_with_code.sort();
         self.names = NameContext {
             search_path: row.search_path,
             role: row.role,
             temp_relations: row.temp_relations,
-            temp_with_code: row.temp_active,
+            temp_with_code: row.temp_with_code,
             standard_conforming_strings: row.standard_conforming_strings,
-            missing: row.missing,
+            missing: row.missing_schemas,
             ..self.names.clone()
         };
         let [next, own] = transactions.as_slice() else {
@@ -257,10 +257,12 @@ impl Session {
         if same || plain {
             return Ok(());
         }
-        let Ok(fingerprint) = self.upstream.ask(CATALOG_FINGERPRINT_QUERY)? else { return Ok(()) };
+        let Ok(fingerprint) = self.upstream.run_query(CATALOG_FINGERPRINT_QUERY)? else {
+            return Ok(());
+        };
         let fingerprint = fingerprint.concat().concat();
         if self.fingerprint != fingerprint
-            && let Some(catalog) = self.take_catalog()?
+            && let Some(catalog) = self.read_catalog()?
         {
             self.catalog = Arc::new(catalog);
             self.fingerprint = fingerprint;
@@ -269,7 +271,7 @@ impl Session {
     }
 
     /// Reads the catalog as this session's transaction sees it.
-    fn take_catalog(&mut self) -> io::Result<Option<Catalog>> {
+    fn read_catalog(&mut self) -> io::Result<Option<Catalog>> {
         let whole = self.shared.of_server.get().is_none();
         let mut query = CATALOG_QUERY.to_owned();
         if !whole {
@@ -281,12 +283,12 @@ impl Session {
         }
         let path = "SET LOCAL search_path = pg_catalog";
         let rows = if self.status == b'I' {
-            self.upstream.ask(&format!("{path}; {query}"))?
+            self.upstream.run_query(&format!("{path}; {query}"))?
         } else {
             let inner = format!("SAVEPOINT writ_looks; {path}; {query}");
-            let rows = self.upstream.ask(&inner)?;
+            let rows = self.upstream.run_query(&inner)?;
             let undo = "ROLLBACK TO writ_looks; RELEASE writ_looks";
-            self.upstream.ask(undo)?.map_err(io::Error::other)?;
+            self.upstream.run_query(undo)?.map_err(io::Error::other)?;
             rows
         };
         let Ok(rows) = rows else { return Ok(None) };
@@ -316,7 +318,7 @@ impl Session {
     /// Returns the trees stored since the last call, and the trees of the views that they
     /// reference.
     fn new_stored_trees(&mut self) -> io::Result<Vec<tree::Value>> {
-        let rows = self.upstream.ask(STORED)?.unwrap_or_default();
+        let rows = self.upstream.run_query(STORED)?.unwrap_or_default();
         let (mut views, mut trees) = (BTreeMap::new(), Vec::new());
         for row in rows {
             let [key, version, view, tree] =
@@ -329,7 +331,7 @@ impl Session {
         let mut at = 0;
         while let Some(next) = trees.get(at) {
             let mut seen = Seen::new();
-            collect(next, &self.catalog, &mut seen);
+            collect_relations(next, &self.catalog, &mut seen);
             trees.extend(seen.keys().filter_map(|oid| views.remove(oid)).map(|t| tree::read(&t)));
             at += 1;
         }
@@ -338,7 +340,7 @@ impl Session {
 
     /// Records a failure if name resolution or the catalog changed and the facts did not predict
     /// it.
-    fn stale(
+    fn check_changes_predicted(
         &self,
         before: &Arc<Catalog>,
         names: &NameContext,
@@ -368,7 +370,7 @@ impl Session {
         }
     }
 
-    fn judge(
+    fn compare_facts_with_trees(
         &self,
         text: &str,
         facts: &StatementFacts,
@@ -386,10 +388,10 @@ impl Session {
         }
         counts[1] += 1;
         tally.complete += 1;
-        if let Some(tag) = log.tags.iter().find(|t| !fits(t, &facts.kinds)) {
+        if let Some(tag) = log.tags.iter().find(|t| !kinds_match_tag(t, &facts.kinds)) {
             tally.wrong.push(format!("{file}: kind {tag} is not {:?} | {text}", facts.kinds));
         }
-        let (seen, flat, rows) = self.seen(log, catalog, stored, text, tally);
+        let (seen, flat, rows) = self.observed_relations(log, catalog, stored, text, tally);
         if seen.is_empty() && flat.is_empty() {
             return;
         }
@@ -418,7 +420,7 @@ impl Session {
 
     /// Returns the relations used by a query's parse trees, by its plans and by its row security
     /// conditions. Counts nested statements in `tally`.
-    fn seen(
+    fn observed_relations(
         &self,
         log: &Log,
         catalog: &Catalog,
@@ -432,19 +434,19 @@ impl Session {
             let tree = tree::read(detail);
             if !context.is_empty() {
                 let mut hidden = Seen::new();
-                collect(&tree, catalog, &mut hidden);
+                collect_relations(&tree, catalog, &mut hidden);
                 // The server's own functions read its catalogs.
                 if hidden.keys().any(|oid| *oid >= FIRST_USER_OID) {
-                    contexts.insert(cause(context));
+                    contexts.insert(outermost_caller(context));
                 }
             } else if title.starts_with("plan") {
-                collect(&tree, catalog, &mut flat);
+                collect_relations(&tree, catalog, &mut flat);
             } else if title.contains("parse tree") {
-                collect(&tree, catalog, &mut seen);
+                collect_relations(&tree, catalog, &mut seen);
                 collect_row_security(&tree, catalog, &mut rows);
             }
         }
-        stored.iter().for_each(|tree| collect(tree, catalog, &mut seen));
+        stored.iter().for_each(|tree| collect_relations(tree, catalog, &mut seen));
         // The server only checks the body of a function; a cursor was judged when it was declared.
         let judged = ["CREATE FUNCTION", "CREATE PROCEDURE", "FETCH", "MOVE"];
         let judged = |tag: &String| judged.iter().any(|t| tag.starts_with(t));
@@ -458,7 +460,7 @@ impl Session {
 }
 
 /// Returns true if a statement with this command tag may store query trees.
-fn stores(tag: &str) -> bool {
+fn may_store_trees(tag: &str) -> bool {
     [
         "CREATE VIEW",
         "CREATE MATERIALIZED VIEW",
@@ -478,7 +480,7 @@ fn changes_rows_only(tag: &str) -> bool {
 }
 
 /// Returns the outermost caller of a nested statement, given its error context.
-fn cause(context: &str) -> String {
+fn outermost_caller(context: &str) -> String {
     let outer = context.lines().next_back().unwrap_or_default();
     if outer.starts_with("SQL statement \"") {
         return outer.chars().take(40).collect();

@@ -63,7 +63,7 @@ impl Tally {
             let _ = writeln!(out, "  opaque {reason} {count}");
         }
         for (cause, (count, text)) in &self.unseen {
-            let _ = writeln!(out, "  hidden {count} {cause} | {}", line(text));
+            let _ = writeln!(out, "  hidden {count} {cause} | {}", to_single_line(text));
         }
         out
     }
@@ -77,23 +77,28 @@ impl Tally {
         let mut details: Vec<_> = self.opaque_details.iter().collect();
         details.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
         for (detail, (count, text)) in details {
-            let _ = writeln!(out, "opaque {count} {} | {}", line(detail), line(text));
+            let _ = writeln!(
+                out,
+                "opaque {count} {} | {}",
+                to_single_line(detail),
+                to_single_line(text)
+            );
         }
         for text in &self.over {
-            let _ = writeln!(out, "over {}", line(text));
+            let _ = writeln!(out, "over {}", to_single_line(text));
         }
         for text in &self.wrong {
-            let _ = writeln!(out, "WRONG {}", line(text));
+            let _ = writeln!(out, "WRONG {}", to_single_line(text));
         }
         out
     }
 
     /// Formats the first `LINES_MAX` failures.
-    pub(crate) fn first_wrong(&self) -> String {
-        self.wrong.iter().take(LINES_MAX).map(|w| line(w) + "\n").collect()
+    pub(crate) fn first_failures(&self) -> String {
+        self.wrong.iter().take(LINES_MAX).map(|w| to_single_line(w) + "\n").collect()
     }
 }
 
-fn line(text: &str) -> String {
+fn to_single_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(700).collect()
 }

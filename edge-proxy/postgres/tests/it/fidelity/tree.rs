@@ -73,7 +73,7 @@ pub(crate) fn read(text: &str) -> Value {
 }
 
 impl Reader<'_> {
-    fn skip(&mut self) {
+    fn skip_whitespace(&mut self) {
         while self.rest.next_if(|c| c.is_whitespace()).is_some() {}
     }
 
@@ -89,7 +89,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self) -> Option<Value> {
-        self.skip();
+        self.skip_whitespace();
         match self.rest.peek()? {
             '{' => {
                 self.rest.next();
@@ -111,10 +111,10 @@ impl Reader<'_> {
     }
 
     fn node(&mut self) -> Node {
-        self.skip();
+        self.skip_whitespace();
         let mut node = Node { name: self.word(), fields: Vec::new() };
         loop {
-            self.skip();
+            self.skip_whitespace();
             if self.rest.next_if_eq(&':').is_some() {
                 let name = self.word();
                 node.fields.push((name, Vec::new()));
@@ -132,7 +132,7 @@ impl Reader<'_> {
 }
 
 #[test]
-fn trees_are_read() {
+fn parses_postgres_node_tree_text() {
     let text = r"{RTE :alias <> :eref {ALIAS :aliasname a\ b :colnames (\:x ())} :relid 16
   :selectedCols (b 7
  8) :c 4 [ 1 0 ]}";

@@ -58,7 +58,7 @@ impl Peer {
         let mut head = [0; 5];
         self.reader.read_exact(&mut head)?;
         let [tag, length @ ..] = head;
-        let body = self.rest(u32::from_be_bytes(length))?;
+        let body = self.read_body(u32::from_be_bytes(length))?;
         Ok(Message { tag, body })
     }
 
@@ -66,10 +66,10 @@ impl Peer {
     pub(crate) fn read_startup(&mut self) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];
         self.reader.read_exact(&mut length)?;
-        self.rest(u32::from_be_bytes(length))
+        self.read_body(u32::from_be_bytes(length))
     }
 
-    fn rest(&mut self, length: u32) -> io::Result<Vec<u8>> {
+    fn read_body(&mut self, length: u32) -> io::Result<Vec<u8>> {
         let mut body = vec![0; (length as usize).saturating_sub(4)];
         self.reader.read_exact(&mut body)?;
         Ok(body)
@@ -91,7 +91,7 @@ impl Peer {
     }
 
     /// Runs an internal query. Returns all its rows, or the error message.
-    pub(crate) fn ask(&mut self, sql: &str) -> io::Result<Result<Vec<Vec<String>>, String>> {
+    pub(crate) fn run_query(&mut self, sql: &str) -> io::Result<Result<Vec<Vec<String>>, String>> {
         let body = [sql.as_bytes(), b"\0"].concat();
         self.write(&Message { tag: b'Q', body })?;
         self.flush()?;

@@ -12,21 +12,21 @@ fn label(session: &str) -> LabelText {
     LabelMode::Session.label_for(&who, Some(&session.parse().expect("an id"))).expect("a label")
 }
 
-fn labelled(session: &str) -> PolicyGate {
+fn labelled_gate(session: &str) -> PolicyGate {
     let mut gate = gate_with("user:ada", ALL);
     gate.set_label(Some(label(session)));
     gate
 }
 
-fn sent(gate: &mut PolicyGate, text: &str) -> String {
-    let decision = gate.rule(text.as_bytes(), NOW);
+fn forwarded_sql(gate: &mut PolicyGate, text: &str) -> String {
+    let decision = gate.decide(text.as_bytes(), NOW);
     assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
-    String::from_utf8(decision.sent().to_vec()).expect("UTF-8")
+    String::from_utf8(decision.sql_to_send().to_vec()).expect("UTF-8")
 }
 
 #[test]
-fn a_name_that_is_set_has_the_label_in_front() {
-    let mut gate = labelled("s-1");
+fn set_application_name_is_prefixed_with_the_session_label() {
+    let mut gate = labelled_gate("s-1");
     for (text, expected) in [
         (
             "SET application_name = 'DBeaver'",
@@ -48,8 +48,8 @@ fn a_name_that_is_set_has_the_label_in_front() {
             "SET extra_float_digits TO 3; SET application_name TO \"writ:user:ada s-1 x\"",
         ),
     ] {
-        assert_eq!(sent(&mut gate, text), expected);
-        assert_eq!(gate.rule(text.as_bytes(), NOW).decided(), "allow", "no mask: {text}");
+        assert_eq!(forwarded_sql(&mut gate, text), expected);
+        assert_eq!(gate.decide(text.as_bytes(), NOW).verdict_name(), "allow", "no mask: {text}");
     }
     // What goes back to the beginning goes back to the label.
     for same in [
@@ -59,12 +59,12 @@ fn a_name_that_is_set_has_the_label_in_front() {
         "SET timezone = 'UTC'",
         "SHOW application_name",
     ] {
-        assert_eq!(sent(&mut gate, same), same);
+        assert_eq!(forwarded_sql(&mut gate, same), same);
     }
 }
 
 #[test]
-fn a_name_that_is_set_in_another_way_is_refused() {
+fn application_name_change_that_cannot_be_labelled_is_refused() {
     for text in [
         "SELECT set_config('application_name', 'x', false)",
         "SELECT set_config('APPLICATION_NAME', status, false) FROM public.orders",
@@ -72,16 +72,16 @@ fn a_name_that_is_set_in_another_way_is_refused() {
         "SET application_name = 'x'; SELECT status FROM public.orders",
         "SET application_name = 5",
     ] {
-        let refused = labelled("s-1").rule(text.as_bytes(), NOW);
+        let refused = labelled_gate("s-1").decide(text.as_bytes(), NOW);
         assert!(matches!(refused.policy.verdict, Verdict::Deny(_)), "{text}");
-        let unlabelled = gate_with("user:ada", ALL).rule(text.as_bytes(), NOW);
+        let unlabelled = gate_with("user:ada", ALL).decide(text.as_bytes(), NOW);
         assert_eq!(unlabelled.policy.verdict, Verdict::Allow, "control: {text}");
-        assert_eq!(unlabelled.sent(), text.as_bytes(), "control: {text}");
+        assert_eq!(unlabelled.sql_to_send(), text.as_bytes(), "control: {text}");
     }
 }
 
 #[test]
-fn sessions_of_one_scope_keep_their_own_labels() {
+fn sessions_sharing_a_decision_cache_keep_their_own_labels() {
     let state = writ_edge_testkit::gates::state();
     let mut both = ["s-1", "s-2"].map(|session| {
         let mut gate =
@@ -93,21 +93,21 @@ fn sessions_of_one_scope_keep_their_own_labels() {
     for _ in 0..3 {
         for (gate, session) in both.iter_mut().zip(["s-1", "s-2"]) {
             let expected = format!("SET application_name TO \"writ:user:ada {session} x\"");
-            assert_eq!(sent(gate, text), expected);
+            assert_eq!(forwarded_sql(gate, text), expected);
         }
     }
     let mut without =
         writ_edge_testkit::gates::gate_on(state, "user:ada", NOW).expect("may connect");
-    assert_eq!(sent(&mut without, text), text, "control: nothing of the label is shared");
+    assert_eq!(forwarded_sql(&mut without, text), text, "control: nothing of the label is shared");
 }
 
 #[test]
-fn a_label_changes_nothing_else() {
-    let mut gate_of_ada = labelled("s-1");
+fn session_label_does_not_affect_other_statements() {
+    let mut gate_of_ada = labelled_gate("s-1");
     let plain = "SELECT status FROM public.orders WHERE id = 7";
-    assert_eq!(sent(&mut gate_of_ada, plain), plain);
+    assert_eq!(forwarded_sql(&mut gate_of_ada, plain), plain);
     let masked = "SELECT ssn FROM customers";
     let mut dana = gate("user:dana");
     dana.set_label(Some(label("s-1")));
-    assert_eq!(dana.rule(masked.as_bytes(), NOW).decided(), "mask");
+    assert_eq!(dana.decide(masked.as_bytes(), NOW).verdict_name(), "mask");
 }

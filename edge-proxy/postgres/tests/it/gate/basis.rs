@@ -27,11 +27,11 @@ fn basis(
     who: &str,
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
 ) -> BasisDigest {
-    let (gate, decision) = ruled(who, change);
+    let (gate, decision) = decide_after(who, change);
     gate.basis(&decision, &[])
 }
 
-fn ruled(
+fn decide_after(
     who: &str,
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
 ) -> (PolicyGate, Arc<PostgresDecision>) {
@@ -68,17 +68,17 @@ fn ruled(
         known,
     );
     let mut gate = gate_on(Arc::new(state), who, NOW).expect("may connect");
-    let decision = gate.rule(TEXT.as_bytes(), NOW);
+    let decision = gate.decide(TEXT.as_bytes(), NOW);
     (gate, decision)
 }
 
-fn found(config: &mut EdgeConfig, relation: &str, tag: Option<&str>) {
+fn classify_id_column(config: &mut EdgeConfig, relation: &str, tag: Option<&str>) {
     let column = classified(relation, "id", tag);
     config.classifications.insert("shop".parse().expect("a name"), vec![column]);
 }
 
 #[test]
-fn what_others_do_changes_nothing() {
+fn unrelated_changes_leave_the_basis_unchanged() {
     let before = basis("user:dana", |_, _, _| {});
     let same = [
         ("another epoch", basis("user:dana", |_, _, config| config.epoch = Epoch(99))),
@@ -109,7 +109,7 @@ fn what_others_do_changes_nothing() {
 }
 
 #[test]
-fn what_the_statement_stands_for_changes_it() {
+fn basis_changes_with_referenced_objects_principal_or_policies() {
     let before = basis("user:dana", |_, _, _| {});
     let others = [
         (
@@ -154,7 +154,7 @@ fn what_the_statement_stands_for_changes_it() {
         (
             "what a column holds",
             basis("user:dana", |_, _, config| {
-                found(config, "orders", Some("pii.name"));
+                classify_id_column(config, "orders", Some("pii.name"));
             }),
         ),
         (
@@ -178,11 +178,11 @@ fn what_the_statement_stands_for_changes_it() {
 }
 
 #[test]
-fn what_an_approved_statement_names_is_locked() {
+fn lock_statements_cover_the_referenced_relations() {
     let mut gate = gate("user:dana");
     let mut locks = |text: &str| {
-        let decision = gate.rule(text.as_bytes(), NOW);
-        gate.locks(&decision).expect("names stand for something")
+        let decision = gate.decide(text.as_bytes(), NOW);
+        gate.locking_statements(&decision).expect("names stand for something")
     };
     assert_eq!(
         locks("DELETE FROM orders"),
@@ -194,23 +194,23 @@ fn what_an_approved_statement_names_is_locked() {
 }
 
 #[test]
-fn the_footing_of_a_change_is_what_its_names_stand_for() {
+fn dependency_digests_change_only_with_the_referenced_objects() {
     let footing = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
-        let (gate, decision) = ruled("user:dana", change);
-        gate.footing(&[&decision], CatalogView::Everywhere)
+        let (gate, decision) = decide_after("user:dana", change);
+        gate.dependency_digests(&[&decision], CatalogView::Everywhere)
     };
     let before = footing(|_, _, _| {});
-    assert!(!before.things.is_empty());
-    let found_out = footing(|_, _, config| found(config, "orders", Some("pii.email")));
+    assert!(!before.definitions.is_empty());
+    let found_out = footing(|_, _, config| classify_id_column(config, "orders", Some("pii.email")));
     let beside = footing(|relations, _, _| {
         relations.push(table(20_009, "scratch", &[("id", "integer", 'N')]));
     });
     assert_eq!((&found_out, &beside), (&before, &before));
     let elsewhere = {
-        let (mut gate, decision) = ruled("user:dana", |_, _, _| {});
+        let (mut gate, decision) = decide_after("user:dana", |_, _, _| {});
         let search_path = vec!["mine".into(), "public".into()];
         gate.set_names(SessionNames { search_path, ..SessionNames::clone(gate.names()) });
-        gate.footing(&[&decision], CatalogView::Everywhere)
+        gate.dependency_digests(&[&decision], CatalogView::Everywhere)
     };
     let others = [
         elsewhere,
@@ -223,14 +223,15 @@ fn the_footing_of_a_change_is_what_its_names_stand_for() {
         }),
     ];
     for other in others {
-        let same = other.things.iter().all(|(thing, is)| before.things.get(thing) == Some(is));
+        let same =
+            other.definitions.iter().all(|(thing, is)| before.definitions.get(thing) == Some(is));
         assert!(!same, "{other:?}");
     }
 }
 
 #[test]
-fn what_becomes_of_a_relation_that_the_session_has_replaced_concerns_it_no_more() {
-    let (mut gate, decision) = ruled("user:dana", |_, _, _| {});
+fn shared_catalog_digests_omit_relations_that_the_session_replaced() {
+    let (mut gate, decision) = decide_after("user:dana", |_, _, _| {});
     let own = |oid| {
         let columns = r#"[[1,"id","integer","N",false,false]]"#;
         format!(
@@ -240,14 +241,14 @@ fn what_becomes_of_a_relation_that_the_session_has_replaced_concerns_it_no_more(
     };
     let mut sees = |oid: u32| {
         let json = own(oid);
-        let read = LocalCatalogResult { json: json.as_bytes(), begun: NOW };
-        gate.set_own_catalog(Some(read)).expect("readable");
+        let read = LocalCatalogResult { json: json.as_bytes(), transaction_start: NOW };
+        gate.set_local_catalog(Some(read)).expect("readable");
         [CatalogView::Everywhere, CatalogView::Elsewhere]
-            .map(|seen| gate.footing(&[&decision], seen))
+            .map(|seen| gate.dependency_digests(&[&decision], seen))
     };
     let [everywhere, elsewhere] = sees(20_001);
     assert_eq!(elsewhere, everywhere, "control: it is the one that everybody sees");
     let [everywhere, elsewhere] = sees(20_050);
-    assert!(elsewhere.things.len() < everywhere.things.len());
-    assert!(!elsewhere.things.is_empty(), "of other relations it is told");
+    assert!(elsewhere.definitions.len() < everywhere.definitions.len());
+    assert!(!elsewhere.definitions.is_empty(), "of other relations it is told");
 }

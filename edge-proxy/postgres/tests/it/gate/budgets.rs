@@ -24,7 +24,7 @@ impl DatabaseStateSource for Counting {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
-    fn last_heard(&self, _: Timestamp) -> Timestamp {
+    fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         AN_HOUR_LATER
     }
     fn ledger(&self) -> Arc<UsageLedger> {
@@ -34,7 +34,7 @@ impl DatabaseStateSource for Counting {
 }
 
 /// Returns gates for dana and her agent that share one ledger.
-fn sessions() -> (PolicyGate, PolicyGate) {
+fn user_and_agent_gates() -> (PolicyGate, PolicyGate) {
     let file = PolicyFile { name: "site.cedar".into(), text: BUDGETS.into() };
     let current = Arc::new(Counting(state_with(&[file]), Arc::default()));
     let connect = |who: &str| {
@@ -57,11 +57,11 @@ fn sessions() -> (PolicyGate, PolicyGate) {
 }
 
 fn budgets(gate: &mut PolicyGate, table: &str) -> Vec<Budget> {
-    let decision = gate.rule(format!("SELECT * FROM {table}").as_bytes(), NOW);
+    let decision = gate.decide(format!("SELECT * FROM {table}").as_bytes(), NOW);
     decision.policy.limits.budgets.clone()
 }
 
-fn left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
+fn rows_left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
     let budgets = budgets(gate, table);
     gate.budgets()
         .remaining(&budgets, NOW)
@@ -69,51 +69,51 @@ fn left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> {
         .map(|BudgetBalance { left, position }| (left, budgets[position].span))
 }
 
-fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
+fn charge_rows(gate: &mut PolicyGate, table: &str, rows: u64) {
     let budgets = budgets(gate, table);
     gate.budgets().charge(NOW, (rows, 0), &budgets);
 }
 
-fn in_an_hour(left: u64) -> Option<(u64, BudgetWindow)> {
+fn hourly(left: u64) -> Option<(u64, BudgetWindow)> {
     Some((left, BudgetWindow::Hour))
 }
 
 #[test]
-fn what_an_agent_takes_is_also_its_persons() {
-    let (mut dana, mut agent) = sessions();
+fn agent_usage_also_counts_against_its_users_budget() {
+    let (mut dana, mut agent) = user_and_agent_gates();
     assert!(dana.counts_usage());
     let both = |dana: &mut PolicyGate, agent: &mut PolicyGate| {
-        (left(dana, "orders"), left(agent, "orders"))
+        (rows_left(dana, "orders"), rows_left(agent, "orders"))
     };
-    assert_eq!(both(&mut dana, &mut agent), (in_an_hour(100), in_an_hour(30)));
-    takes(&mut dana, "orders", 40);
-    assert_eq!(both(&mut dana, &mut agent), (in_an_hour(60), in_an_hour(30)));
-    takes(&mut agent, "orders", 20);
-    assert_eq!(both(&mut dana, &mut agent), (in_an_hour(40), in_an_hour(10)));
-    takes(&mut dana, "orders", 35);
-    assert_eq!(left(&mut agent, "orders"), in_an_hour(5), "what dana has left is all there is");
+    assert_eq!(both(&mut dana, &mut agent), (hourly(100), hourly(30)));
+    charge_rows(&mut dana, "orders", 40);
+    assert_eq!(both(&mut dana, &mut agent), (hourly(60), hourly(30)));
+    charge_rows(&mut agent, "orders", 20);
+    assert_eq!(both(&mut dana, &mut agent), (hourly(40), hourly(10)));
+    charge_rows(&mut dana, "orders", 35);
+    assert_eq!(rows_left(&mut agent, "orders"), hourly(5), "what dana has left is all there is");
 }
 
 #[test]
-fn each_rule_counts_what_it_permitted() {
-    let (mut dana, _) = sessions();
-    takes(&mut dana, "orders", 40);
+fn each_budget_counts_only_rows_that_its_rule_permitted() {
+    let (mut dana, _) = user_and_agent_gates();
+    charge_rows(&mut dana, "orders", 40);
     let in_a_day = |left| Some((left, BudgetWindow::Day));
-    assert_eq!(left(&mut dana, "customers"), in_a_day(10), "orders do not count");
-    takes(&mut dana, "customers", 7);
-    assert_eq!(left(&mut dana, "customers"), in_a_day(3));
-    assert_eq!(left(&mut dana, "orders"), in_an_hour(53), "customers are of all that she reads");
+    assert_eq!(rows_left(&mut dana, "customers"), in_a_day(10), "orders do not count");
+    charge_rows(&mut dana, "customers", 7);
+    assert_eq!(rows_left(&mut dana, "customers"), in_a_day(3));
+    assert_eq!(rows_left(&mut dana, "orders"), hourly(53), "customers are of all that she reads");
 }
 
 #[test]
-fn policy_sees_what_was_taken_in_the_last_hour() {
-    let (mut dana, _) = sessions();
-    takes(&mut dana, "orders", 50);
+fn policy_can_deny_on_usage_in_the_last_hour() {
+    let (mut dana, _) = user_and_agent_gates();
+    charge_rows(&mut dana, "orders", 50);
     let insert = "INSERT INTO orders VALUES (1, 'x')";
     dana.refresh(Timestamp(NOW.0 + 10_000_000)).expect("still there");
-    let refused = dana.rule(insert.as_bytes(), NOW);
+    let refused = dana.decide(insert.as_bytes(), NOW);
     assert_eq!((refused.policy.verdict.as_str(), &*refused.rules()), ("deny", "site.looked"));
     dana.refresh(AN_HOUR_LATER).expect("still there");
-    let decision = dana.rule(insert.as_bytes(), AN_HOUR_LATER);
+    let decision = dana.decide(insert.as_bytes(), AN_HOUR_LATER);
     assert!(matches!(decision.policy.verdict, Verdict::Allow), "an hour later");
 }

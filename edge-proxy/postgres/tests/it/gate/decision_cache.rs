@@ -15,7 +15,7 @@ impl DatabaseStateSource for Switched {
         Some(Arc::clone(&self.0.lock().expect("no panic")))
     }
 
-    fn last_heard(&self, _: Timestamp) -> Timestamp {
+    fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         NOW
     }
     writ_edge_testkit::source_stubs!(is_newest, ledger);
@@ -63,103 +63,114 @@ impl Shop {
             policies: Arc::clone(&current.policies),
             database: current.database.clone(),
             catalog: Arc::clone(&current.catalog),
-            known: KnownColumns::clone(&current.known),
+            known: KnownColumns::clone(&current.known_columns),
         };
         next.config.epoch = Epoch(next.config.epoch.0 + 1);
         change(&mut next);
         let Next { config, policies, database, catalog, known } = next;
         let state = DatabaseState::new(Arc::new(config), policies, database, catalog, known);
-        *current = Arc::new(state.after(&current, NOW));
+        *current = Arc::new(state.with_predecessor(&current, NOW));
     }
 }
 
-fn ruled(gate: &mut PolicyGate) -> Arc<PostgresDecision> {
+fn cached_decision(gate: &mut PolicyGate) -> Arc<PostgresDecision> {
     gate.refresh(NOW).expect("still there");
     // A text is remembered when it comes again.
-    let _seen = gate.rule(TEXT, NOW);
-    gate.rule(TEXT, NOW)
+    let _seen = gate.decide(TEXT, NOW);
+    gate.decide(TEXT, NOW)
 }
 
 /// Returns true if the cached decision for `who` survives `change`. Asserts that an open session
 /// and a new one agree.
-fn lasts(who: &str, change: impl FnOnce(&mut Next)) -> bool {
+fn stays_cached(who: &str, change: impl FnOnce(&mut Next)) -> bool {
     let shop = Shop::new();
     let mut open = shop.connect(who);
-    let (before, stamp) = (ruled(&mut open), open.stamp());
+    let (before, stamp) = (cached_decision(&mut open), open.version());
     shop.change(change);
-    let after = ruled(&mut open);
+    let after = cached_decision(&mut open);
     let lasts = Arc::ptr_eq(&before, &after);
-    assert_eq!(open.stamp() == stamp, lasts, "the stamp changes only if the cached decision does");
-    assert_eq!(Arc::ptr_eq(&before, &ruled(&mut shop.connect(who))), lasts, "a new session");
+    assert_eq!(
+        open.version() == stamp,
+        lasts,
+        "the stamp changes only if the cached decision does"
+    );
+    assert_eq!(
+        Arc::ptr_eq(&before, &cached_decision(&mut shop.connect(who))),
+        lasts,
+        "a new session"
+    );
     let epoch = if lasts { 7 } else { 8 };
     assert_eq!(after.policy.epoch, Epoch(epoch), "it says what it was decided under");
     lasts
 }
 
-fn regroup(next: &mut Next, who: &str, groups: &[&str]) {
+fn set_groups(next: &mut Next, who: &str, groups: &[&str]) {
     let behind = next.config.principals[&who.parse().expect("id")].on_behalf_of.clone();
     let who = principal(who, groups, behind.as_ref().map(ToString::to_string).as_deref());
     next.config.principals.insert(who.id.clone(), who);
 }
 
 #[test]
-fn what_others_change_costs_no_decision() {
+fn unrelated_config_changes_keep_cached_decisions() {
     let dana = "user:dana";
-    assert!(lasts(dana, |_| {}), "nothing");
-    assert!(lasts(dana, |next| {
+    assert!(stays_cached(dana, |_| {}), "nothing");
+    assert!(stays_cached(dana, |next| {
         let new = principal("user:new", &["developers"], None);
         next.config.principals.insert(new.id.clone(), new);
     }));
-    assert!(lasts(dana, |next| regroup(next, "user:ada", &["developers"])), "a colleague's groups");
     assert!(
-        lasts(dana, |next| {
+        stays_cached(dana, |next| set_groups(next, "user:ada", &["developers"])),
+        "a colleague's groups"
+    );
+    assert!(
+        stays_cached(dana, |next| {
             let column = classified("invoices", "iban", Some("pii.iban"));
             next.config.classifications.insert("books".parse().expect("name"), vec![column]);
         }),
         "another database's columns"
     );
-    assert!(lasts(dana, |next| next.config.revoked_tokens.extend(["t".into()])));
+    assert!(stays_cached(dana, |next| next.config.revoked_tokens.extend(["t".into()])));
 }
 
 #[test]
-fn what_a_decision_rests_on_has_it_made_anew() {
+fn changing_a_dependency_invalidates_cached_decisions() {
     let (dana, agent) = ("user:dana", "agent:copilot");
     let both = &["developers", "leads"];
-    assert!(!lasts(dana, |next| regroup(next, dana, both)), "its own groups");
-    assert!(!lasts(agent, |next| regroup(next, dana, both)), "those of whom it acts for");
-    assert!(!lasts(agent, |next| regroup(next, agent, &["bots"])));
-    assert!(!lasts(dana, |next| {
+    assert!(!stays_cached(dana, |next| set_groups(next, dana, both)), "its own groups");
+    assert!(!stays_cached(agent, |next| set_groups(next, dana, both)), "those of whom it acts for");
+    assert!(!stays_cached(agent, |next| set_groups(next, agent, &["bots"])));
+    assert!(!stays_cached(dana, |next| {
         let file = PolicyFile { name: "site.cedar".into(), text: "// none".into() };
         next.policies = Arc::clone(&state_with(&[file]).policies);
     }));
     assert!(
-        !lasts(dana, |next| {
+        !stays_cached(dana, |next| {
             next.known =
                 KnownColumns::new(&[], &[classified("orders", "status", Some("pii.name"))]);
         }),
         "what its columns hold"
     );
-    assert!(!lasts(dana, |next| {
+    assert!(!stays_cached(dana, |next| {
         let environment = next.config.environment.as_mut().expect("there");
         environment.staleness_max = DurationMs(1_000);
     }));
-    assert!(!lasts(dana, |next| next.database.owner = "others".into()));
-    assert!(!lasts(dana, |next| next.catalog = Arc::new(Catalog::clone(&next.catalog))));
+    assert!(!stays_cached(dana, |next| next.database.owner = "others".into()));
+    assert!(!stays_cached(dana, |next| next.catalog = Arc::new(Catalog::clone(&next.catalog))));
 }
 
 #[test]
-fn what_changes_back_is_decided_by_what_holds_now() {
+fn decisions_follow_group_changes_back_and_forth() {
     let shop = Shop::new();
     let mut dana = shop.connect("user:dana");
     let masked = |gate: &mut PolicyGate| {
         gate.refresh(NOW).expect("still there");
-        gate.rule(b"SELECT ssn FROM customers", NOW).rewritten.is_some()
+        gate.decide(b"SELECT ssn FROM customers", NOW).rewritten.is_some()
     };
     for _ in 0..3 {
         assert!(masked(&mut dana));
     }
     for (groups, sees) in [("admins", true), ("developers", false), ("admins", true)] {
-        shop.change(|next| regroup(next, "user:dana", &[groups]));
+        shop.change(|next| set_groups(next, "user:dana", &[groups]));
         for _ in 0..3 {
             assert_eq!(masked(&mut dana), !sees, "{groups}");
         }
@@ -167,11 +178,11 @@ fn what_changes_back_is_decided_by_what_holds_now() {
 }
 
 #[test]
-fn who_is_disabled_is_refused_whatever_was_decided() {
+fn disabled_user_and_its_agent_are_refused_despite_cached_decisions() {
     let shop = Shop::new();
     let (mut dana, mut agent) = (shop.connect("user:dana"), shop.connect("agent:copilot"));
-    ruled(&mut dana);
-    ruled(&mut agent);
+    cached_decision(&mut dana);
+    cached_decision(&mut agent);
     shop.change(|next| {
         let dana = next.config.principals.get_mut(&"user:dana".parse().expect("id"));
         dana.expect("there").disabled = true;

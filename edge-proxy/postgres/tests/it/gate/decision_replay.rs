@@ -29,7 +29,7 @@ fn session(who: &str) -> SessionProfile {
 }
 
 /// Returns the audit records of a decision, or `None` if no policy was evaluated.
-fn recorded(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedFacts)> {
+fn audit_records(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedFacts)> {
     let inputs = decision.inputs.as_deref()?;
     let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
     let (mut facts, mut intent) = (Vec::new(), Vec::new());
@@ -40,7 +40,7 @@ fn recorded(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedF
         profile: &decision.profile,
         protocol: ProtocolKind::Simple,
         effect: StatementEffect::Withheld,
-        decision_label: decision.decided(),
+        decision_label: decision.verdict_name(),
         epoch: decision.policy.epoch,
         text: &decision.text,
         approval: None,
@@ -56,7 +56,7 @@ fn recorded(who: &str, decision: &PostgresDecision) -> Option<(Intent, RecordedF
 }
 
 /// Evaluates the policies again from the audit records.
-fn again(
+fn replay_decision(
     state: &DatabaseState,
     intent: &Intent,
     facts: &RecordedFacts,
@@ -140,16 +140,16 @@ const TEXTS: &[&str] = &[
 ];
 
 #[test]
-fn a_record_is_enough_to_ask_again() {
+fn replaying_an_audit_record_reproduces_its_decision() {
     let mut kinds = BTreeSet::new();
     for who in ["user:dana", "user:ada", "agent:copilot"] {
         let state = state();
         let mut gate = gate_on(Arc::clone(&state), who, NOW).expect("may connect");
         for text in TEXTS {
-            let decision = gate.rule(text.as_bytes(), NOW);
-            let (intent, facts) = recorded(who, &decision).expect("policy was asked");
+            let decision = gate.decide(text.as_bytes(), NOW);
+            let (intent, facts) = audit_records(who, &decision).expect("policy was asked");
             let before = (intent.profile.decision, intent.profile.rules.clone());
-            assert_eq!(again(&state, &intent, &facts), before, "{who}: {text}");
+            assert_eq!(replay_decision(&state, &intent, &facts), before, "{who}: {text}");
             kinds.insert(intent.profile.decision);
         }
     }
@@ -157,36 +157,36 @@ fn a_record_is_enough_to_ask_again() {
 }
 
 #[test]
-fn another_policy_answers_the_same_record_in_another_way() {
+fn replay_under_another_policy_gives_another_decision() {
     let who = "user:dana";
-    let decision = gate(who).rule(b"SELECT * FROM orders", NOW);
-    let (intent, facts) = recorded(who, &decision).expect("policy was asked");
-    assert_eq!(again(&state(), &intent, &facts).0, DecisionKind::Allow, "control");
+    let decision = gate(who).decide(b"SELECT * FROM orders", NOW);
+    let (intent, facts) = audit_records(who, &decision).expect("policy was asked");
+    assert_eq!(replay_decision(&state(), &intent, &facts).0, DecisionKind::Allow, "control");
     let text = r#"@id("no.orders") forbid (principal, action == Action::"Read", resource == Table::"shop/public/orders");"#;
     let file = PolicyFile { name: "site.cedar".into(), text: text.into() };
-    let (kind, rules) = again(&state_with(&[file]), &intent, &facts);
+    let (kind, rules) = replay_decision(&state_with(&[file]), &intent, &facts);
     assert_eq!((kind, rules), (DecisionKind::Deny, vec!["no.orders".parse().expect("a rule")]));
 }
 
 #[test]
-fn what_rules_look_at_is_in_the_record_and_constants_are_not() {
+fn record_has_the_policy_inputs_but_no_literals() {
     let rule = r#"@id("large") @approvers("admins") forbid (principal, action == Action::"WithoutApproval", resource)
         when { context has rows_expected && context.rows_expected > 1000 };"#;
     let mut gate = gate_with("user:dana", rule);
     let text = b"DELETE FROM orders WHERE status = 'confidential' AND id = 4711";
-    let decision = gate.rule_expecting(text, Some(5_000), NOW);
+    let decision = gate.decide_with_estimate(text, Some(5_000), NOW);
     assert_eq!(decision.policy.verdict.as_str(), "hold");
-    let (intent, facts) = recorded("user:dana", &decision).expect("asked");
+    let (intent, facts) = audit_records("user:dana", &decision).expect("asked");
     assert_eq!(intent.inputs.expect("asked").rows_expected, Some(5_000));
     let shown = format!("{facts:?}");
     assert!(!shown.contains("confidential") && !shown.contains("4711"), "{shown}");
     assert!(shown.contains("orders"), "control");
-    let same = gate.rule(b"DELETE FROM orders WHERE status = 'open' AND id = 4712", NOW);
+    let same = gate.decide(b"DELETE FROM orders WHERE status = 'open' AND id = 4712", NOW);
     let digest =
         |decision: &PostgresDecision| decision.inputs.as_ref().map(|inputs| inputs.digest());
     assert_eq!(digest(&same), digest(&decision), "the same for all values");
     // A value in double quotes is a name for SQL, and for nobody else.
-    let quoted = gate.rule(br#"SELECT * FROM orders WHERE status = "4711 secret""#, NOW);
-    let (_, facts) = recorded("user:dana", &quoted).expect("asked");
+    let quoted = gate.decide(br#"SELECT * FROM orders WHERE status = "4711 secret""#, NOW);
+    let (_, facts) = audit_records("user:dana", &quoted).expect("asked");
     assert!(!format!("{facts:?}").contains("4711"), "{facts:?}");
 }

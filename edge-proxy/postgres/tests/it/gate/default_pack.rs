@@ -4,7 +4,7 @@
 use writ_edge_testkit::gates::*;
 
 fn verdict(who: &str, text: &str) -> String {
-    let decision = gate(who).rule(text.as_bytes(), NOW);
+    let decision = gate(who).decide(text.as_bytes(), NOW);
     match &decision.policy.verdict {
         Verdict::Allow if decision.rewritten.is_some() => "mask".into(),
         other => other.as_str().into(),
@@ -12,7 +12,7 @@ fn verdict(who: &str, text: &str) -> String {
 }
 
 #[test]
-fn a_developer_reads_masked_and_writes_bounded() {
+fn developer_reads_are_masked_and_risky_statements_held_or_denied() {
     for (text, expected) in [
         ("SELECT * FROM customers", "mask"),
         ("SELECT * FROM orders", "allow"),
@@ -48,11 +48,11 @@ fn a_developer_reads_masked_and_writes_bounded() {
 
 #[test]
 fn errors_quote_no_row_with_masked_columns() {
-    let hides = |who: &str, relation: &str| gate(who).hides_rows("public", relation);
+    let hides = |who: &str, relation: &str| gate(who).must_redact_rows("public", relation);
     assert!(hides("user:dana", "customers"));
     assert!(!hides("user:dana", "orders"));
     assert!(hides("user:dana", "made_behind_our_back"));
-    assert!(!gate("user:dana").hides_rows("pg_temp_3", "mine"));
+    assert!(!gate("user:dana").must_redact_rows("pg_temp_3", "mine"));
     assert!(!hides("user:ada", "customers"));
 }
 
@@ -62,44 +62,44 @@ fn an_administrator_reads_unmasked() {
 }
 
 #[test]
-fn an_agent_is_refused_what_its_person_would_be_asked_about() {
+fn agent_is_denied_statements_that_are_held_for_its_user() {
     assert_eq!(verdict("agent:copilot", "SELECT * FROM customers"), "mask");
     assert_eq!(verdict("agent:copilot", "DROP TABLE orders"), "deny");
     assert_eq!(verdict("agent:copilot", "DELETE FROM orders"), "deny");
 }
 
 #[test]
-fn an_agent_of_an_administrator_sees_no_more_than_it_may_itself() {
+fn agent_of_an_administrator_does_not_read_unmasked() {
     assert_ne!(verdict("agent:helper", "SELECT * FROM customers"), "allow");
 }
 
 #[test]
-fn an_auditor_has_no_database() {
+fn auditors_and_unknown_users_cannot_connect() {
     assert!(try_gate("user:audrey", NOW).is_err());
     assert!(try_gate("user:nobody", NOW).is_err());
 }
 
 #[test]
-fn past_its_bound_a_stale_edge_only_reads() {
+fn edge_past_its_staleness_limit_allows_only_reads() {
     let long_ago = Timestamp(NOW.0 - 61_000_000);
     let mut gate = try_gate("user:dana", long_ago).expect("may connect");
     gate.refresh(NOW).expect("still there");
-    let read = gate.rule(b"SELECT * FROM orders", NOW);
+    let read = gate.decide(b"SELECT * FROM orders", NOW);
     assert!(matches!(read.policy.verdict, Verdict::Allow));
-    let write = gate.rule(b"INSERT INTO orders VALUES (1, 'x')", NOW);
+    let write = gate.decide(b"INSERT INTO orders VALUES (1, 'x')", NOW);
     assert!(matches!(write.policy.verdict, Verdict::Deny(_)));
     assert_eq!(write.sqlstate.0, "58000");
 }
 
 #[test]
-fn other_names_do_not_end_what_a_stale_edge_may_not() {
+fn stale_edge_still_refuses_writes_after_the_name_context_changes() {
     let state = state();
     let write = b"INSERT INTO orders VALUES (1, 'x')";
     // Someone decided it in time; what that scope remembers is for those who hear the control plane.
     let mut fresh = gate_on(Arc::clone(&state), "user:dana", NOW).expect("may connect");
     fresh.refresh(NOW).expect("still there");
     for _ in 0..2 {
-        assert!(matches!(fresh.rule(write, NOW).policy.verdict, Verdict::Allow), "control");
+        assert!(matches!(fresh.decide(write, NOW).policy.verdict, Verdict::Allow), "control");
     }
     let long_ago = Timestamp(NOW.0 - 61_000_000);
     let mut stale = gate_on(state, "user:dana", long_ago).expect("may connect");
@@ -108,31 +108,31 @@ fn other_names_do_not_end_what_a_stale_edge_may_not() {
     stale.set_names(SessionNames { role: "other".into(), ..names.clone() });
     stale.set_names(names);
     stale.refresh(NOW).expect("still there");
-    assert_eq!(stale.rule(write, NOW).sqlstate.0, "58000");
+    assert_eq!(stale.decide(write, NOW).sqlstate.0, "58000");
     // And what it refused is remembered nowhere else.
-    assert!(matches!(fresh.rule(write, NOW).policy.verdict, Verdict::Allow));
+    assert!(matches!(fresh.decide(write, NOW).policy.verdict, Verdict::Allow));
 }
 
 #[test]
-fn a_text_that_comes_again_is_decided_no_more() {
+fn repeated_statement_reuses_its_cached_decision() {
     let mut gate = gate("user:dana");
     let text = b"SELECT * FROM orders";
-    let _seen = gate.rule(text, NOW);
-    let remembered = gate.rule(text, NOW);
-    assert!(Arc::ptr_eq(&remembered, &gate.rule(text, NOW)));
-    let other = gate.rule(b"SELECT * FROM  orders", NOW);
+    let _seen = gate.decide(text, NOW);
+    let remembered = gate.decide(text, NOW);
+    assert!(Arc::ptr_eq(&remembered, &gate.decide(text, NOW)));
+    let other = gate.decide(b"SELECT * FROM  orders", NOW);
     assert!(!Arc::ptr_eq(&remembered, &other), "the key is the exact text");
 }
 
 #[test]
-fn where_no_rule_looks_at_the_time_decisions_last() {
+fn cached_decisions_expire_only_if_a_rule_depends_on_time() {
     let text = b"SELECT * FROM orders";
     let lasts = |mut gate: PolicyGate| {
-        let _seen = gate.rule(text, NOW);
-        let before = gate.rule(text, NOW);
+        let _seen = gate.decide(text, NOW);
+        let before = gate.decide(text, NOW);
         let later = Timestamp(NOW.0 + 30_000_000);
         gate.refresh(later).expect("still there");
-        Arc::ptr_eq(&before, &gate.rule(text, later))
+        Arc::ptr_eq(&before, &gate.decide(text, later))
     };
     assert!(lasts(gate("user:dana")));
     assert!(!lasts(gate_with("user:dana", TIMED)), "control");
@@ -142,33 +142,33 @@ const TIMED: &str =
     r#"forbid (principal, action == Action::"Write", resource) when { context.hour > 24 };"#;
 
 #[test]
-fn periods_that_are_over_are_forgotten() {
+fn cache_scopes_of_past_time_periods_are_evicted() {
     let mut gate = gate_with("user:dana", TIMED);
     for seconds in 0..100 {
         gate.refresh(Timestamp(NOW.0 + seconds * 5_000_000)).expect("still there");
-        gate.rule(b"SELECT * FROM orders", NOW);
-        assert!(gate.state().scopes() <= 1, "{} scopes", gate.state().scopes());
+        gate.decide(b"SELECT * FROM orders", NOW);
+        assert!(gate.state().scope_count() <= 1, "{} scopes", gate.state().scope_count());
     }
 }
 
 #[test]
-fn texts_with_the_same_facts_keep_their_own_text() {
+fn statements_sharing_cached_facts_forward_and_record_their_own_text() {
     let mut gate = gate("user:dana");
     // The second time by what was noted of the text, and later by itself.
     for n in (1..50).chain(1..50).chain(1..50) {
         let text = format!("SELECT status FROM orders WHERE id = {n}");
-        let decision = gate.rule(text.as_bytes(), NOW);
-        assert_eq!(decision.sent(), text.replace("orders", "\"public\".orders").as_bytes());
+        let decision = gate.decide(text.as_bytes(), NOW);
+        assert_eq!(decision.sql_to_send(), text.replace("orders", "\"public\".orders").as_bytes());
         assert!(matches!(decision.policy.verdict, Verdict::Allow));
         let kept = format!("{:?}", decision.profile);
         let whole = {
             let mut fresh = self::gate("user:dana");
-            format!("{:?}", fresh.rule(text.as_bytes(), NOW).profile)
+            format!("{:?}", fresh.decide(text.as_bytes(), NOW).profile)
         };
         assert_eq!(kept, whole, "the record is the same as if it had been analysed");
         let masked = format!("SELECT ssn FROM customers WHERE id = {n}");
-        let decision = gate.rule(masked.as_bytes(), NOW);
-        let sent = String::from_utf8_lossy(decision.sent()).into_owned();
+        let decision = gate.decide(masked.as_bytes(), NOW);
+        let sent = String::from_utf8_lossy(decision.sql_to_send()).into_owned();
         assert!(sent.ends_with(&format!("WHERE id = {n}")), "{sent}");
     }
 }
@@ -176,19 +176,19 @@ fn texts_with_the_same_facts_keep_their_own_text() {
 #[test]
 fn texts_with_the_same_facts_are_decided_alike_and_others_are_not() {
     let mut gate = gate("user:dana");
-    let bounded = gate.rule(b"DELETE FROM orders WHERE id = 1", NOW);
-    let other = gate.rule(b"DELETE FROM orders WHERE id = 2", NOW);
+    let bounded = gate.decide(b"DELETE FROM orders WHERE id = 1", NOW);
+    let other = gate.decide(b"DELETE FROM orders WHERE id = 2", NOW);
     assert_eq!(bounded.policy, other.policy);
-    assert_eq!(other.sent(), br#"DELETE FROM "public".orders WHERE id = 2"#);
-    let unbounded = gate.rule(b"DELETE FROM orders WHERE 1 = 1", NOW);
+    assert_eq!(other.sql_to_send(), br#"DELETE FROM "public".orders WHERE id = 2"#);
+    let unbounded = gate.decide(b"DELETE FROM orders WHERE 1 = 1", NOW);
     assert!(matches!(unbounded.policy.verdict, Verdict::Hold(_)));
 }
 
 #[test]
-fn what_is_known_of_a_shape_holds_for_no_other_text() {
+fn cached_shape_decision_is_not_reused_for_different_statements() {
     let mut gate = gate("user:dana");
     let verdict_of = |gate: &mut PolicyGate, text: &str| {
-        let decision = gate.rule(text.as_bytes(), NOW);
+        let decision = gate.decide(text.as_bytes(), NOW);
         assert_eq!(&*decision.text, text.as_bytes());
         decision.policy.verdict.as_str()
     };
@@ -222,7 +222,7 @@ fn a_rule_keeps_text_and_binds_out_of_the_record() {
     let file = PolicyFile { name: "quiet.cedar".into(), text: text.into() };
     let mut gate = gate_on(state_with(&[file]), "user:dana", NOW).expect("may connect");
     let kept = |gate: &mut PolicyGate, text: &str| {
-        let decision = gate.rule(text.as_bytes(), NOW);
+        let decision = gate.decide(text.as_bytes(), NOW);
         (decision.redact_binds, decision.profile.clone(), decision.profile.without_text())
     };
     for id in [7_001, 7_002] {
@@ -235,15 +235,15 @@ fn a_rule_keeps_text_and_binds_out_of_the_record() {
     }
 }
 
-fn rule_of(gate: &mut PolicyGate, text: &str) -> (String, String) {
-    let decision = gate.rule(text.as_bytes(), NOW);
+fn verdict_and_rules(gate: &mut PolicyGate, text: &str) -> (String, String) {
+    let decision = gate.decide(text.as_bytes(), NOW);
     (decision.policy.verdict.as_str().to_owned(), decision.rules())
 }
 
 const READ_ONLY: &str = "@access_mode(\"read_only\") permit (principal == User::\"dana\", action == Action::\"Connect\", resource);";
 
 #[test]
-fn nothing_disarms_a_read_only_session() {
+fn read_only_session_cannot_switch_to_read_write() {
     let mut reader = gate_with("user:dana", READ_ONLY);
     assert!(reader.is_read_only());
     assert!(!gate_with("user:ada", READ_ONLY).is_read_only());
@@ -270,7 +270,7 @@ fn nothing_disarms_a_read_only_session() {
         "PREPARE p AS DELETE FROM orders WHERE id = 1",
         "VACUUM orders",
     ] {
-        assert_eq!(rule_of(&mut reader, text).0, "deny", "{text}");
+        assert_eq!(verdict_and_rules(&mut reader, text).0, "deny", "{text}");
     }
     for text in [
         "SELECT * FROM orders",
@@ -287,11 +287,11 @@ fn nothing_disarms_a_read_only_session() {
         "COPY orders TO STDOUT",
         "DECLARE c CURSOR FOR SELECT id FROM orders",
     ] {
-        assert_eq!(rule_of(&mut reader, text).0, "allow", "{text}");
+        assert_eq!(verdict_and_rules(&mut reader, text).0, "allow", "{text}");
     }
     // Even what policy opens by name stays shut: what it changes is not known.
     let opened = format!("{READ_ONLY} permit (principal, action == Action::\"Call\", resource);");
-    let decision = rule_of(&mut gate_with("user:dana", &opened), "SELECT my_function()");
+    let decision = verdict_and_rules(&mut gate_with("user:dana", &opened), "SELECT my_function()");
     assert_eq!(decision, ("deny".into(), "read-only-session".into()));
     // Control: without the annotation these are allowed.
     for text in [
@@ -310,7 +310,7 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("no panic")))
         }
-        fn last_heard(&self, _: Timestamp) -> Timestamp {
+        fn last_contact_at(&self, _: Timestamp) -> Timestamp {
             NOW
         }
         writ_edge_testkit::source_stubs!(is_newest, ledger);
@@ -332,13 +332,13 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
 }
 
 #[test]
-fn limits_of_the_statement_and_of_the_session_come_together() {
+fn statement_and_session_limits_are_combined() {
     let text = "@max_rows(\"100\") permit (principal, action == Action::\"Connect\", resource);
         @max_rows(\"10\") permit (principal, action == Action::\"Export\", resource);
         @max_rows_affected(\"5\") permit (principal, action == Action::\"Write\", resource);";
     let mut gate = gate_with("user:dana", text);
     let limits = |gate: &mut PolicyGate, text: &str| {
-        let limits = gate.rule(text.as_bytes(), NOW).policy.limits.clone();
+        let limits = gate.decide(text.as_bytes(), NOW).policy.limits.clone();
         (limits.rows_max, limits.rows_affected_max)
     };
     assert_eq!(limits(&mut gate, "SELECT * FROM orders"), (Some(100), None));
@@ -351,19 +351,19 @@ fn limits_of_the_statement_and_of_the_session_come_together() {
         "WITH d AS (DELETE FROM orders WHERE id = 1 RETURNING id) SELECT id FROM d",
         "EXPLAIN ANALYZE DELETE FROM orders WHERE id = 1",
     ] {
-        let found = rule_of(&mut gate, uncounted);
+        let found = verdict_and_rules(&mut gate, uncounted);
         assert_eq!(found, ("deny".into(), "bounded-changes".into()), "{uncounted}");
         assert_eq!(verdict("user:dana", uncounted), "allow", "control: {uncounted}");
     }
     // What EXECUTE runs is bounded as it would be alone.
-    let outer = gate.rule(b"EXECUTE p", NOW);
-    let inner = gate.rule(format!("PREPARE p AS {update}").as_bytes(), NOW);
-    let decision = gate.rule_execute(&outer, &[Some(inner)], NOW);
+    let outer = gate.decide(b"EXECUTE p", NOW);
+    let inner = gate.decide(format!("PREPARE p AS {update}").as_bytes(), NOW);
+    let decision = gate.decide_execute(&outer, &[Some(inner)], NOW);
     assert_eq!(decision.policy.limits.rows_affected_max, Some(5));
 }
 
 #[test]
-fn what_is_executed_counts_as_it_would_alone() {
+fn execute_inherits_the_charges_of_its_prepared_statement() {
     let known = state();
     let key = |relation, kind, column| RelationConstraint {
         relation,
@@ -400,29 +400,29 @@ fn what_is_executed_counts_as_it_would_alone() {
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
     let counts = |decision: &writ_edge_postgres::PostgresDecision| {
-        (decision.guesses, decision.tries, decision.facts.along)
+        (decision.guesses_per_row, decision.values_tested, decision.facts.along)
     };
     for (text, expected) in [
         ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, 0)),
         ("DELETE FROM customers WHERE id = 1", (0, 1, 500)),
     ] {
-        assert_eq!(counts(&gate.rule(text.as_bytes(), NOW)), expected, "{text}");
-        let outer = gate.rule(b"EXECUTE p", NOW);
-        let inner = gate.rule(format!("PREPARE p AS {text}").as_bytes(), NOW);
-        let executed = gate.rule_execute(&outer, &[Some(inner)], NOW);
+        assert_eq!(counts(&gate.decide(text.as_bytes(), NOW)), expected, "{text}");
+        let outer = gate.decide(b"EXECUTE p", NOW);
+        let inner = gate.decide(format!("PREPARE p AS {text}").as_bytes(), NOW);
+        let executed = gate.decide_execute(&outer, &[Some(inner)], NOW);
         assert_eq!(counts(&executed), expected, "executed: {text}");
     }
 }
 
 /// A transaction that has run DDL uses its own catalog until it ends (E5).
 #[test]
-fn a_transaction_sees_what_others_change_beside_it() {
+fn concurrent_reclassification_outdates_a_transactions_own_catalog() {
     struct Changing(std::sync::Mutex<Arc<DatabaseState>>);
     impl DatabaseStateSource for Changing {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("not poisoned")))
         }
-        fn last_heard(&self, _: Timestamp) -> Timestamp {
+        fn last_contact_at(&self, _: Timestamp) -> Timestamp {
             NOW
         }
         writ_edge_testkit::source_stubs!(is_newest, ledger);
@@ -451,20 +451,20 @@ fn a_transaction_sees_what_others_change_beside_it() {
     let mut gate =
         PolicyGate::connect(shared, client, SessionNames::default(), NOW).expect("may connect");
     let own = br#"{"server_version_num":150018,"relations":[],"functions":[],"behind":null}"#;
-    let own = writ_edge_postgres::gate::LocalCatalogResult { json: own, begun: NOW };
-    gate.set_own_catalog(Some(own)).expect("readable");
+    let own = writ_edge_postgres::gate::LocalCatalogResult { json: own, transaction_start: NOW };
+    gate.set_local_catalog(Some(own)).expect("readable");
     gate.refresh(NOW).expect("still there");
-    assert!(!gate.own_catalog_is_outdated(), "control: nothing has changed");
+    assert!(!gate.is_local_catalog_stale(), "control: nothing has changed");
     *current.0.lock().expect("not poisoned") =
         with(&[classified("customers", "ssn", Some("pii.national_id"))]);
     gate.refresh(NOW).expect("still there");
-    assert!(gate.own_catalog_is_outdated());
-    gate.set_own_catalog(Some(own)).expect("readable");
-    assert!(!gate.own_catalog_is_outdated());
+    assert!(gate.is_local_catalog_stale());
+    gate.set_local_catalog(Some(own)).expect("readable");
+    assert!(!gate.is_local_catalog_stale());
 }
 
 #[test]
-fn definitions_and_functions_are_opened_by_name() {
+fn policy_can_scope_ddl_by_schema_and_permit_functions_by_name() {
     let text = "@id(\"site.scope\") forbid (principal is User, action == Action::\"Define\", resource)
         unless { resource in Schema::\"shop/scratch\" };
         @id(\"site.call\") permit (principal is User, action == Action::\"Call\", resource == Function::\"shop/public/my_function\");";
@@ -478,29 +478,29 @@ fn definitions_and_functions_are_opened_by_name() {
         ("SELECT my_function()", "allow"),
         ("SELECT public.my_function(), pg_read_file('x')", "deny"),
     ] {
-        assert_eq!(rule_of(&mut gate, text).0, expected, "{text}");
+        assert_eq!(verdict_and_rules(&mut gate, text).0, expected, "{text}");
     }
 }
 
 #[test]
-fn a_rule_can_look_at_the_rows_that_the_planner_expects() {
+fn rule_can_hold_a_statement_on_the_planners_row_estimate() {
     let text = "@id(\"site.big\") @approvers(\"dba\") forbid (principal, action == Action::\"WithoutApproval\", resource)
         when { context has rows_expected && context.rows_expected > 1000 };";
     let mut gate = gate_with("user:dana", text);
     for sql in
         ["SELECT id FROM orders", "SELECT id FROM orders WHERE id = 7", "SELECT ssn FROM customers"]
     {
-        let first = gate.rule(sql.as_bytes(), NOW);
-        assert!(gate.wants_estimate(&first), "{sql}");
-        let big = gate.rule_expecting(sql.as_bytes(), Some(5_000), NOW);
+        let first = gate.decide(sql.as_bytes(), NOW);
+        assert!(gate.needs_estimate(&first), "{sql}");
+        let big = gate.decide_with_estimate(sql.as_bytes(), Some(5_000), NOW);
         assert_eq!(big.policy.verdict.as_str(), "hold", "{sql}");
         assert!(big.rules().ends_with("site.big"), "{}", big.rules());
-        let again = gate.rule(sql.as_bytes(), NOW);
-        assert!(!gate.wants_estimate(&again) && again.policy.verdict.as_str() == "hold", "{sql}");
+        let again = gate.decide(sql.as_bytes(), NOW);
+        assert!(!gate.needs_estimate(&again) && again.policy.verdict.as_str() == "hold", "{sql}");
     }
     // Another integer is another estimate.
-    let other = gate.rule(b"SELECT id FROM orders WHERE id = 8", NOW);
-    assert!(gate.wants_estimate(&other));
+    let other = gate.decide(b"SELECT id FROM orders WHERE id = 8", NOW);
+    assert!(gate.needs_estimate(&other));
     // What runs nothing, is refused, or is no one query is not asked about (E1).
     for sql in [
         "BEGIN",
@@ -508,17 +508,17 @@ fn a_rule_can_look_at_the_rows_that_the_planner_expects() {
         "GRANT SELECT ON orders TO public",
         "SELECT 1; SELECT 2",
     ] {
-        let decision = gate.rule(sql.as_bytes(), NOW);
-        assert!(!gate.wants_estimate(&decision), "{sql}");
+        let decision = gate.decide(sql.as_bytes(), NOW);
+        assert!(!gate.needs_estimate(&decision), "{sql}");
     }
     // Control: without such a rule nobody asks.
     let mut plain = self::gate("user:dana");
-    let decision = plain.rule(b"SELECT id FROM orders", NOW);
-    assert!(!plain.wants_estimate(&decision));
+    let decision = plain.decide(b"SELECT id FROM orders", NOW);
+    assert!(!plain.needs_estimate(&decision));
 }
 
 #[test]
-fn an_unknown_name_is_told_with_the_servers_own_code() {
+fn denials_use_postgres_sqlstates_for_unknown_names_and_syntax_errors() {
     let mut gate = gate("user:dana");
     for (text, code, words) in [
         ("SELECT * FROM nowhere", "42P01", "relation \"nowhere\" does not exist"),
@@ -529,14 +529,14 @@ fn an_unknown_name_is_told_with_the_servers_own_code() {
         ("DO $$ BEGIN END $$", "42501", "DO runs dynamic SQL that cannot be analysed"),
         ("GRANT SELECT ON orders TO x", "42501", "no policy permits grant through the gateway"),
     ] {
-        let decision = gate.rule(text.as_bytes(), NOW);
+        let decision = gate.decide(text.as_bytes(), NOW);
         let Verdict::Deny(denial) = &decision.policy.verdict else { panic!("{text} passed") };
         assert_eq!((decision.sqlstate.0, denial.reason.as_str()), (code, words), "{text}");
     }
 }
 
 #[test]
-fn a_function_is_known_by_its_object_id() {
+fn fast_path_function_oid_is_decided_as_an_equivalent_select() {
     let gate = gate("user:dana");
     let text = |oid| gate.function_call_text(oid, 2);
     let open = text(952).expect("the server's own");

@@ -19,7 +19,7 @@ fn gate_after(who: &str, rules: &str, change: impl FnOnce(&mut EdgeConfig)) -> P
     config.principals.insert(service.id.clone(), service);
     change(&mut config);
     let (policies, catalog) = (Arc::clone(&base.policies), Arc::clone(&base.catalog));
-    let known = KnownColumns::clone(&base.known);
+    let known = KnownColumns::clone(&base.known_columns);
     let state =
         DatabaseState::new(Arc::new(config), policies, base.database.clone(), catalog, known);
     gate_on(Arc::new(state), who, NOW).expect("may connect")
@@ -32,7 +32,7 @@ fn in_environment(who: &str, name: &str, protected: Option<bool>) -> PolicyGate 
     })
 }
 
-fn observe(config: &mut EdgeConfig) {
+fn enable_observe_mode(config: &mut EdgeConfig) {
     let service = config.principals.get_mut(&SERVICE.parse().expect("an id")).expect("there");
     let group = OBSERVE_GROUP.parse().expect("a name");
     service.temporary.push(TemporaryMembership {
@@ -43,7 +43,7 @@ fn observe(config: &mut EdgeConfig) {
 }
 
 fn verdict(gate: &mut PolicyGate, text: &str) -> &'static str {
-    gate.rule(text.as_bytes(), NOW).policy.verdict.as_str()
+    gate.decide(text.as_bytes(), NOW).policy.verdict.as_str()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn storing_code_is_held_for_everybody_in_every_environment() {
         let mut gate = in_environment(who, "eu", Some(protected));
         for text in [FUNCTION, "CREATE TEMP TABLE t (a text DEFAULT set_config('a.b', 'c', false))"]
         {
-            let decision = gate.rule(text.as_bytes(), NOW);
+            let decision = gate.decide(text.as_bytes(), NOW);
             assert_eq!(decision.policy.verdict.as_str(), "hold", "{who}: {text}");
             assert!(decision.rules().contains("pack.hold-code"), "{who}: {text}");
         }
@@ -69,7 +69,7 @@ fn only_an_exemption_by_name_lifts_the_hold_on_code() {
     let exemption = r#"@exempt_from("pack.hold-code") permit (principal == Service::"app", action == Action::"WithoutApproval", resource);"#;
     assert_eq!(verdict(&mut gate_after(SERVICE, exemption, |_| {}), FUNCTION), "allow");
     let unmasked = r#"permit (principal, action == Action::"Unmasked", resource);"#;
-    let mut observed = gate_after(SERVICE, unmasked, observe);
+    let mut observed = gate_after(SERVICE, unmasked, enable_observe_mode);
     assert_eq!(verdict(&mut observed, "DROP TABLE orders"), "allow", "control");
     assert_eq!(verdict(&mut observed, FUNCTION), "hold");
 }
@@ -98,14 +98,15 @@ fn a_lifted_hold_keeps_the_limits() {
     let limit = r#"@max_rows("10") permit (principal is Service, action == Action::"WithoutApproval", resource);"#;
     let exemption = r#"@exempt_from("pack.hold-unbounded") permit (principal, action == Action::"WithoutApproval", resource);"#;
     let decided = |mut gate: PolicyGate| {
-        let decision = gate.rule(b"UPDATE orders SET status = status; SELECT id FROM orders", NOW);
+        let decision =
+            gate.decide(b"UPDATE orders SET status = status; SELECT id FROM orders", NOW);
         (decision.policy.verdict.as_str(), decision.policy.limits.rows_max)
     };
     assert_eq!(
         decided(gate_after(SERVICE, &[limit, exemption].concat(), |_| {})),
         ("allow", Some(10))
     );
-    assert_eq!(decided(gate_after(SERVICE, limit, observe)), ("allow", Some(10)));
+    assert_eq!(decided(gate_after(SERVICE, limit, enable_observe_mode)), ("allow", Some(10)));
     assert_eq!(
         decided(gate_after(SERVICE, limit, |_| {})),
         ("hold", None),
@@ -122,7 +123,7 @@ fn errors_quote_no_row_with_a_forbidden_column() {
         let rule = format!(
             r#"forbid (principal == User::"dana", action == Action::"Read", resource) when {{ {condition} }};"#
         );
-        let hides = |who| gate_with(who, &rule).hides_rows("public", "orders");
+        let hides = |who| gate_with(who, &rule).must_redact_rows("public", "orders");
         assert_eq!(["user:dana", "agent:copilot", "user:ada"].map(hides), [true, true, false]);
     }
 }
@@ -163,7 +164,7 @@ fn a_statement_that_reveals_a_sensitive_value_is_not_recorded_as_masked() {
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
     for (columns, decision) in [("ssn", DecisionKind::Mask), ("ssn, status", DecisionKind::Allow)] {
         let text = format!("SELECT {columns} FROM customers, orders");
-        let record = gate.rule(text.as_bytes(), NOW).profile.decode_profile().expect("a record");
+        let record = gate.decide(text.as_bytes(), NOW).profile.decode_profile().expect("a record");
         assert_eq!(record.decision, decision, "{text}");
         assert_eq!(record.masked_columns, ["public.customers.ssn"]);
     }
@@ -201,7 +202,7 @@ fn computations_on_constant_masks_are_refused() {
         "WITH gone AS (DELETE FROM orders USING customers c WHERE orders.id = 1 AND c.ssn = status) SELECT 1",
         "MERGE INTO orders USING customers c ON c.ssn = status WHEN MATCHED THEN DELETE",
     ] {
-        let decision = dana.rule(text.as_bytes(), NOW);
+        let decision = dana.decide(text.as_bytes(), NOW);
         let Verdict::Deny(denial) = &decision.policy.verdict else { panic!("{text}") };
         assert!(denial.reason.contains("public.customers.ssn"), "{text}: {denial:?}");
         assert!(denial.next_step.contains("writ access request"), "{text}");

@@ -3,8 +3,8 @@
 use writ_edge_testkit::gates::*;
 use writ_enforcement::StopRequest;
 
-fn recorded(gate: &mut PolicyGate, text: &str) -> Option<String> {
-    gate.rule(text.as_bytes(), NOW).profile.clear_text().map(str::to_owned)
+fn recorded_text(gate: &mut PolicyGate, text: &str) -> Option<String> {
+    gate.decide(text.as_bytes(), NOW).profile.clear_text().map(str::to_owned)
 }
 
 #[test]
@@ -40,12 +40,12 @@ fn constants_beside_sensitive_columns_stay_out_of_the_record() {
             ("SELECT pg_read_file('/etc/passwd')", "SELECT pg_read_file('/etc/passwd')"),
         ] {
             for _ in 0..3 {
-                assert_eq!(recorded(&mut gate, text).as_deref(), Some(expected), "{text}");
+                assert_eq!(recorded_text(&mut gate, text).as_deref(), Some(expected), "{text}");
             }
             // Approvers and the server have the whole text.
-            assert_eq!(&*gate.rule(text.as_bytes(), NOW).text, text.as_bytes());
+            assert_eq!(&*gate.decide(text.as_bytes(), NOW).text, text.as_bytes());
         }
-        assert_eq!(recorded(&mut gate, "SELECT 'x"), None, "what cannot be read is not kept");
+        assert_eq!(recorded_text(&mut gate, "SELECT 'x"), None, "what cannot be read is not kept");
     }
 }
 
@@ -55,19 +55,19 @@ fn texts_that_differ_in_integers_are_recorded_without_them() {
     for n in (1..20).chain(1..20) {
         let text = format!("SELECT ssn FROM customers WHERE id = {n}");
         let expected = "SELECT ssn FROM customers WHERE id = '…'";
-        assert_eq!(recorded(&mut gate, &text).as_deref(), Some(expected));
+        assert_eq!(recorded_text(&mut gate, &text).as_deref(), Some(expected));
         let text = format!("SELECT status FROM orders WHERE id = {n}");
-        assert_eq!(recorded(&mut gate, &text), Some(text), "control");
+        assert_eq!(recorded_text(&mut gate, &text), Some(text), "control");
     }
 }
 
 #[test]
-fn what_an_execute_is_given_is_hidden_as_its_statement_would_be() {
+fn execute_arguments_are_redacted_if_the_prepared_statement_is_sensitive() {
     let mut gate = gate("user:ada");
     let kept = |gate: &mut PolicyGate, prepared: &str| {
-        let outer = gate.rule(b"EXECUTE p('x')", NOW);
-        let inner = gate.rule(prepared.as_bytes(), NOW);
-        let decision = gate.rule_execute(&outer, &[Some(inner)], NOW);
+        let outer = gate.decide(b"EXECUTE p('x')", NOW);
+        let inner = gate.decide(prepared.as_bytes(), NOW);
+        let decision = gate.decide_execute(&outer, &[Some(inner)], NOW);
         let text = decision.profile.clear_text().map(str::to_owned)?;
         // What the protocol prepared is in no record of its own.
         let (outer, inner) = text.split_once("\n\n-- prepared before, and run by it:\n")?;
@@ -81,12 +81,12 @@ fn what_an_execute_is_given_is_hidden_as_its_statement_would_be() {
 }
 
 #[test]
-fn an_error_does_not_quote_what_the_text_hides() {
+fn recorded_denial_does_not_quote_redacted_literals() {
     for text in [
         "SELECT id FROM customers WHERE ssn = 1 '12-34'",
         "SELECT id FROM customers WHERE ssn = \"12-34\"",
     ] {
-        let decision = gate("user:dana").rule(text.as_bytes(), NOW);
+        let decision = gate("user:dana").decide(text.as_bytes(), NOW);
         let record = format!("{:?}", decision.profile);
         let needle = format!("{:?}", b"12-34");
         let needle = needle.trim_matches(['[', ']']);
@@ -99,44 +99,49 @@ fn an_error_does_not_quote_what_the_text_hides() {
 
 /// Statements with the same facts share a cached analysis, but each has its own literals.
 #[test]
-fn a_secret_stays_out_of_the_record_whatever_was_asked_before() {
+fn secret_literals_are_redacted_even_with_a_cached_analysis() {
     let mut gate = gate("user:dana");
     let harmless = "SELECT upper('host=db user=x')";
-    assert_eq!(recorded(&mut gate, harmless).as_deref(), Some(harmless), "control");
+    assert_eq!(recorded_text(&mut gate, harmless).as_deref(), Some(harmless), "control");
     for secret in ["password=Hunter2", "https://x:Hunter2@db", "Bearer Hunter2"] {
         let text = format!("SELECT upper('host=db {secret}')");
-        let kept = recorded(&mut gate, &text).unwrap_or_default();
+        let kept = recorded_text(&mut gate, &text).unwrap_or_default();
         assert!(!kept.contains("Hunter2"), "{kept}");
     }
     // Statements that differ only in integer constants share one decision.
     for number in 0..5 {
         let text = format!("SELECT upper('password=Hunter2') || {number}");
-        let kept = recorded(&mut gate, &text).unwrap_or_default();
+        let kept = recorded_text(&mut gate, &text).unwrap_or_default();
         assert!(!kept.contains("Hunter2"), "{kept}");
     }
 }
 
 #[test]
-fn another_session_is_stopped_by_the_edge_and_not_by_the_server() {
+fn cancel_and_terminate_backend_calls_are_handled_by_the_edge() {
     let mut dana = gate("user:dana");
     dana.set_own_sessions(Box::new(|process_id| process_id == 7_000_000));
     assert!(
-        dana.rule(b"SELECT pg_cancel_backend(7000001)", NOW).sent().starts_with(b"SELECT false")
+        dana.decide(b"SELECT pg_cancel_backend(7000001)", NOW)
+            .sql_to_send()
+            .starts_with(b"SELECT false")
     );
     let at_the_server = b"SELECT pg_terminate_backend(7)";
-    assert!(matches!(dana.rule(at_the_server, NOW).policy.verdict, Verdict::Deny(_)));
-    let by_admin = gate("user:ada").rule(at_the_server, NOW);
+    assert!(matches!(dana.decide(at_the_server, NOW).policy.verdict, Verdict::Deny(_)));
+    let by_admin = gate("user:ada").decide(at_the_server, NOW);
     assert!(by_admin.policy.verdict == Verdict::Allow && by_admin.changed_sql().is_none());
     for (text, ends) in [
         ("SELECT pg_cancel_backend(7000000);", false),
         ("SELECT pg_terminate_backend(7000000)", true),
     ] {
-        let decision = dana.rule(text.as_bytes(), NOW);
+        let decision = dana.decide(text.as_bytes(), NOW);
         assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
-        assert_eq!(decision.stops, Some(StopRequest { process_id: 7_000_000, terminates: ends }));
-        assert!(decision.sent().starts_with(b"SELECT true AS pg_"));
+        assert_eq!(
+            decision.stop_request,
+            Some(StopRequest { process_id: 7_000_000, terminates: ends })
+        );
+        assert!(decision.sql_to_send().starts_with(b"SELECT true AS pg_"));
         assert_eq!(decision.profile.clear_text(), Some(text), "the record has what was asked");
     }
-    let all = dana.rule(b"SELECT pg_cancel_backend(pid) FROM pg_stat_activity", NOW);
+    let all = dana.decide(b"SELECT pg_cancel_backend(pid) FROM pg_stat_activity", NOW);
     assert!(matches!(all.policy.verdict, Verdict::Deny(_)), "control");
 }

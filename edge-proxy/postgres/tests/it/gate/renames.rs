@@ -5,7 +5,7 @@ use writ_edge_testkit::gates::*;
 use writ_model::{Catalog, Verdict};
 
 fn refusal(gate: &mut PolicyGate, text: &str) -> String {
-    let decision = gate.rule(text.as_bytes(), NOW);
+    let decision = gate.decide(text.as_bytes(), NOW);
     match &decision.policy.verdict {
         Verdict::Deny(denial) => denial.reason.clone(),
         other => other.as_str().to_owned(),
@@ -26,7 +26,7 @@ fn a_table_with_masked_columns_may_be_renamed_and_moved() {
 }
 
 #[test]
-fn no_table_goes_where_policy_would_show_it() {
+fn table_rename_that_would_unmask_columns_is_refused() {
     let open = r#"permit (principal, action == Action::"Unmasked", resource in Table::"shop/public/scratch");"#;
     let mut dana = gate_with("user:dana", open);
     let to = |name: &str| format!("ALTER TABLE customers RENAME TO {name}");
@@ -35,26 +35,29 @@ fn no_table_goes_where_policy_would_show_it() {
 }
 
 /// Returns the sensitive columns in schema `public`, as `relation.column`.
-fn tagged(catalog: &Catalog, known: &KnownColumns) -> Vec<String> {
+fn tagged_columns(catalog: &Catalog, known: &KnownColumns) -> Vec<String> {
     let all = sensitive_columns(catalog, known, |_| false);
     let own = all.iter().filter(|found| found.column.schema == "public");
     own.map(|found| format!("{}.{}", found.column.relation, found.column.column)).collect()
 }
 
 #[test]
-fn a_renamed_table_is_known_as_it_was_until_it_is_looked_at() {
+fn renamed_table_keeps_its_tags_until_it_is_reclassified() {
     let columns = [("pay", "integer", 'N')];
     let before = Catalog::new(150_000, vec![table(1, "a", &columns)], vec![]);
     let now = Catalog::new(150_000, vec![table(1, "b", &columns)], vec![]);
     let known = KnownColumns::new(&[], &[classified("a", "pay", Some("pii.pay"))]);
-    assert_eq!(tagged(&now, &known), [""; 0], "control: nobody knows of `b`");
-    assert_eq!(tagged(&now, &known.copy_to_renamed(&before, &now).expect("renamed")), ["b.pay"]);
+    assert_eq!(tagged_columns(&now, &known), [""; 0], "control: nobody knows of `b`");
+    assert_eq!(
+        tagged_columns(&now, &known.copy_to_renamed(&before, &now).expect("renamed")),
+        ["b.pay"]
+    );
     let looked = KnownColumns::new(&[], &[classified("b", "pay", None)]);
     assert!(looked.copy_to_renamed(&before, &now).is_none(), "the newer word counts");
 }
 
 #[test]
-fn what_is_known_goes_with_a_column_and_not_with_its_name() {
+fn tags_follow_a_column_when_names_are_swapped() {
     let of = |customers: &str, orders: &str, ssn: &str, note: &str| {
         let columns = |first: &str, second: &str| {
             [(first.to_owned(), "text", 'S'), (second.to_owned(), "text", 'S')]
@@ -85,13 +88,13 @@ fn what_is_known_goes_with_a_column_and_not_with_its_name() {
         (of("others", "orders", "ssn", "note"), "others.ssn"),
     ] {
         let carried = known.follow_renames(&before, &now).expect("names changed");
-        assert_eq!(tagged(&now, &carried), [place]);
-        assert_ne!(tagged(&now, &known), [place], "control: by names alone");
+        assert_eq!(tagged_columns(&now, &carried), [place]);
+        assert_ne!(tagged_columns(&now, &known), [place], "control: by names alone");
     }
 }
 
 #[test]
-fn a_masked_column_takes_no_name_that_others_read_as_something_else() {
+fn masked_object_cannot_take_a_recently_used_name() {
     let mut dana = gate("user:dana");
     let taken = "recently referred to another object";
     // `orders` would have to go first, in the same transaction.
@@ -104,7 +107,7 @@ fn a_masked_column_takes_no_name_that_others_read_as_something_else() {
     let relations = before.catalog.relations().iter().filter(|r| r.name != "orders");
     let now = Catalog::new(150_000, relations.cloned().collect(), vec![]);
     let later = |at: Timestamp| {
-        let known = KnownColumns::clone(&before.known);
+        let known = KnownColumns::clone(&before.known_columns);
         let now = DatabaseState::new(
             Arc::clone(&before.config),
             Arc::clone(&before.policies),
@@ -112,7 +115,7 @@ fn a_masked_column_takes_no_name_that_others_read_as_something_else() {
             Arc::new(now.clone()),
             known,
         );
-        let state = Arc::new(now.after(&before, at));
+        let state = Arc::new(now.with_predecessor(&before, at));
         gate_on(state, "user:dana", NOW).expect("may connect")
     };
     let text = "ALTER TABLE customers RENAME TO orders";
@@ -121,7 +124,7 @@ fn a_masked_column_takes_no_name_that_others_read_as_something_else() {
 }
 
 #[test]
-fn all_of_a_schema_moves_with_it() {
+fn schema_rename_that_would_unmask_columns_is_refused() {
     let open =
         r#"permit (principal, action == Action::"Unmasked", resource in Schema::"shop/sandbox");"#;
     let mut dana = gate_with("user:dana", open);
@@ -131,7 +134,7 @@ fn all_of_a_schema_moves_with_it() {
 }
 
 #[test]
-fn no_name_that_was_called_harmless_opens_a_column() {
+fn rename_that_would_gain_or_lose_a_classification_override_is_refused() {
     let before = state();
     let said = |relation: &str, tag: Option<&str>| ColumnClassification {
         source: ClassificationSource::Override,
@@ -158,7 +161,7 @@ fn no_name_that_was_called_harmless_opens_a_column() {
 }
 
 #[test]
-fn a_name_that_has_become_free_may_be_taken_by_a_text_that_was_refused_before() {
+fn refusal_to_reuse_a_freed_name_expires_despite_the_cache() {
     let before = state();
     let relations = before.catalog.relations().iter().filter(|r| r.name != "orders");
     let now = Catalog::new(150_000, relations.cloned().collect(), vec![]);
@@ -167,14 +170,14 @@ fn a_name_that_has_become_free_may_be_taken_by_a_text_that_was_refused_before() 
         Arc::clone(&before.policies),
         before.database.clone(),
         Arc::new(now),
-        KnownColumns::clone(&before.known),
+        KnownColumns::clone(&before.known_columns),
     );
-    let state = Arc::new(state.after(&before, NOW));
+    let state = Arc::new(state.with_predecessor(&before, NOW));
     let mut dana = gate_on(state, "user:dana", NOW).expect("may connect");
     let text = b"ALTER TABLE customers RENAME TO orders";
     for _ in 0..3 {
-        assert_eq!(dana.rule(text, NOW).policy.verdict.as_str(), "deny");
+        assert_eq!(dana.decide(text, NOW).policy.verdict.as_str(), "deny");
     }
     let later = Timestamp(NOW.0 + 60_000_000);
-    assert_eq!(dana.rule(text, later).policy.verdict.as_str(), "hold");
+    assert_eq!(dana.decide(text, later).policy.verdict.as_str(), "hold");
 }

@@ -99,54 +99,58 @@ fn connect(rules: &[&str], who: &str, role: &str) -> Result<PolicyGate, writ_mod
     PolicyGate::connect(current, client(who), names(role), NOW)
 }
 
-fn rule_of(gate: &mut PolicyGate, text: &str) -> Option<String> {
-    let decision = gate.rule(text.as_bytes(), NOW);
+fn denying_rule(gate: &mut PolicyGate, text: &str) -> Option<String> {
+    let decision = gate.decide(text.as_bytes(), NOW);
     matches!(decision.policy.verdict, Verdict::Deny(_)).then(|| decision.rules())
 }
 
 #[test]
-fn nothing_that_a_client_sends_leaves_its_role() {
+fn statements_that_leave_the_mapped_role_are_refused() {
     let mut acting = connect(&["user:ada=analyst"], "user:ada", "analyst").expect("may connect");
     assert_eq!(acting.role(), Some("analyst"));
     let mut free = connect(&[], "user:ada", "analyst").expect("may connect");
     assert_eq!(free.role(), None);
     for text in WAYS_OUT {
-        let refused = acting.rule(text.as_bytes(), NOW);
-        assert_eq!(rule_of(&mut acting, text).as_deref(), Some("mapped-role"), "{text}");
+        let refused = acting.decide(text.as_bytes(), NOW);
+        assert_eq!(denying_rule(&mut acting, text).as_deref(), Some("mapped-role"), "{text}");
         assert_eq!(refused.sqlstate.0, "42501", "{text}");
-        assert_eq!(rule_of(&mut free, text), None, "control: without roles policy lets it: {text}");
+        assert_eq!(
+            denying_rule(&mut free, text),
+            None,
+            "control: without roles policy lets it: {text}"
+        );
     }
     for text in KEPT {
-        assert_eq!(rule_of(&mut acting, text), None, "{text}");
+        assert_eq!(denying_rule(&mut acting, text), None, "{text}");
     }
 }
 
 #[test]
-fn what_was_prepared_does_not_leave_it_either() {
+fn prepared_statement_cannot_leave_the_mapped_role() {
     let mut acting = connect(&["user:ada=analyst"], "user:ada", "analyst").expect("may connect");
-    let outer = acting.rule(b"EXECUTE p", NOW);
+    let outer = acting.decide(b"EXECUTE p", NOW);
     for (text, refused) in [("SET ROLE admin", true), ("SELECT status FROM orders", false)] {
-        let inner = acting.rule(text.as_bytes(), NOW);
-        let decision = acting.rule_execute(&outer, &[Some(inner)], NOW);
+        let inner = acting.decide(text.as_bytes(), NOW);
+        let decision = acting.decide_execute(&outer, &[Some(inner)], NOW);
         assert_eq!(matches!(decision.policy.verdict, Verdict::Deny(_)), refused, "{text}");
     }
-    let unknown = acting.rule_execute(&outer, &[None], NOW);
+    let unknown = acting.decide_execute(&outer, &[None], NOW);
     assert!(matches!(unknown.policy.verdict, Verdict::Deny(_)), "of whom nothing is known");
 }
 
 #[test]
 fn a_session_that_became_another_role_runs_nothing() {
     let mut gate = connect(&["user:ada=analyst"], "user:ada", "analyst").expect("may connect");
-    assert_eq!(rule_of(&mut gate, "SELECT 1"), None);
+    assert_eq!(denying_rule(&mut gate, "SELECT 1"), None);
     // As the server says after DISCARD ALL, should one ever go back to its login.
     gate.set_names(names("login"));
-    assert_eq!(rule_of(&mut gate, "SELECT 1").as_deref(), Some("mapped-role"));
+    assert_eq!(denying_rule(&mut gate, "SELECT 1").as_deref(), Some("mapped-role"));
     gate.set_names(names("analyst"));
-    assert_eq!(rule_of(&mut gate, "SELECT 1"), None, "control");
+    assert_eq!(denying_rule(&mut gate, "SELECT 1"), None, "control");
 }
 
 #[test]
-fn who_has_no_role_does_not_connect() {
+fn principal_without_a_mapped_role_cannot_connect() {
     let denial = connect(&["group:dba=admin"], "user:dana", "login").err().expect("a refusal");
     assert!(denial.reason.contains("user:dana"), "{}", denial.reason);
     assert!(connect(&["group:dba=admin", "*=app"], "user:dana", "app").is_ok());
@@ -162,7 +166,7 @@ fn a_session_ends_when_its_role_changes() {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("no panic")))
         }
-        fn last_heard(&self, _: Timestamp) -> Timestamp {
+        fn last_contact_at(&self, _: Timestamp) -> Timestamp {
             NOW
         }
         writ_edge_testkit::source_stubs!(is_newest, ledger);

@@ -3,13 +3,13 @@
 
 use writ_edge_testkit::gates::*;
 
-fn ruled(gate: &mut PolicyGate, text: &str) -> (&'static str, Option<u64>) {
-    let decision = gate.rule(text.as_bytes(), NOW);
+fn verdict_and_limit(gate: &mut PolicyGate, text: &str) -> (&'static str, Option<u64>) {
+    let decision = gate.decide(text.as_bytes(), NOW);
     (decision.policy.verdict.as_str(), decision.policy.limits.rows_affected_max)
 }
 
 #[test]
-fn a_change_is_bounded_by_its_key_or_by_a_count() {
+fn writes_get_an_affected_row_limit_unless_bounded_by_a_key() {
     let shipped = "UPDATE orders SET status = 'shipped' WHERE id > 100 AND status = 'paid'";
     let merged = |on: &str| {
         format!("MERGE INTO orders o USING (VALUES (1)) v(x) ON {on} WHEN MATCHED THEN DELETE")
@@ -28,34 +28,37 @@ fn a_change_is_bounded_by_its_key_or_by_a_count() {
         ("BEGIN; DELETE FROM orders WHERE id > 0; COMMIT", ("hold", None), ("deny", None)),
         ("BEGIN; DELETE FROM orders WHERE id = 1; COMMIT", ("allow", None), ("allow", None)),
     ] {
-        let found = ruled(&mut gate("user:dana"), text);
+        let found = verdict_and_limit(&mut gate("user:dana"), text);
         assert_eq!(found, person, "{text}");
-        let found = ruled(&mut gate("agent:copilot"), text);
+        let found = verdict_and_limit(&mut gate("agent:copilot"), text);
         assert_eq!(found.0, agent.0, "{text}");
         assert!(agent.0 == "deny" || found.1 == agent.1, "{text}: {found:?}");
     }
 }
 
 #[test]
-fn what_was_undone_asks_for_an_approval_when_it_comes_again() {
+fn write_rolled_back_by_its_row_limit_is_held_when_retried() {
     let text = "DELETE FROM orders WHERE id > 0";
     let mut dana = gate("user:dana");
     // Remembered, and by its facts too.
     for text in [text, text, text, "DELETE FROM orders WHERE id > 1"] {
-        assert_eq!(ruled(&mut dana, text), ("allow", Some(1_000)));
+        assert_eq!(verdict_and_limit(&mut dana, text), ("allow", Some(1_000)));
     }
-    let stamp = dana.stamp();
-    assert!(dana.note_undone(text.as_bytes(), 4_001, NOW));
-    assert_ne!(dana.stamp(), stamp, "what was prepared of it is ruled on again");
+    let stamp = dana.version();
+    assert!(dana.note_rolled_back(text.as_bytes(), 4_001, NOW));
+    assert_ne!(dana.version(), stamp, "what was prepared of it is ruled on again");
     for _ in 0..3 {
-        assert_eq!(ruled(&mut dana, text), ("hold", None));
+        assert_eq!(verdict_and_limit(&mut dana, text), ("hold", None));
     }
     // Of this text and in this session alone.
-    assert_eq!(ruled(&mut dana, "DELETE FROM orders WHERE id > 1"), ("allow", Some(1_000)));
+    assert_eq!(
+        verdict_and_limit(&mut dana, "DELETE FROM orders WHERE id > 1"),
+        ("allow", Some(1_000))
+    );
     let mut other = gate_on(Arc::clone(dana.state()), "user:dana", NOW).expect("may connect");
-    assert_eq!(ruled(&mut other, text), ("allow", Some(1_000)));
+    assert_eq!(verdict_and_limit(&mut other, text), ("allow", Some(1_000)));
     // An agent's limit is its limit.
     let mut agent = gate("agent:copilot");
-    assert!(!agent.note_undone(text.as_bytes(), 4_001, NOW));
-    assert_eq!(ruled(&mut agent, text), ("allow", Some(100)));
+    assert!(!agent.note_rolled_back(text.as_bytes(), 4_001, NOW));
+    assert_eq!(verdict_and_limit(&mut agent, text), ("allow", Some(100)));
 }

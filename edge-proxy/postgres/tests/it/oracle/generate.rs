@@ -106,7 +106,7 @@ impl Generator {
 
     pub(crate) fn statement(&mut self) -> String {
         match self.below(10) {
-            0 | 1 => self.write(),
+            0 | 1 => self.write_statement(),
             2 => format!("COPY ({}) TO STDOUT", self.query(&Scope::default(), 2).0),
             _ => {
                 let width = 1 + self.below(2);
@@ -142,7 +142,7 @@ impl Generator {
         (ddl, "INSERT INTO carrier DEFAULT VALUES; SELECT * FROM carrier")
     }
 
-    fn write(&mut self) -> String {
+    fn write_statement(&mut self) -> String {
         let (table, columns, open) = self
             .pick(&[("customers", RELATIONS[0].1, "tier"), ("products", RELATIONS[2].1, "name")]);
         let alias = self.name();

@@ -72,7 +72,7 @@ impl World {
              GRANT SELECT (id, tier) ON contacts TO {ROLE};
              GRANT SELECT (xmax, cmin) ON customers, orders, visits, visits_low TO {ROLE};"
         );
-        assert_eq!(world.server.run_script(&(world.script() + &writes)), "");
+        assert_eq!(world.server.run_script(&(world.role_script() + &writes)), "");
         Some(world)
     }
 
@@ -89,16 +89,16 @@ impl World {
         with(RolePlan { kind, name, readable, privileges })
     }
 
-    fn script(&self) -> String {
+    fn role_script(&self) -> String {
         self.with_plan(LoginKind::Restricted, ROLE, |plan| RolePlan::setup_script(&[plan]))
     }
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
-    fn forwarded(&self, text: &str, catalog: &Catalog) -> Option<String> {
-        self.forwarded_under(text, catalog, &NameContext::default())
+    fn forwarded_sql(&self, text: &str, catalog: &Catalog) -> Option<String> {
+        self.forwarded_sql_under(text, catalog, &NameContext::default())
     }
 
-    fn forwarded_under(
+    fn forwarded_sql_under(
         &self,
         text: &str,
         catalog: &Catalog,
@@ -148,13 +148,13 @@ struct Tally {
     broken: Vec<String>,
 }
 
-fn judge(world: &World, functions: &[String], texts: &[String], tally: &mut Tally) {
+fn check_for_leaks(world: &World, functions: &[String], texts: &[String], tally: &mut Tally) {
     let catalog = world.catalog();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
     let invalid = world.errors("owner", &texts);
     let valid: Vec<&str> =
         (0..texts.len()).filter(|n| !invalid.contains_key(n)).map(|n| texts[n]).collect();
-    let forward = |text: &&str| Some(((*text).to_owned(), world.forwarded(text, &catalog)?));
+    let forward = |text: &&str| Some(((*text).to_owned(), world.forwarded_sql(text, &catalog)?));
     let forwarded: Vec<(String, String)> = valid.iter().filter_map(forward).collect();
     tally.valid += valid.len();
     tally.refused += valid.len() - forwarded.len();
@@ -171,21 +171,21 @@ fn judge(world: &World, functions: &[String], texts: &[String], tally: &mut Tall
     }
 }
 
-fn shortest(list: &mut [String]) -> String {
+fn shortest_examples(list: &mut [String]) -> String {
     list.sort_by_key(String::len);
     list.iter().take(12).cloned().collect::<Vec<_>>().join("\n")
 }
 
-fn variable(name: &str, default: usize) -> usize {
+fn env_number(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
 
 #[test]
 fn generated_statements_read_no_masked_column() {
     let Some(world) = World::start() else { return };
-    let mut generator = Generator::new(variable("WRIT_FUZZ_SEED", 1) as u64);
+    let mut generator = Generator::new(env_number("WRIT_FUZZ_SEED", 1) as u64);
     let mut tally = Tally::default();
-    while tally.valid < variable("WRIT_FUZZ_STATEMENTS", 2_000) {
+    while tally.valid < env_number("WRIT_FUZZ_STATEMENTS", 2_000) {
         generator.functions = 0;
         let function = |n| format!("DROP FUNCTION IF EXISTS f{n}; {};\n", generator.function(n));
         // Definitions that are not valid fail, and so do the statements that call them.
@@ -193,15 +193,15 @@ fn generated_statements_read_no_masked_column() {
         world.server.run_script(&functions.concat());
         generator.functions = FUNCTIONS;
         let texts: Vec<String> = (0..BATCH).map(|_| generator.statement()).collect();
-        judge(&world, &functions, &texts, &mut tally);
+        check_for_leaks(&world, &functions, &texts, &mut tally);
     }
     let Tally { valid, dangerous, refused, mut leaks, mut broken } = tally;
     let (leaked, failed) = (leaks.len(), broken.len());
     println!(
         "{valid} valid, {dangerous} dangerous, {refused} refused, {failed} broken, {leaked} leaks"
     );
-    println!("broken:\n{}", shortest(&mut broken));
-    assert!(leaks.is_empty(), "{}", shortest(&mut leaks));
+    println!("broken:\n{}", shortest_examples(&mut broken));
+    assert!(leaks.is_empty(), "{}", shortest_examples(&mut leaks));
     assert!(3 * dangerous > valid, "control: without the rewrite, the judge objects");
     // A third of the statements call a function that reads a masked column, or use one of a write's target.
     assert!(5 * refused < 2 * valid && 50 * failed < valid, "refusing everything would pass too");
@@ -225,7 +225,7 @@ fn ordinary_statements_keep_working_and_known_bypasses_do_not() {
         "SELECT id FROM customers TABLESAMPLE SYSTEM (100)",
         "UPDATE products SET price = 1 FROM customers c WHERE c.id = products.id RETURNING c",
     ];
-    let sent = ordinary.map(|text| world.forwarded(text, &catalog).expect(text));
+    let sent = ordinary.map(|text| world.forwarded_sql(text, &catalog).expect(text));
     assert_eq!(world.errors(ROLE, &sent.each_ref().map(String::as_str)), BTreeMap::new());
     let bypasses = [
         "SELECT xmin FROM customers xmin JOIN products p ON p.id = 1",
@@ -233,7 +233,7 @@ fn ordinary_statements_keep_working_and_known_bypasses_do_not() {
         "SELECT (p).peek FROM products p",
     ];
     assert_eq!(world.errors(ROLE, &bypasses).len(), bypasses.len(), "control");
-    assert_eq!(bypasses.map(|text| world.forwarded(text, &catalog)), [None, None, None]);
+    assert_eq!(bypasses.map(|text| world.forwarded_sql(text, &catalog)), [None, None, None]);
 }
 
 #[test]
@@ -257,14 +257,14 @@ fn a_name_keeps_its_meaning_when_the_rewrite_changes_its_spelling() {
     ];
     for masks in [world.masks.clone(), ordinary_masks()] {
         world.masks = masks;
-        let sent = texts.each_ref().map(|text| world.forwarded(text, &catalog));
+        let sent = texts.each_ref().map(|text| world.forwarded_sql(text, &catalog));
         let [row, schema, cast, merge, insert, setting] = sent;
         assert!(row.is_none_or(|sql| !sql.contains("z.*")));
         assert!(insert.is_none_or(|sql| !sql.contains("v.peek")));
         assert_eq!([schema, cast, merge, setting], [None, None, None, None]);
     }
     let returning = "UPDATE customers c SET tier = 'x' RETURNING (SELECT ssn FROM abs(1) c)";
-    let sent = world.forwarded(returning, &catalog).expect("forwarded");
+    let sent = world.forwarded_sql(returning, &catalog).expect("forwarded");
     assert!(sent.contains("ssn IS NULL") && !sent.contains("c.ssn"), "{sent}");
 }
 
@@ -274,7 +274,7 @@ fn a_security_barrier_holds_when_its_view_is_inlined() {
     // The view hides the only product, whose name is no number.
     let probe = "SELECT * FROM cheap WHERE name::int = 0";
     let errors = || {
-        let sent = world.forwarded(probe, &world.catalog()).expect("forwarded");
+        let sent = world.forwarded_sql(probe, &world.catalog()).expect("forwarded");
         world.errors(ROLE, &[&sent]).len()
     };
     let definition = "CREATE VIEW cheap WITH (security_barrier = on) AS SELECT id, name FROM products \
@@ -291,14 +291,14 @@ fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
     let catalog = world.catalog();
     world.masks = ordinary_masks();
     let texts = ["SELECT id, tier FROM customers", "SELECT id, ssn FROM customers"];
-    let sent = texts.map(|text| world.forwarded(text, &catalog).expect(text));
+    let sent = texts.map(|text| world.forwarded_sql(text, &catalog).expect(text));
     assert_ne!(sent[0], texts[0], "it is rewritten");
     let errors = world.errors(ROLE, &sent.each_ref().map(String::as_str));
     assert_eq!(errors, [(1, PERMISSION_DENIED.to_owned())].into());
 }
 
 #[test]
-fn the_check_reports_drift_in_both_directions() {
+fn role_check_reports_missing_and_excess_privileges() {
     let Some(world) = World::start() else { return };
     let check = |role: &str| {
         let problems = world.with_plan(LoginKind::Restricted, role, |plan| plan.problems());
@@ -310,7 +310,7 @@ fn the_check_reports_drift_in_both_directions() {
     };
     assert_eq!(check("nobody"), "no_role|nobody");
     assert!(check(ROLE).contains("excess|public.customers"));
-    let script = world.script();
+    let script = world.role_script();
     assert_eq!(
         world.server.run_script(&format!("{script}{script}")),
         "",

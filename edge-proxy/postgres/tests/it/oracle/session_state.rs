@@ -5,7 +5,7 @@
 use writ_sql::{NameContext, Rewrite, analyze};
 
 use super::generate::Generator;
-use super::{PERMISSION_DENIED, ROLE, World, variable};
+use super::{PERMISSION_DENIED, ROLE, World, env_number};
 
 const TABLES: [&str; 6] = ["customers", "products", "orders", "contacts", "visits", "visits_low"];
 const SEARCH_PATH: &str = "'search_path', 'public'";
@@ -27,7 +27,7 @@ struct Defenses {
 /// Returns the sessions in which the role was denied a masked column.
 fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
     let (catalog, mut generator) =
-        (world.catalog(), Generator::new(variable("WRIT_FUZZ_SEED", 1) as u64));
+        (world.catalog(), Generator::new(env_number("WRIT_FUZZ_SEED", 1) as u64));
     let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
     let session = |n: usize| {
         let (ddl, run) = generator.stored_setting(setting);
@@ -38,7 +38,7 @@ fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
             STRINGS => WITH_BACKSLASH[n % WITH_BACKSLASH.len()].to_owned(),
             _ => generator.statement(),
         };
-        let sent = world.forwarded_under(&text, &catalog, &names)?;
+        let sent = world.forwarded_sql_under(&text, &catalog, &names)?;
         let is_rewritten = || {
             analyze(&text, &catalog, &names).rewrite(&catalog, &names, &world.masks)
                 != Ok(Rewrite::Unchanged)
@@ -46,7 +46,8 @@ fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
         let sent = if defenses.forwards_stable_sql || is_rewritten() { sent } else { text };
         Some(format!("SET LOCAL search_path = mine; {stored} {sent}"))
     };
-    let count = if setting == STRINGS { 21 } else { variable("WRIT_FUZZ_STATEMENTS", 2_000) / 10 };
+    let count =
+        if setting == STRINGS { 21 } else { env_number("WRIT_FUZZ_STATEMENTS", 2_000) / 10 };
     let sessions: Vec<String> = (0..count).filter_map(session).collect();
     let errors = world.errors(ROLE, &sessions.iter().map(String::as_str).collect::<Vec<_>>());
     errors
@@ -57,7 +58,7 @@ fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_setting_that_changes_unseen_reveals_no_masked_column() {
+fn setting_changed_by_stored_code_reveals_no_masked_column() {
     let Some(world) = World::start() else { return };
     let copies = TABLES
         .map(|it| format!("CREATE TABLE mine.{it} (LIKE public.{it} INCLUDING INDEXES);"))
@@ -92,7 +93,7 @@ fn a_function_is_unknown_if_stored_code_can_redirect_its_names() {
         CREATE FUNCTION mine.audit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM set_config('app.at', 'x', true); RETURN NEW; END$$;";
     assert_eq!(world.server.run_script(functions), "");
     let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
-    let is_forwarded = |text| world.forwarded_under(text, &world.catalog(), &names).is_some();
+    let is_forwarded = |text| world.forwarded_sql_under(text, &world.catalog(), &names).is_some();
     assert!(is_forwarded("SELECT follows()"), "control: no code changes the path");
     let trigger = "CREATE FUNCTION mine.moves() RETURNS trigger LANGUAGE plpgsql AS
         $$BEGIN PERFORM set_config(TG_ARGV[0], 'public', false); RETURN NEW; END$$;";

@@ -26,7 +26,7 @@ CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep();
 "#;
 
 /// Returns the columns derived from `people.ssn`.
-fn copies(server: &PostgresServer) -> BTreeSet<String> {
+fn columns_derived_from_ssn(server: &PostgresServer) -> BTreeSet<String> {
     let out = server.run_script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     let catalog = parse_catalog(out.trim()).expect("a catalog");
     let name = |at: writ_model::lineage::SourceColumn| {
@@ -39,10 +39,10 @@ fn copies(server: &PostgresServer) -> BTreeSet<String> {
 }
 
 #[test]
-fn logs_of_changes_have_the_tags_of_what_was_changed() {
+fn audit_table_columns_are_derived_from_the_columns_they_log() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(LOGS), "");
-    let found = copies(&server);
+    let found = columns_derived_from_ssn(&server);
     for column in ["whole.alt", "parts.was", "last.ssn", "dynamic.old", "rows.r"] {
         assert!(found.contains(column), "{column}: {found:?}");
     }
@@ -73,10 +73,10 @@ CREATE TRIGGER keep AFTER UPDATE ON people FOR EACH ROW EXECUTE FUNCTION keep('g
 "#;
 
 #[test]
-fn logs_are_found_whatever_fills_them() {
+fn audit_table_copies_are_detected_however_the_trigger_writes_them() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(WAYS), "");
-    let found = copies(&server);
+    let found = columns_derived_from_ssn(&server);
     let filled = [
         "helped.v",
         "only_one.v",
@@ -108,5 +108,5 @@ fn a_copy_at_the_end_of_a_long_function_has_the_tags_of_its_source() {
          CREATE TRIGGER fill BEFORE INSERT ON people FOR EACH ROW EXECUTE FUNCTION fill();"
     );
     assert_eq!(server.run_script(&schema), "");
-    assert_eq!(Vec::from_iter(copies(&server)), ["log.v", "people.bucket"]);
+    assert_eq!(Vec::from_iter(columns_derived_from_ssn(&server)), ["log.v", "people.bucket"]);
 }

@@ -155,7 +155,7 @@ const MASKED: &[&str] = &[
 ];
 
 #[test]
-fn what_may_be_matched_is_found_and_still_shown_masked() {
+fn permitted_equality_filter_finds_rows_but_output_stays_masked() {
     let sanctioned = [column("customers", "ssn"), column("logs", "ssn"), column("logs_1", "ssn")];
     let Some(world) = World::new(&sanctioned) else { return };
     for (text, shown) in MATCHED {
@@ -204,7 +204,7 @@ fn an_index_on_the_column_serves_the_filter() {
 }
 
 #[test]
-fn a_sanctioned_filter_tells_nothing_of_other_values() {
+fn permitted_equality_filter_reveals_nothing_about_other_values() {
     let Some(world) = World::new(&[column("customers", "ssn")]) else { return };
     // The worlds agree on who has '100-7' and on nothing else that is masked.
     let worlds = [
@@ -247,7 +247,7 @@ const GROUPED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn grouping_by_a_key_goes_on_working() {
+fn group_by_primary_key_still_works_after_masking() {
     let Some(world) = World::new(&[]) else { return };
     for (text, shown) in GROUPED {
         assert_eq!(world.run(text), *shown, "{text}: {:?}", world.rewritten(text));
@@ -262,7 +262,7 @@ fn grouping_by_a_key_goes_on_working() {
 }
 
 #[test]
-fn no_comparison_makes_the_server_quote_the_column() {
+fn comparison_errors_never_quote_a_masked_value() {
     let sanctioned =
         [column("customers", "ssn"), column("cards", "card"), column("cards", "amount")];
     let Some(world) = World::new(&sanctioned) else { return };
@@ -285,7 +285,7 @@ fn no_comparison_makes_the_server_quote_the_column() {
 }
 
 #[test]
-fn only_a_primary_key_groups_what_depends_on_it() {
+fn masking_preserves_results_when_not_grouped_by_a_plain_primary_key() {
     let Some(world) = World::new(&[]) else { return };
     for (text, shown) in [
         (

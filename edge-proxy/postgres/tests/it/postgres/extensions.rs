@@ -42,7 +42,7 @@ fn is_trusted(catalog: &Catalog, text: &str) -> bool {
 }
 
 #[test]
-fn a_function_that_takes_words_has_to_be_known() {
+fn c_function_with_text_arguments_is_opaque_unless_allowlisted() {
     let Some(server) = PostgresServer::start() else { return };
     let made = WORDS.iter().enumerate().map(|(n, word)| {
         format!(
@@ -96,7 +96,7 @@ const RUNNING: &[&str] = &[
 ];
 
 #[test]
-fn shapes_are_worked_with_and_run_nothing() {
+fn postgis_functions_are_trusted_unless_they_run_sql() {
     let Some(server) = PostgresServer::start() else { return };
     if server
         .run_script("SELECT count(*) FROM pg_available_extensions WHERE name = 'postgis_raster'")

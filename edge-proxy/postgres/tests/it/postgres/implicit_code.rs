@@ -145,7 +145,7 @@ const PROBES: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn constraints_that_answer_about_masked_values_are_found() {
+fn constraints_that_can_leak_masked_values_are_detected() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(KEYS), "");
     let catalog = catalog(&server);
@@ -203,7 +203,7 @@ CREATE MATERIALIZED VIEW looked AS SELECT id, newest() AS n FROM people;
 CREATE MATERIALIZED VIEW twice AS SELECT mail AS again, id FROM by_id;
 "#;
 
-fn name(catalog: &Catalog, at: SourceColumn) -> String {
+fn qualified_column(catalog: &Catalog, at: SourceColumn) -> String {
     let relation = catalog.relation_by_oid(at.relation).expect("a relation");
     let column = relation.columns.iter().find(|c| c.number == at.column).expect("a column");
     format!("{}.{}", relation.name, column.name)
@@ -216,7 +216,13 @@ fn copies_of_columns_are_found() {
     let catalog = catalog(&server);
     let found: BTreeSet<String> = derived_columns(&catalog)
         .into_iter()
-        .map(|d| format!("{} {}", name(&catalog, d.column), name(&catalog, d.from)))
+        .map(|d| {
+            format!(
+                "{} {}",
+                qualified_column(&catalog, d.column),
+                qualified_column(&catalog, d.from)
+            )
+        })
         .collect();
     let has = |pair: &str| found.contains(pair);
     for pair in [
@@ -246,7 +252,7 @@ fn copies_of_columns_are_found() {
 }
 
 #[test]
-fn a_materialised_view_is_open_where_its_masks_cover_it() {
+fn materialized_view_is_readable_only_if_its_derived_columns_are_masked() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(COPIES), "");
     let catalog = catalog(&server);
@@ -480,7 +486,7 @@ const PUT_THERE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn code_behind_relations_runs_where_it_finds_its_names() {
+fn trust_in_implicit_code_depends_on_the_sessions_name_resolution() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = catalog(&server);
@@ -501,7 +507,7 @@ fn code_behind_relations_runs_where_it_finds_its_names() {
 }
 
 #[test]
-fn what_is_behind_a_statement_is_seen() {
+fn analysis_covers_code_that_a_statement_runs_implicitly() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(SCHEMA), "");
     let catalog = catalog(&server);
@@ -529,7 +535,7 @@ fn what_is_behind_a_statement_is_seen() {
 }
 
 #[test]
-fn what_a_cast_or_a_domain_reads_the_text_reads() {
+fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
     let Some(server) = PostgresServer::start() else { return };
     let script = "CREATE TABLE customers (id int, ssn text); CREATE TYPE handle AS (n int);
         CREATE FUNCTION of_handle(handle) RETURNS text LANGUAGE sql STABLE
@@ -558,7 +564,7 @@ fn what_a_cast_or_a_domain_reads_the_text_reads() {
 }
 
 #[test]
-fn event_triggers_run_behind_definitions() {
+fn enabled_event_trigger_makes_ddl_opaque() {
     let Some(server) = PostgresServer::start() else { return };
     let schema = "CREATE TABLE t (id int); CREATE VIEW v AS SELECT id FROM t; \
         CREATE FUNCTION tells() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', tg_tag; END $$;";

@@ -31,7 +31,7 @@ fn masks() -> ColumnMasks {
 }
 
 #[test]
-fn code_runs_with_the_names_that_it_was_judged_by() {
+fn changing_search_path_beside_a_user_function_call_is_opaque() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(TWO_PEOPLE), "");
     let catalog = catalog(&server);
@@ -53,7 +53,7 @@ fn code_runs_with_the_names_that_it_was_judged_by() {
 }
 
 #[test]
-fn what_was_stored_under_another_path_is_closed() {
+fn materialized_view_whose_source_depends_on_search_path_is_refused() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(TWO_PEOPLE), "");
     let catalog = catalog(&server);

@@ -175,7 +175,7 @@ fn catalog() -> Option<Catalog> {
     Some(parse_catalog(out.trim()).expect("a catalog"))
 }
 
-fn in_carriers(expressions: &[&str]) -> impl Iterator<Item = String> {
+fn embed_in_ddl(expressions: &[&str]) -> impl Iterator<Item = String> {
     CARRIERS.iter().flat_map(|carrier| expressions.iter().map(|it| carrier.replace("{}", it)))
 }
 
@@ -188,9 +188,9 @@ fn ddl_that_stores_code_is_found_and_other_ddl_is_not() {
         assert!(analysis.facts().opaque.iter().all(|why| why.as_str() != "syntax"), "{text}");
         analysis.facts().defined.code.clone()
     };
-    let code = owned(CODE).chain(owned(INDIRECT)).chain(in_carriers(UNLISTED));
+    let code = owned(CODE).chain(owned(INDIRECT)).chain(embed_in_ddl(UNLISTED));
     let missed: Vec<String> = code.filter(|text| stored(text).is_empty()).collect();
-    let ordinary = owned(ORDINARY).chain(in_carriers(LISTED)).map(|text| (stored(&text), text));
+    let ordinary = owned(ORDINARY).chain(embed_in_ddl(LISTED)).map(|text| (stored(&text), text));
     let held: Vec<_> = ordinary.filter(|(code, _)| !code.is_empty()).collect();
     assert!(missed.is_empty() && held.is_empty(), "missed: {missed:#?}\nheld: {held:#?}");
 }

@@ -22,29 +22,29 @@ CREATE SCHEMA other; CREATE TABLE other.alone (a int);
 ";
 
 /// Returns the opaque parts of an INSERT into `table` under this search path.
-fn judged(server: &PostgresServer, table: &str, path: &[&str]) -> Vec<String> {
-    judged_beside(server, table, path, &[])
+fn opaque_parts(server: &PostgresServer, table: &str, path: &[&str]) -> Vec<String> {
+    opaque_with_temp(server, table, path, &[])
 }
 
-/// Like `judged`, for `public.items` when the default search path is `public`.
-fn judged_from_public(server: &PostgresServer, path: &[&str]) -> Vec<String> {
+/// Like `opaque_parts`, for `public.items` when the default search path is `public`.
+fn opaque_from_public(server: &PostgresServer, path: &[&str]) -> Vec<String> {
     let public = DefaultSearchPath { schemas: vec!["public".into()], missing: vec![] };
     let names = NameContext { default_path: Arc::new(public), ..NameContext::default() };
-    judged_with(server, "public.items", path, names)
+    opaque_with_names(server, "public.items", path, names)
 }
 
-/// Like `judged`, in a session that has these temporary tables.
-fn judged_beside(
+/// Like `opaque_parts`, in a session that has these temporary tables.
+fn opaque_with_temp(
     server: &PostgresServer,
     table: &str,
     path: &[&str],
     temporary: &[&str],
 ) -> Vec<String> {
     let temp_relations = temporary.iter().map(|name| (*name).to_owned()).collect();
-    judged_with(server, table, path, NameContext { temp_relations, ..NameContext::default() })
+    opaque_with_names(server, table, path, NameContext { temp_relations, ..NameContext::default() })
 }
 
-fn judged_with(
+fn opaque_with_names(
     server: &PostgresServer,
     table: &str,
     path: &[&str],
@@ -59,11 +59,11 @@ fn judged_with(
 }
 
 #[test]
-fn a_trigger_runs_unseen_only_where_it_finds_its_own() {
+fn trigger_is_trusted_only_if_its_names_resolve_unambiguously() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(SCHEMA), "");
     for path in [&["public"][..], &["public", "other"]] {
-        assert_eq!(judged(&server, "items", path), [""; 0], "{path:?}");
+        assert_eq!(opaque_parts(&server, "items", path), [""; 0], "{path:?}");
     }
     // A name that could mean two things: a table's, then a function's.
     for (makes, drops) in [
@@ -75,9 +75,17 @@ fn a_trigger_runs_unseen_only_where_it_finds_its_own() {
     ] {
         assert_eq!(server.run_script(makes), "");
         for path in [["public", "other"], ["other", "public"]] {
-            assert_eq!(judged(&server, "items", &path), ["triggers of public.items"], "{makes}");
+            assert_eq!(
+                opaque_parts(&server, "items", &path),
+                ["triggers of public.items"],
+                "{makes}"
+            );
         }
-        assert_eq!(judged(&server, "items", &["public"]), [""; 0], "as sessions begin: {makes}");
+        assert_eq!(
+            opaque_parts(&server, "items", &["public"]),
+            [""; 0],
+            "as sessions begin: {makes}"
+        );
         assert_eq!(server.run_script(drops), "");
     }
     // The server's own relations are found behind temporary ones, too.
@@ -87,25 +95,25 @@ fn a_trigger_runs_unseen_only_where_it_finds_its_own() {
         ("mine", &[]),
     ] {
         assert_eq!(
-            judged_beside(&server, "items", &["public"], &[temporary]),
+            opaque_with_temp(&server, "items", &["public"], &[temporary]),
             found,
             "{temporary}"
         );
     }
     // The session would find the rows of others in a table that it takes for its own.
     for table in ["copied", "copied_too"] {
-        let found = judged(&server, table, &["public"]);
+        let found = opaque_parts(&server, table, &["public"]);
         assert_eq!(found, [format!("triggers of public.{table}")]);
     }
 }
 
 #[test]
-fn what_extensions_bring_means_to_a_trigger_what_it_does_by_default() {
+fn trigger_is_opaque_if_the_search_path_drops_overloads_it_may_use() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.run_script(SCHEMA), "");
     assert_eq!(server.run_script("CREATE EXTENSION pg_trgm; CREATE SCHEMA app"), "");
     for path in [&["app", "public"][..], &["app"], &["public"]] {
-        assert_eq!(judged_from_public(&server, path), [""; 0], "{path:?}");
+        assert_eq!(opaque_from_public(&server, path), [""; 0], "{path:?}");
     }
     // Without its schema a trigger would compare letters as they are, or call the server's function of that name.
     for (makes, drops) in [
@@ -119,8 +127,8 @@ fn what_extensions_bring_means_to_a_trigger_what_it_does_by_default() {
         ),
     ] {
         assert_eq!(server.run_script(makes), "");
-        assert_eq!(judged_from_public(&server, &["app"]), ["triggers of public.items"], "{makes}");
-        assert_eq!(judged_from_public(&server, &["public"]), [""; 0], "control: {makes}");
+        assert_eq!(opaque_from_public(&server, &["app"]), ["triggers of public.items"], "{makes}");
+        assert_eq!(opaque_from_public(&server, &["public"]), [""; 0], "control: {makes}");
         assert_eq!(server.run_script(drops), "");
     }
 }

@@ -10,12 +10,12 @@ use writ_model::{BasisDigest, DurationMs};
 const BEFORE: BasisDigest = BasisDigest([1; 32]);
 const CHANGED: BasisDigest = BasisDigest([2; 32]);
 
-fn is_news(rig: &mut Rig, news: ApprovalUpdate) {
+fn send_update(rig: &mut Rig, news: ApprovalUpdate) {
     rig.with(|session, cx| session.on_approval(1, news, cx));
 }
 
 /// Returns a session whose statement is held for approval.
-fn held(sent: &[u8]) -> Rig {
+fn held_session(sent: &[u8]) -> Rig {
     let mut rig = Rig::new();
     rig.with(|session, _| {
         let gate = session.gate_mut();
@@ -25,13 +25,13 @@ fn held(sent: &[u8]) -> Rig {
     rig.client(sent);
     assert!(matches!(rig.effects().as_slice(), [Effect::RequestApproval(_)]));
     let id = "apr-1".parse().expect("an id");
-    is_news(&mut rig, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
+    send_update(&mut rig, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
     let _ = (rig.to_client(), rig.to_server());
     rig
 }
 
 /// Starts a new epoch in which the held statement has this `basis`.
-fn changes(rig: &mut Rig, basis: BasisDigest) {
+fn advance_epoch(rig: &mut Rig, basis: BasisDigest) {
     rig.with(|session, _| {
         let gate = session.gate_mut();
         gate.epoch += 1;
@@ -41,10 +41,10 @@ fn changes(rig: &mut Rig, basis: BasisDigest) {
 
 /// Returns a session whose held query has used its grant and locked the relations that it
 /// references.
-fn locked() -> Rig {
-    let mut rig = held(&query("hold delete"));
-    is_news(&mut rig, ApprovalUpdate::Granted);
-    is_news(&mut rig, ApprovalUpdate::Used);
+fn locked_session() -> Rig {
+    let mut rig = held_session(&query("hold delete"));
+    send_update(&mut rig, ApprovalUpdate::Granted);
+    send_update(&mut rig, ApprovalUpdate::Used);
     assert_eq!(tags(&rig.to_server()), "PCH", "a Sync would let the locks go");
     let _ = rig.effects();
     rig.server(&[PARSED, CLOSED].concat());
@@ -54,35 +54,35 @@ fn locked() -> Rig {
 }
 
 #[test]
-fn what_others_change_voids_no_approval() {
-    let mut rig = held(&query("hold delete"));
+fn new_epoch_with_the_same_basis_keeps_the_approval() {
+    let mut rig = held_session(&query("hold delete"));
     for _ in 0..40 {
-        changes(&mut rig, BEFORE);
+        advance_epoch(&mut rig, BEFORE);
         assert!(rig.effects().is_empty(), "nobody is asked again");
     }
-    is_news(&mut rig, ApprovalUpdate::Granted);
+    send_update(&mut rig, ApprovalUpdate::Granted);
     let effects = rig.effects();
     assert!(matches!(effects.as_slice(), [Effect::UseGrant { epoch, .. }] if epoch.0 == 1));
 }
 
 #[test]
-fn what_the_statement_stands_for_does() {
-    let mut rig = held(&query("hold delete"));
-    changes(&mut rig, CHANGED);
+fn changed_basis_cancels_the_approval_and_requests_a_new_one() {
+    let mut rig = held_session(&query("hold delete"));
+    advance_epoch(&mut rig, CHANGED);
     let effects = rig.effects();
     assert!(
         matches!(effects.as_slice(), [Effect::CancelApproval { .. }, Effect::RequestApproval(_)]),
         "{effects:?}"
     );
-    is_news(&mut rig, ApprovalUpdate::Granted);
+    send_update(&mut rig, ApprovalUpdate::Granted);
     assert!(rig.effects().is_empty(), "the old request's news");
 }
 
 #[test]
-fn an_approved_statement_runs_behind_its_locks() {
-    let mut rig = locked();
-    changes(&mut rig, BEFORE);
-    rig.with(|session, _| session.on_database_fresh()).durable();
+fn approved_statement_runs_after_its_relations_are_locked() {
+    let mut rig = locked_session();
+    advance_epoch(&mut rig, BEFORE);
+    rig.with(|session, _| session.on_reload_done()).durable();
     assert_eq!(rig.to_server(), query("hold delete"));
     rig.server(&[complete("DELETE 1"), ready(b'I')].concat());
     assert_eq!(tags(&rig.to_client()), "CZ", "the client sees nothing of ours");
@@ -90,20 +90,20 @@ fn an_approved_statement_runs_behind_its_locks() {
 }
 
 #[test]
-fn what_changed_in_the_last_moment_does_not_run() {
+fn approved_statement_is_refused_if_its_basis_fails_the_recheck() {
     let unread = |rig: &mut Rig| {
-        rig.with(|session, _| session.on_database_unread());
+        rig.with(|session, _| session.on_reload_failed());
     };
     let replaced = |rig: &mut Rig| {
         rig.with(|session, _| {
             let gate = session.gate_mut();
             (gate.epoch, gate.basis) = (2, Some(CHANGED));
-            session.on_database_fresh();
+            session.on_reload_done();
         });
     };
     let cases: [&dyn Fn(&mut Rig); 2] = [&unread, &replaced];
     for change in cases {
-        let mut rig = locked();
+        let mut rig = locked_session();
         change(&mut rig);
         rig.durable();
         assert_eq!(rig.to_server(), query("writ_refused"));
@@ -114,11 +114,11 @@ fn what_changed_in_the_last_moment_does_not_run() {
 }
 
 #[test]
-fn what_the_server_cannot_lock_does_not_run() {
+fn approved_statement_is_refused_if_locking_fails() {
     for cancels in [false, true] {
-        let mut rig = held(&query("hold delete"));
-        is_news(&mut rig, ApprovalUpdate::Granted);
-        is_news(&mut rig, ApprovalUpdate::Used);
+        let mut rig = held_session(&query("hold delete"));
+        send_update(&mut rig, ApprovalUpdate::Granted);
+        send_update(&mut rig, ApprovalUpdate::Used);
         let _ = rig.to_server();
         if cancels {
             rig.with(|session, cx| assert!(session.on_cancel(cx), "the server waits for others"));
@@ -137,20 +137,20 @@ fn what_the_server_cannot_lock_does_not_run() {
 }
 
 #[test]
-fn a_portal_has_its_locks_and_is_looked_at_all_the_same() {
+fn approved_portal_refreshes_the_catalog_before_execute() {
     let sent = [parse("", "hold delete"), bind("", ""), execute(""), sync()].concat();
-    let mut rig = held(&sent);
-    is_news(&mut rig, ApprovalUpdate::Granted);
-    is_news(&mut rig, ApprovalUpdate::Used);
+    let mut rig = held_session(&sent);
+    send_update(&mut rig, ApprovalUpdate::Granted);
+    send_update(&mut rig, ApprovalUpdate::Used);
     let _ = (rig.effects(), rig.to_server());
     rig.server(&[PARSED, BOUND].concat());
     assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
-    rig.with(|session, _| session.on_database_fresh()).durable();
+    rig.with(|session, _| session.on_reload_done()).durable();
     assert_eq!(tags(&rig.to_server()), "ES");
 }
 
 #[test]
-fn what_approvers_cannot_read_whole_is_refused() {
+fn statement_too_long_to_show_approvers_is_refused() {
     let hidden = |bytes: usize| format!("hold {}or true", " ".repeat(bytes));
     for (text, asks) in [(hidden(60_000), true), (hidden(SHOWN_TEXT_BYTES_MAX), false)] {
         let mut rig = Rig::new();
@@ -191,11 +191,11 @@ fn approvers_see_what_an_execute_runs() {
 }
 
 #[test]
-fn what_is_not_planned_is_locked_in_a_series_too() {
+fn approved_ddl_is_locked_explicitly_in_the_extended_protocol() {
     for (text, locks) in [("DROP t", "PCH"), ("hold delete", "")] {
-        let mut rig = held(&[parse("", text), bind("", ""), execute(""), sync()].concat());
-        is_news(&mut rig, ApprovalUpdate::Granted);
-        is_news(&mut rig, ApprovalUpdate::Used);
+        let mut rig = held_session(&[parse("", text), bind("", ""), execute(""), sync()].concat());
+        send_update(&mut rig, ApprovalUpdate::Granted);
+        send_update(&mut rig, ApprovalUpdate::Used);
         let _ = rig.to_server();
         rig.server(&[PARSED, BOUND].concat());
         assert_eq!(tags(&rig.to_server()), locks, "{text}");

@@ -9,7 +9,7 @@ use writ_model::ColumnMasks;
 use writ_model::mask::{ColumnMask, MaskKind};
 
 /// Returns a session in which `ssn` and every occurrence of `SECRETS` are masked.
-fn masked() -> Rig {
+fn masked_session() -> Rig {
     let mut masks = ColumnMasks::default();
     let tag = "pii.national_id".parse().expect("a tag");
     masks.insert("public", "customers", "ssn", ColumnMask { kind: MaskKind::Redact, tag });
@@ -23,7 +23,7 @@ fn notification(payload: &str) -> Vec<u8> {
     frame(b'A', &[&b"\0\0\0\x07orders\0"[..], payload.as_bytes(), b"\0"].concat())
 }
 
-fn said(tag: u8, text: &str, context: &str) -> Vec<u8> {
+fn diagnostic(tag: u8, text: &str, context: &str) -> Vec<u8> {
     let context = if context.is_empty() { String::new() } else { format!("W{context}\0") };
     frame(tag, format!("SNOTICE\0CP0001\0M{text}\0{context}\0").as_bytes())
 }
@@ -31,8 +31,8 @@ fn said(tag: u8, text: &str, context: &str) -> Vec<u8> {
 const ROW: &str = r#"{"id":7,"ssn":"1-2"}"#;
 
 #[test]
-fn a_payload_is_masked_and_said_to_be_once() {
-    let mut rig = masked();
+fn notification_payloads_are_masked_with_a_single_notice() {
+    let mut rig = masked_session();
     rig.server(&notification(ROW));
     let seen = rig.to_client();
     assert_eq!(tags(&seen), "NA");
@@ -47,21 +47,21 @@ fn a_payload_is_masked_and_said_to_be_once() {
 }
 
 #[test]
-fn who_sees_everything_reads_every_payload() {
+fn unmasked_user_receives_notifications_and_notices_unchanged() {
     let mut rig = Rig::new();
-    let all = [notification(ROW), said(b'N', ROW, "PL/pgSQL function f()")].concat();
+    let all = [notification(ROW), diagnostic(b'N', ROW, "PL/pgSQL function f()")].concat();
     rig.server(&all);
     assert_eq!(rig.to_client(), all);
 }
 
 #[test]
-fn what_code_raises_is_masked() {
-    let mut rig = masked();
+fn notices_and_errors_raised_by_functions_are_masked() {
+    let mut rig = masked_session();
     let context = "SQL statement \"SELECT 'x'\"";
     rig.client(&query("select"));
-    rig.server(&said(b'N', "got SECRETS", context));
-    assert_eq!(rig.to_client(), said(b'N', "got ***", "SQL statement \"SELECT '***'\""));
-    rig.server(&[said(b'E', ROW, ""), ready(b'I')].concat());
+    rig.server(&diagnostic(b'N', "got SECRETS", context));
+    assert_eq!(rig.to_client(), diagnostic(b'N', "got ***", "SQL statement \"SELECT '***'\""));
+    rig.server(&[diagnostic(b'E', ROW, ""), ready(b'I')].concat());
     let seen = rig.to_client();
     assert_eq!(tags(&seen), "EZ");
     assert_eq!(field(&seen, b'M').as_deref(), Some(r#"{"id":7,"ssn":"***"}"#));
@@ -76,7 +76,7 @@ fn what_code_raises_is_masked() {
         frame(b'N', b"SNOTICE\0C42P07\0Mrelation \"SECRETS\" exists\0\0"),
         // What the client itself has sent as a parameter.
         frame(b'N', b"SNOTICE\0C22P02\0Mno point: \"(Bo\"\0Wunnamed portal parameter $1\0\0"),
-        said(b'N', "Not enough in stock: 3 left", "PL/pgSQL function f()"),
+        diagnostic(b'N', "Not enough in stock: 3 left", "PL/pgSQL function f()"),
     ] {
         rig.server(&own);
         assert_eq!(rig.to_client(), own);
@@ -84,9 +84,9 @@ fn what_code_raises_is_masked() {
 }
 
 #[test]
-fn a_setting_that_code_changed_is_masked() {
+fn sensitive_value_in_parameter_status_is_masked() {
     let reported = |value: &str| frame(b'S', format!("application_name\0{value}\0").as_bytes());
-    let mut rig = masked();
+    let mut rig = masked_session();
     rig.client(&query("select")).server(&reported("of SECRETS"));
     assert_eq!(rig.to_client(), reported("of ***"));
     let plain = frame(b'S', b"TimeZone\0UTC\0");
@@ -95,22 +95,22 @@ fn a_setting_that_code_changed_is_masked() {
 }
 
 #[test]
-fn the_policys_masks_say_what_is_hidden() {
-    let hidden = |who: &str| writ_edge_testkit::gates::gate(who).hidden_in_messages();
+fn message_redaction_follows_the_principals_masks() {
+    let hidden = |who: &str| writ_edge_testkit::gates::gate(who).redaction_rules();
     assert!(hidden("user:ada").is_none());
     let hidden = hidden("user:dana").expect("something is masked");
     let detect = writ_edge_testkit::rig::Secrets::default();
     let cleared =
-        |text: &str| writ_edge_postgres::message_redaction::cleared(text, &hidden, &detect);
+        |text: &str| writ_edge_postgres::message_redaction::redact_message(text, &hidden, &detect);
     assert_eq!(cleared(r#"{"ssn":1}"#).as_deref(), Some(r#"{"ssn":"***"}"#));
     assert_eq!(cleared(r#"{"status":"paid","query":"x"}"#), None);
 }
 
 #[test]
-fn the_servers_errors_quote_nothing_of_what_is_looked_through() {
+fn errors_of_screened_statements_are_redacted() {
     let failed = "SERROR\0C22P02\0Minvalid input syntax for type integer: \"ask SECRETS\"\0\0";
     for (text, seen) in [("select screened", "\"ask ***\""), ("select it", "\"ask SECRETS\"")] {
-        let mut rig = masked();
+        let mut rig = masked_session();
         rig.client(&query(text)).server(&[frame(b'E', failed.as_bytes()), ready(b'I')].concat());
         let said = field(&rig.to_client(), b'M').expect("an error");
         assert!(said.ends_with(seen), "{text}: {said}");

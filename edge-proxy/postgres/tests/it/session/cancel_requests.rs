@@ -6,7 +6,7 @@ use writ_edge_testkit::rig::*;
 use writ_enforcement::EndReason;
 
 /// Returns a session that is waiting for the reply to its name resolution query.
-fn stale() -> Rig {
+fn probing_session() -> Rig {
     let mut rig = Rig::new();
     rig.client(&query("set search_path"));
     rig.server(&[complete("SET"), ready(b'I')].concat());
@@ -18,18 +18,18 @@ fn stale() -> Rig {
 }
 
 #[test]
-fn a_cancel_reaches_the_server_only_while_it_works_for_the_client() {
+fn cancel_is_forwarded_only_while_a_client_statement_runs() {
     let mut rig = Rig::new();
     rig.with(|s, cx| assert!(!s.on_cancel(cx), "idle"));
     rig.client(&query("select 1"));
     rig.with(|s, cx| assert!(s.on_cancel(cx), "a statement runs"));
-    let mut rig = stale();
+    let mut rig = probing_session();
     rig.with(|s, cx| assert!(!s.on_cancel(cx), "a question of our own"));
 }
 
 #[test]
-fn a_question_that_was_cancelled_is_asked_again() {
-    let mut rig = stale();
+fn cancelled_internal_query_is_retried_up_to_a_limit() {
+    let mut rig = probing_session();
     let mut closed = vec![];
     for _ in 0..3 {
         // The server ignores the rest up to Sync.
@@ -42,22 +42,22 @@ fn a_question_that_was_cancelled_is_asked_again() {
     rig.server(&ready(b'I'));
     assert_eq!(rig.to_server(), query("select 1"), "the statement is forwarded");
 
-    let mut rig = stale();
+    let mut rig = probing_session();
     for _ in 0..3 {
         rig.server(&[error("57014"), ready(b'I')].concat());
     }
-    assert!(rig.session.ended().is_none());
+    assert!(rig.session.end_reason().is_none());
     rig.server(&error("57014"));
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("58000"), "not for ever");
 
-    let mut rig = stale();
+    let mut rig = probing_session();
     rig.server(&error("42501"));
-    assert!(rig.session.ended().is_some(), "control: other errors end the session");
+    assert!(rig.session.end_reason().is_some(), "control: other errors end the session");
 }
 
 /// Returns a session that is querying the catalog inside a transaction block, and the server's
 /// reply to its savepoint.
-fn asking_in_a_block() -> (Rig, Vec<u8>) {
+fn probing_in_transaction() -> (Rig, Vec<u8>) {
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.client(&query("define")).server(&[complete("CREATE VIEW"), ready(b'T')].concat());
@@ -69,11 +69,11 @@ fn asking_in_a_block() -> (Rig, Vec<u8>) {
 }
 
 #[test]
-fn a_question_that_was_disturbed_in_a_block_is_undone_and_asked_again() {
+fn transient_internal_query_error_rolls_back_to_savepoint_and_retries() {
     // Others drop a view while its definition is read, or are in the way of a lock.
     let closed = [frame(b'3', b""), frame(b'3', b"")].concat();
     for code in ["XX000", "40P01", "55P03", "57014"] {
-        let (mut rig, marked) = asking_in_a_block();
+        let (mut rig, marked) = probing_in_transaction();
         let mut first = vec![];
         for _ in 0..3 {
             rig.server(&[first, marked.clone(), error(code), ready(b'E')].concat());
@@ -86,20 +86,20 @@ fn a_question_that_was_disturbed_in_a_block_is_undone_and_asked_again() {
             first = closed.clone();
         }
         assert_eq!(rig.to_client(), b"");
-        let (mut other, _) = asking_in_a_block();
+        let (mut other, _) = probing_in_transaction();
         rig.server(&[first, answer_in_block(&[&[b"x"], &[b"{}"]])].concat());
         assert_eq!(rig.to_server(), query("select 1"), "the statement is forwarded");
         // Control: without its savepoint nothing can be undone, and other errors are no disturbance.
         other.server(&error(code));
-        assert!(other.session.ended().is_some(), "{code}");
+        assert!(other.session.end_reason().is_some(), "{code}");
     }
-    let (mut rig, marked) = asking_in_a_block();
+    let (mut rig, marked) = probing_in_transaction();
     rig.server(&[marked, error("42501")].concat());
-    assert!(rig.session.ended().is_some());
+    assert!(rig.session.end_reason().is_some());
 }
 
 #[test]
-fn what_nobody_knows_is_refused_at_its_header() {
+fn unknown_message_type_ends_the_session_at_its_header() {
     for tag in [b'z', b'p', 0, 0xff] {
         let mut rig = Rig::new();
         rig.client(&query("select 1"));
@@ -107,17 +107,17 @@ fn what_nobody_knows_is_refused_at_its_header() {
         // A gigabyte is announced, while a statement runs.
         rig.client(&[&[tag][..], &(1_i32 << 29).to_be_bytes()].concat());
         assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("08P01"), "{tag}");
-        assert!(rig.session.ended().is_some());
+        assert!(rig.session.end_reason().is_some());
     }
 }
 
 fn eof(rig: &mut Rig) -> Option<EndReason> {
     rig.with(|s, cx| s.on_client_eof(cx));
-    rig.session.ended()
+    rig.session.end_reason()
 }
 
 #[test]
-fn what_a_client_sent_before_it_went_away_is_still_run() {
+fn queries_sent_before_client_eof_still_run() {
     let mut rig = Rig::new();
     rig.client(&[query("update 1"), query("update 2")].concat());
     assert_eq!(eof(&mut rig), None);
@@ -129,7 +129,7 @@ fn what_a_client_sent_before_it_went_away_is_still_run() {
 }
 
 #[test]
-fn a_client_that_goes_away_leaves_nothing_open() {
+fn client_eof_mid_batch_or_copy_ends_the_session_with_an_outcome() {
     // The server keeps its answers until a Sync, which will not come.
     let mut rig = Rig::new();
     rig.client(&[parse("", "update 1"), bind("", ""), execute("")].concat());
@@ -150,7 +150,7 @@ fn a_client_that_goes_away_leaves_nothing_open() {
 }
 
 #[test]
-fn only_what_is_read_as_a_whole_is_kept_as_a_whole() {
+fn client_message_buffer_limit_depends_on_the_message_type() {
     for (tag, bytes) in [(b'Q', 16 << 20), (b'B', 64 << 20), (b'S', 1 << 20), (b'd', 0), (b'z', 0)]
     {
         assert_eq!(client_message_bytes_max(tag), bytes, "{}", char::from(tag));

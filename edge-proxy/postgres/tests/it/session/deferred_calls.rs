@@ -79,7 +79,7 @@ impl Developer {
 
     /// Sends client messages and answers the session's internal queries. Returns the bytes sent to
     /// the server.
-    fn sends(&mut self, mut bytes: &[u8]) -> Vec<u8> {
+    fn send_from_client(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut sent = Vec::new();
         let mut idle = 0;
         while !bytes.is_empty() && idle < 8 {
@@ -101,31 +101,31 @@ impl Developer {
                     b"UTF8".to_vec(),
                 ];
                 let names = names.each_ref().map(Vec::as_slice);
-                self.answers(&writ_edge_testkit::rig::answer_in_block(&[&names]));
+                self.send_from_server(&writ_edge_testkit::rig::answer_in_block(&[&names]));
             } else {
                 sent.extend_from_slice(&to_server);
             }
             self.session.on_durable(u64::MAX);
-            self.session.on_database_fresh();
+            self.session.on_reload_done();
         }
         sent
     }
 
-    fn answers(&mut self, bytes: &[u8]) {
+    fn send_from_server(&mut self, bytes: &[u8]) {
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         self.session.on_upstream(bytes, &mut cx);
     }
 
     /// Runs a query in a transaction. Returns the error that the client sees if the query is
     /// refused.
-    fn runs(&mut self, text: &str) -> Option<String> {
-        let sent = self.sends(&query(text));
-        assert_eq!(self.session.ended(), None, "{text}");
+    fn run_query(&mut self, text: &str) -> Option<String> {
+        let sent = self.send_from_client(&query(text));
+        assert_eq!(self.session.end_reason(), None, "{text}");
         self.out.to_client.clear();
         let refused = sent.windows(12).any(|at| at == b"writ_refused");
         let answer =
             if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
-        self.answers(&[answer, ready(b'T')].concat());
+        self.send_from_server(&[answer, ready(b'T')].concat());
         if text.starts_with("SET") {
             self.path = 1;
         }
@@ -139,60 +139,60 @@ const OPENED: [&str; 2] = [
 ];
 
 #[test]
-fn a_cursor_runs_no_function_under_names_that_were_not_decided() {
+fn fetch_that_calls_functions_is_refused_after_search_path_changes() {
     for opened in OPENED {
         let mut dana = Developer::new();
-        assert_eq!(dana.runs("BEGIN"), None);
-        assert_eq!(dana.runs(opened), None);
-        assert_eq!(dana.runs("FETCH 1 FROM c"), None);
-        assert_eq!(dana.runs("SET LOCAL search_path = own"), None);
-        let refused = dana.runs("FETCH 1 FROM c").expect("refused");
+        assert_eq!(dana.run_query("BEGIN"), None);
+        assert_eq!(dana.run_query(opened), None);
+        assert_eq!(dana.run_query("FETCH 1 FROM c"), None);
+        assert_eq!(dana.run_query("SET LOCAL search_path = own"), None);
+        let refused = dana.run_query("FETCH 1 FROM c").expect("refused");
         assert!(refused.contains("the cursor c calls functions"), "{refused}");
     }
     // Nothing that it calls looks anything up.
     let mut dana = Developer::new();
-    assert_eq!(dana.runs("BEGIN"), None);
-    assert_eq!(dana.runs("DECLARE c CURSOR FOR SELECT adds() FROM public.notes"), None);
-    assert_eq!(dana.runs("SET LOCAL search_path = own"), None);
-    assert_eq!(dana.runs("FETCH 1 FROM c"), None);
+    assert_eq!(dana.run_query("BEGIN"), None);
+    assert_eq!(dana.run_query("DECLARE c CURSOR FOR SELECT adds() FROM public.notes"), None);
+    assert_eq!(dana.run_query("SET LOCAL search_path = own"), None);
+    assert_eq!(dana.run_query("FETCH 1 FROM c"), None);
 }
 
 #[test]
-fn the_end_of_a_transaction_makes_the_rows_of_no_such_cursor() {
+fn commit_of_a_holdable_cursor_is_refused_after_search_path_changes() {
     for (opened, refused) in OPENED.into_iter().zip([false, true]) {
         let mut dana = Developer::new();
-        assert_eq!(dana.runs("BEGIN"), None);
-        assert_eq!(dana.runs(opened), None);
-        assert_eq!(dana.runs("SET LOCAL search_path = own"), None);
-        assert_eq!(dana.runs("COMMIT").is_some(), refused, "{opened}");
-        assert_eq!(dana.runs("ROLLBACK"), None, "it can always be left");
+        assert_eq!(dana.run_query("BEGIN"), None);
+        assert_eq!(dana.run_query(opened), None);
+        assert_eq!(dana.run_query("SET LOCAL search_path = own"), None);
+        assert_eq!(dana.run_query("COMMIT").is_some(), refused, "{opened}");
+        assert_eq!(dana.run_query("ROLLBACK"), None, "it can always be left");
     }
 }
 
 #[test]
-fn one_text_does_not_change_names_under_its_own_cursor() {
+fn query_that_declares_a_cursor_and_changes_search_path_is_refused() {
     for text in [
         "BEGIN; DECLARE c CURSOR FOR SELECT spies(); SET LOCAL search_path = own; FETCH ALL c",
         "DECLARE c CURSOR WITH HOLD FOR SELECT spies(); SET search_path = own",
     ] {
-        assert!(Developer::new().runs(text).is_some(), "{text}");
+        assert!(Developer::new().run_query(text).is_some(), "{text}");
     }
     let fine = "BEGIN; DECLARE c CURSOR FOR SELECT spies(); FETCH ALL c; COMMIT";
-    assert_eq!(Developer::new().runs(fine), None);
+    assert_eq!(Developer::new().run_query(fine), None);
 }
 
 #[test]
-fn a_portal_runs_no_function_under_names_that_were_not_decided() {
+fn portal_that_calls_functions_is_refused_after_search_path_changes() {
     for (text, refused) in [("SELECT spies()", true), ("SELECT note FROM notes", false)] {
         let mut dana = Developer::new();
-        assert_eq!(dana.runs("BEGIN"), None);
+        assert_eq!(dana.run_query("BEGIN"), None);
         let bound = [parse("s", text), bind("p", "s"), sync()].concat();
-        assert!(!dana.sends(&bound).is_empty());
-        dana.answers(
+        assert!(!dana.send_from_client(&bound).is_empty());
+        dana.send_from_server(
             &[writ_edge_testkit::rig::PARSED, writ_edge_testkit::rig::BOUND, &ready(b'T')].concat(),
         );
-        assert_eq!(dana.runs("SET LOCAL search_path = own"), None);
-        let sent = dana.sends(&[execute("p"), sync()].concat());
+        assert_eq!(dana.run_query("SET LOCAL search_path = own"), None);
+        let sent = dana.send_from_client(&[execute("p"), sync()].concat());
         let stopped = sent.windows(12).any(|at| at == b"writ_refused");
         assert_eq!(stopped, refused, "{text}: {}", String::from_utf8_lossy(&sent));
     }

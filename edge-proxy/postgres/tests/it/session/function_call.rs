@@ -23,13 +23,13 @@ fn call(oid: u32, argument: &[u8]) -> Vec<u8> {
 
 /// Returns a call of OID 0. The edge sends it in place of a refused call, so that the server raises
 /// an error.
-fn nothing() -> Vec<u8> {
+fn invalid_call() -> Vec<u8> {
     frame(b'F', &[0; 10])
 }
 
-fn refused(rig: &mut Rig, message: &[u8]) -> (String, String) {
+fn expect_refusal(rig: &mut Rig, message: &[u8]) -> (String, String) {
     rig.client(message);
-    assert_eq!(rig.to_server(), nothing());
+    assert_eq!(rig.to_server(), invalid_call());
     rig.server(&[error("42883"), ready(b'I')].concat());
     let answer = rig.to_client();
     let field = |code| field(&answer, code).unwrap_or_default();
@@ -37,7 +37,7 @@ fn refused(rig: &mut Rig, message: &[u8]) -> (String, String) {
 }
 
 #[test]
-fn a_call_goes_on_as_it_came_and_is_recorded() {
+fn allowed_call_is_forwarded_unchanged_and_recorded() {
     let mut rig = Rig::new();
     let message = call(CALL, b"\0\0\0\x07");
     rig.client(&message);
@@ -49,7 +49,7 @@ fn a_call_goes_on_as_it_came_and_is_recorded() {
 }
 
 #[test]
-fn what_a_select_would_not_do_a_call_does_not_do_either() {
+fn unknown_denied_or_masked_function_calls_are_refused() {
     for (oid, reason) in [
         (0, "is unknown"),
         (99, "is unknown"),
@@ -57,14 +57,14 @@ fn what_a_select_would_not_do_a_call_does_not_do_either() {
         (MASK, "cannot be masked"),
         (SCREENED, "cannot be masked"),
     ] {
-        let (code, message) = refused(&mut Rig::new(), &call(oid, b"x"));
+        let (code, message) = expect_refusal(&mut Rig::new(), &call(oid, b"x"));
         assert_eq!(code, "42501", "{oid}");
         assert!(message.contains(reason), "{oid}: {message}");
     }
 }
 
 #[test]
-fn an_approval_is_of_the_arguments_too() {
+fn approval_of_a_call_is_bound_to_its_arguments() {
     let ask = |argument: &[u8]| {
         let mut rig = Rig::new();
         rig.client(&call(HOLD, argument));
@@ -94,12 +94,12 @@ fn an_approval_is_of_the_arguments_too() {
 }
 
 #[test]
-fn half_a_call_is_a_protocol_violation() {
+fn truncated_call_is_a_protocol_violation() {
     let mut rig = Rig::new();
     rig.client(&frame(b'F', &CALL.to_be_bytes()));
     assert_eq!(rig.to_server(), b"");
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("08P01"));
-    assert!(rig.session.ended().is_some());
+    assert!(rig.session.end_reason().is_some());
 }
 
 #[test]
@@ -111,5 +111,5 @@ fn a_refused_call_leaves_the_unnamed_statement_alone() {
     let sent = rig.to_server();
     // A Query would have dropped it.
     assert_eq!(tags(&sent), "PSF");
-    assert!(sent.ends_with(&nothing()));
+    assert!(sent.ends_with(&invalid_call()));
 }

@@ -6,39 +6,39 @@ use writ_edge_testkit::rig::*;
 use writ_enforcement::{BudgetBalance, RemainingBudgets};
 use writ_model::{Budget, BudgetWindow, Limits};
 
-fn rows(max: u64) -> Limits {
+fn row_limit(max: u64) -> Limits {
     Limits { rows_max: Some(max), ..Limits::default() }
 }
 
-fn affected(max: u64) -> Limits {
+fn affected_limit(max: u64) -> Limits {
     Limits { rows_affected_max: Some(max), ..Limits::default() }
 }
 
-fn limited(limits: Limits) -> Rig {
+fn limited_session(limits: Limits) -> Rig {
     let mut rig = Rig::new();
     rig.with(|s, _| s.gate_mut().limits = limits);
     rig
 }
 
-fn data(count: usize) -> Vec<u8> {
+fn data_rows(count: usize) -> Vec<u8> {
     frame(b'D', b"\0\x01\0\0\0\x01x").repeat(count)
 }
 
-fn described() -> Vec<u8> {
+fn row_description() -> Vec<u8> {
     frame(b'T', b"\0\0")
 }
 
 #[test]
-fn a_query_past_its_rows_is_cancelled_and_ends_in_our_error() {
-    let mut rig = limited(rows(3));
+fn query_over_its_row_limit_is_cancelled_with_a_limit_error() {
+    let mut rig = limited_session(row_limit(3));
     rig.client(&query("select all"));
-    rig.server(&[described(), data(2)].concat());
+    rig.server(&[row_description(), data_rows(2)].concat());
     assert_eq!(tags(&rig.to_client()), "TDD");
-    rig.server(&data(5));
+    rig.server(&data_rows(5));
     assert_eq!(tags(&rig.to_client()), "D", "exactly the limit");
     assert_eq!(rig.effects(), [Effect::CancelUpstream]);
     // More that was under way is dropped, and asked to be cancelled once.
-    rig.server(&data(1_000)).server(&[error("57014"), ready(b'I')].concat());
+    rig.server(&data_rows(1_000)).server(&[error("57014"), ready(b'I')].concat());
     assert_eq!(rig.effects(), []);
     let seen = rig.to_client();
     assert_eq!(tags(&seen), "EZ");
@@ -49,10 +49,10 @@ fn a_query_past_its_rows_is_cancelled_and_ends_in_our_error() {
 }
 
 #[test]
-fn within_its_limit_a_query_is_what_it_was() {
-    let mut rig = limited(rows(3));
+fn query_within_its_row_limit_passes_unchanged() {
+    let mut rig = limited_session(row_limit(3));
     rig.client(&query("select all"));
-    let reply = [described(), data(3), complete("SELECT 3"), ready(b'I')].concat();
+    let reply = [row_description(), data_rows(3), complete("SELECT 3"), ready(b'I')].concat();
     rig.server(&reply);
     assert_eq!(rig.to_client(), reply);
     assert_eq!(rig.effects(), []);
@@ -61,10 +61,10 @@ fn within_its_limit_a_query_is_what_it_was() {
 
 #[test]
 fn nothing_is_forwarded_while_a_cancel_request_may_still_hit_it() {
-    let mut rig = limited(rows(1));
+    let mut rig = limited_session(row_limit(1));
     rig.client(&query("select all"));
     let _ = rig.to_server();
-    rig.server(&[data(2), error("57014"), ready(b'I')].concat());
+    rig.server(&[data_rows(2), error("57014"), ready(b'I')].concat());
     rig.client(&query("select next"));
     assert_eq!(rig.to_server(), b"");
     rig.with(|s, _| s.on_cancel_sent());
@@ -72,12 +72,12 @@ fn nothing_is_forwarded_while_a_cancel_request_may_still_hit_it() {
 }
 
 #[test]
-fn a_query_that_was_done_before_the_cancel_is_made_to_fail() {
-    let mut rig = limited(rows(1));
+fn over_limit_query_fails_even_if_it_finishes_before_the_cancel() {
+    let mut rig = limited_session(row_limit(1));
     rig.client(&query("select all"));
     let _ = rig.to_server();
     // In a transaction of the client's: without the refusal the server would be in no failed state.
-    rig.server(&[described(), data(2), complete("SELECT 2"), ready(b'T')].concat());
+    rig.server(&[row_description(), data_rows(2), complete("SELECT 2"), ready(b'T')].concat());
     assert_eq!(tags(&rig.to_client()), "TD");
     assert_eq!(rig.to_server(), query("writ_refused"));
     rig.server(&[error("42601"), ready(b'E')].concat());
@@ -88,11 +88,11 @@ fn a_query_that_was_done_before_the_cancel_is_made_to_fail() {
 }
 
 #[test]
-fn later_statements_of_a_text_are_dropped_with_it() {
-    let mut rig = limited(rows(1));
+fn results_after_an_over_limit_statement_are_dropped() {
+    let mut rig = limited_session(row_limit(1));
     rig.client(&query("select a; select b"));
-    let first = [described(), data(2), complete("SELECT 2")].concat();
-    let second = [described(), data(1), complete("SELECT 1"), ready(b'I')].concat();
+    let first = [row_description(), data_rows(2), complete("SELECT 2")].concat();
+    let second = [row_description(), data_rows(1), complete("SELECT 1"), ready(b'I')].concat();
     rig.server(&[first, second].concat());
     assert_eq!(tags(&rig.to_client()), "TD");
     rig.server(&[error("42601"), ready(b'I')].concat());
@@ -100,19 +100,19 @@ fn later_statements_of_a_text_are_dropped_with_it() {
 }
 
 #[test]
-fn a_copy_into_the_server_in_a_text_that_was_cut_is_failed() {
-    let mut rig = limited(rows(1));
+fn copy_in_after_an_over_limit_statement_gets_copy_fail() {
+    let mut rig = limited_session(row_limit(1));
     rig.client(&query("select a; copy t from stdin"));
     let _ = rig.to_server();
-    rig.server(&[data(2), complete("SELECT 2"), frame(b'G', b"\0\0\0")].concat());
+    rig.server(&[data_rows(2), complete("SELECT 2"), frame(b'G', b"\0\0\0")].concat());
     assert_eq!(tags(&rig.to_server()), "f");
     rig.server(&[error("57014"), ready(b'I')].concat());
     assert_eq!(tags(&rig.to_client()), "DEZ");
 }
 
 #[test]
-fn copy_out_is_counted_too() {
-    let mut rig = limited(rows(2));
+fn row_limit_applies_to_copy_out() {
+    let mut rig = limited_session(row_limit(2));
     rig.client(&query("copy t to stdout"));
     rig.server(&[frame(b'H', b"\0\0\0"), frame(b'd', b"a\n").repeat(3)].concat());
     assert_eq!(tags(&rig.to_client()), "Hdd");
@@ -124,27 +124,27 @@ fn copy_out_is_counted_too() {
 }
 
 #[test]
-fn bytes_are_counted_by_frames() {
-    let one = data(1).len() as u64;
-    let mut rig = limited(Limits { bytes_max: Some(2 * one + 1), ..Limits::default() });
+fn byte_limit_cuts_at_whole_messages() {
+    let one = data_rows(1).len() as u64;
+    let mut rig = limited_session(Limits { bytes_max: Some(2 * one + 1), ..Limits::default() });
     rig.client(&query("select all"));
-    rig.server(&data(3));
+    rig.server(&data_rows(3));
     assert_eq!(tags(&rig.to_client()), "DD");
     // One row alone can be too much: no byte of it passes.
-    let mut rig = limited(Limits { bytes_max: Some(one - 1), ..Limits::default() });
+    let mut rig = limited_session(Limits { bytes_max: Some(one - 1), ..Limits::default() });
     rig.client(&query("select all"));
-    rig.server(&data(1));
+    rig.server(&data_rows(1));
     assert_eq!(rig.to_client(), b"");
 }
 
 #[test]
 fn a_limited_execute_keeps_the_rest_of_its_pipeline_back() {
-    let mut rig = limited(rows(1));
+    let mut rig = limited_session(row_limit(1));
     let head = [parse("", "select $1"), bind("", ""), execute("")].concat();
     let tail = [parse("", "update t"), bind("", ""), execute(""), sync()].concat();
     rig.client(&[head.clone(), tail].concat());
     assert_eq!(tags(&rig.to_server()), "PBEH", "the client's next statement must not run first");
-    rig.server(&[frame(b'1', b""), frame(b'2', b""), data(2)].concat());
+    rig.server(&[frame(b'1', b""), frame(b'2', b""), data_rows(2)].concat());
     assert_eq!(rig.effects(), [Effect::CancelUpstream]);
     rig.server(&error("57014"));
     let seen = rig.to_client();
@@ -158,11 +158,11 @@ fn a_limited_execute_keeps_the_rest_of_its_pipeline_back() {
 }
 
 #[test]
-fn an_execute_that_was_done_before_the_cancel_is_made_to_fail() {
-    let mut rig = limited(rows(1));
+fn over_limit_execute_fails_even_if_it_finishes_before_the_cancel() {
+    let mut rig = limited_session(row_limit(1));
     rig.client(&[parse("", "select $1"), bind("", ""), execute(""), sync()].concat());
     let _ = rig.to_server();
-    rig.server(&[frame(b'1', b""), frame(b'2', b""), data(2), complete("SELECT 2")].concat());
+    rig.server(&[frame(b'1', b""), frame(b'2', b""), data_rows(2), complete("SELECT 2")].concat());
     assert_eq!(tags(&rig.to_client()), "12D");
     rig.with(|s, _| s.on_cancel_sent());
     assert_eq!(tags(&rig.to_server()), "PH", "no Sync: it would commit");
@@ -174,7 +174,7 @@ fn an_execute_that_was_done_before_the_cancel_is_made_to_fail() {
 
 #[test]
 fn without_limits_a_pipeline_is_not_held_up() {
-    let mut rig = limited(Limits::default());
+    let mut rig = limited_session(Limits::default());
     let sent = [
         parse("", "select 1"),
         bind("", ""),
@@ -196,20 +196,20 @@ fn execute_some(portal: &str, count: i32) -> Vec<u8> {
 
 #[test]
 fn a_portal_fetched_in_parts_has_one_limit() {
-    let mut rig = limited(rows(5));
+    let mut rig = limited_session(row_limit(5));
     rig.client(&[parse("", "select $1"), bind("", ""), execute_some("", 3)].concat());
-    rig.server(&[frame(b'1', b""), frame(b'2', b""), data(3), frame(b's', b"")].concat());
+    rig.server(&[frame(b'1', b""), frame(b'2', b""), data_rows(3), frame(b's', b"")].concat());
     assert_eq!(tags(&rig.to_client()), "12DDDs");
     assert_eq!(rig.journal.lines.last().map(String::as_str), Some("outcome s-1 ok 3"));
     rig.client(&execute_some("", 3));
-    rig.server(&[data(3), frame(b's', b"")].concat());
+    rig.server(&[data_rows(3), frame(b's', b"")].concat());
     assert_eq!(tags(&rig.to_client()), "DD");
     assert_eq!(rig.effects(), [Effect::CancelUpstream]);
     // A portal made anew starts anew.
-    let mut rig = limited(rows(5));
+    let mut rig = limited_session(row_limit(5));
     for _ in 0..3 {
         rig.client(&[parse("", "select $1"), bind("", ""), execute_some("", 3), sync()].concat());
-        let reply = [frame(b'1', b""), frame(b'2', b""), data(3), frame(b's', b"")].concat();
+        let reply = [frame(b'1', b""), frame(b'2', b""), data_rows(3), frame(b's', b"")].concat();
         rig.server(&reply).server(&ready(b'I'));
     }
     assert_eq!(rig.effects(), []);
@@ -219,7 +219,9 @@ fn a_portal_fetched_in_parts_has_one_limit() {
 fn a_cursor_fetched_in_parts_has_one_limit() {
     let fetch = |rig: &mut Rig, count: usize, status: u8| {
         rig.client(&query("fetch 3 from c"));
-        rig.server(&[described(), data(count), complete("FETCH 3"), ready(status)].concat());
+        rig.server(
+            &[row_description(), data_rows(count), complete("FETCH 3"), ready(status)].concat(),
+        );
         let shown = tags(&rig.to_client());
         shown.matches('D').count()
     };
@@ -228,7 +230,7 @@ fn a_cursor_fetched_in_parts_has_one_limit() {
         rig.server(&[complete("DECLARE CURSOR"), ready(b'T')].concat());
         let _ = rig.to_client();
     };
-    let mut rig = limited(rows(5));
+    let mut rig = limited_session(row_limit(5));
     open(&mut rig);
     assert_eq!(fetch(&mut rig, 3, b'T'), 3);
     // Made again without being closed: the server refuses, and a savepoint would bring the old one back.
@@ -238,7 +240,7 @@ fn a_cursor_fetched_in_parts_has_one_limit() {
     assert_eq!(fetch(&mut rig, 3, b'T'), 2);
     assert_eq!(rig.effects(), [Effect::CancelUpstream]);
     // Closed and made again, it is another.
-    let mut rig = limited(rows(5));
+    let mut rig = limited_session(row_limit(5));
     for _ in 0..3 {
         open(&mut rig);
         assert_eq!(fetch(&mut rig, 3, b'T'), 3);
@@ -257,14 +259,14 @@ fn with_budget() -> Rig {
         rows_max: Some(5),
         bytes_max: None,
     };
-    let mut rig = limited(Limits { budgets: vec![budget], ..Limits::default() });
+    let mut rig = limited_session(Limits { budgets: vec![budget], ..Limits::default() });
     let rows = Some(BudgetBalance { left: 5, position: 0 });
     rig.with(|s, _| s.gate_mut().left = RemainingBudgets { rows, bytes: None });
     rig
 }
 
 #[test]
-fn who_has_taken_all_reads_no_more_and_still_changes_things() {
+fn spent_row_budget_refuses_reads_but_not_writes() {
     let mut rig = with_budget();
     rig.with(|s, _| s.gate_mut().charged.borrow_mut().push((5, 0)));
     rig.client(&query("select a"));
@@ -285,7 +287,7 @@ fn a_spent_budget_names_only_its_rule() {
 }
 
 #[test]
-fn a_notice_takes_as_much_as_a_row() {
+fn notice_counts_as_a_row_against_the_budget() {
     let notice = frame(b'N', b"SNOTICE\0Ma row\0\0");
     let mut rig = with_budget();
     rig.client(&query("select a"));
@@ -295,22 +297,22 @@ fn a_notice_takes_as_much_as_a_row() {
 }
 
 #[test]
-fn an_hour_is_shared_by_all_statements() {
+fn hourly_row_budget_is_shared_across_statements_and_sessions() {
     let mut rig = with_budget();
     rig.client(&query("select a"));
-    rig.server(&[data(3), complete("SELECT 3"), ready(b'I')].concat());
+    rig.server(&[data_rows(3), complete("SELECT 3"), ready(b'I')].concat());
     assert_eq!(tags(&rig.to_client()), "DDDCZ");
     rig.with(|s, _| {
         let charged: u64 = s.gate_mut().charged.borrow().iter().map(|(rows, _)| rows).sum();
         let bytes: u64 = s.gate_mut().charged.borrow().iter().map(|(_, bytes)| bytes).sum();
         assert_eq!(charged, 3);
-        assert_eq!(bytes, (data(3).len() + complete("SELECT 3").len() + 6) as u64);
+        assert_eq!(bytes, (data_rows(3).len() + complete("SELECT 3").len() + 6) as u64);
     });
     rig.client(&query("select b"));
-    rig.server(&data(1));
+    rig.server(&data_rows(1));
     // Another session of the same principal takes one meanwhile.
     rig.with(|s, _| s.gate_mut().charged.borrow_mut().push((1, 0)));
-    rig.server(&data(2));
+    rig.server(&data_rows(2));
     assert_eq!(tags(&rig.to_client()), "D");
     assert_eq!(rig.effects(), [Effect::CancelUpstream]);
     rig.server(&[error("57014"), ready(b'I')].concat());
@@ -322,7 +324,7 @@ fn an_hour_is_shared_by_all_statements() {
 }
 
 #[test]
-fn a_bounded_change_that_stands_alone_commits_or_leaves_nothing() {
+fn row_limited_autocommit_write_is_wrapped_and_rolled_back_if_over() {
     let begin = |rig: &mut Rig| {
         rig.client(&query("update t"));
         assert_eq!(rig.to_server(), query("BEGIN"));
@@ -330,7 +332,7 @@ fn a_bounded_change_that_stands_alone_commits_or_leaves_nothing() {
         assert_eq!(rig.to_client(), b"");
         assert_eq!(rig.to_server(), query("update t"));
     };
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     begin(&mut rig);
     rig.server(&[complete("UPDATE 2"), ready(b'T')].concat());
     assert_eq!(rig.to_client(), b"", "not complete before it is committed");
@@ -339,7 +341,7 @@ fn a_bounded_change_that_stands_alone_commits_or_leaves_nothing() {
     assert_eq!(rig.to_client(), [complete("UPDATE 2"), ready(b'I')].concat());
     assert_eq!(rig.journal.lines, ["intent s-1 forwarded", "outcome s-1 ok 2"]);
 
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     begin(&mut rig);
     rig.server(&[complete("UPDATE 3"), ready(b'T')].concat());
     assert_eq!(rig.to_server(), query("writ_refused"));
@@ -353,15 +355,15 @@ fn a_bounded_change_that_stands_alone_commits_or_leaves_nothing() {
     assert!(field(&seen, b'M').expect("message").contains("more than 2 rows"));
     assert_eq!(rig.to_server(), query("select 1"), "the session goes on");
     // Negative control: without the limit the same change has happened when its count is known.
-    let mut rig = limited(Limits::default());
+    let mut rig = limited_session(Limits::default());
     rig.client(&query("update t"));
     assert_eq!(rig.to_server(), query("update t"));
 }
 
 #[test]
-fn a_wrapped_change_fails_as_it_would_alone() {
+fn wrapped_write_reports_errors_as_an_unwrapped_one_would() {
     // Its own error.
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&query("update t"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.server(&[error("23505"), ready(b'E')].concat());
@@ -370,7 +372,7 @@ fn a_wrapped_change_fails_as_it_would_alone() {
     let seen = rig.to_client();
     assert_eq!((tags(&seen).as_str(), field(&seen, b'C').as_deref()), ("EZ", Some("23505")));
     // A deferred constraint, which the server finds at COMMIT.
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&query("update t"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.server(&[complete("UPDATE 1"), ready(b'T')].concat());
@@ -379,14 +381,14 @@ fn a_wrapped_change_fails_as_it_would_alone() {
     assert_eq!((tags(&seen).as_str(), field(&seen, b'C').as_deref()), ("EZ", Some("23503")));
     assert_eq!(rig.journal.lines.last().map(String::as_str), Some("outcome s-1 23503 1"));
     // No transaction, no statement.
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&query("update t"));
     let _ = rig.to_server();
     rig.server(&[error("57P03"), ready(b'I')].concat());
     assert_eq!(tags(&rig.to_client()), "EZ");
     assert_eq!(rig.to_server(), b"");
     // A cancel request that hits the ROLLBACK leaves no transaction open.
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&query("update t"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.server(&[error("57014"), ready(b'E')].concat());
@@ -398,8 +400,8 @@ fn a_wrapped_change_fails_as_it_would_alone() {
 }
 
 #[test]
-fn a_bounded_copy_in_is_wrapped_too() {
-    let mut rig = limited(affected(1));
+fn copy_in_over_its_affected_row_limit_is_rolled_back() {
+    let mut rig = limited_session(affected_limit(1));
     rig.client(&[query("copyin t"), frame(b'd', b"1\n2\n"), frame(b'c', b"")].concat());
     assert_eq!(rig.to_server(), query("BEGIN"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
@@ -415,8 +417,8 @@ fn a_bounded_copy_in_is_wrapped_too() {
 }
 
 #[test]
-fn in_a_transaction_of_the_clients_the_transaction_fails() {
-    let mut rig = limited(affected(2));
+fn over_limit_write_aborts_the_clients_transaction() {
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&query("begin"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     let _ = (rig.to_server(), rig.to_client());
@@ -430,8 +432,8 @@ fn in_a_transaction_of_the_clients_the_transaction_fails() {
 }
 
 #[test]
-fn a_bounded_execute_is_judged_before_its_sync() {
-    let mut rig = limited(affected(2));
+fn affected_row_limit_is_checked_before_sync_is_forwarded() {
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&[parse("", "update t"), bind("", ""), execute(""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PBEH", "Sync would commit");
     rig.server(&[frame(b'1', b""), frame(b'2', b""), complete("UPDATE 3")].concat());
@@ -451,13 +453,13 @@ fn a_bounded_execute_is_judged_before_its_sync() {
 }
 
 #[test]
-fn what_cannot_be_counted_is_refused_with_the_next_step() {
+fn write_whose_rows_cannot_be_counted_is_refused_with_a_hint() {
     // Fetched in parts, an UPDATE … RETURNING would be committed before its count is known.
     let some = [parse("", "update t"), bind("", ""), execute_some("", 1), sync()].concat();
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&some);
     assert_eq!(tags(&rig.to_server()), "PBEH", "Sync would commit");
-    rig.server(&[frame(b'1', b""), frame(b'2', b""), data(1), frame(b's', b"")].concat());
+    rig.server(&[frame(b'1', b""), frame(b'2', b""), data_rows(1), frame(b's', b"")].concat());
     assert_eq!(tags(&rig.to_server()), "PH");
     rig.server(&error("42601"));
     assert_eq!(rig.to_server(), sync());
@@ -467,7 +469,7 @@ fn what_cannot_be_counted_is_refused_with_the_next_step() {
     assert!(field(&seen, b'H').expect("hint").contains("without a limit on rows"));
     // Control: without RETURNING the server changes and counts all at once. JDBC limits every executeUpdate to one row.
     for (tag, answer) in [("UPDATE 2", "12CZ"), ("UPDATE 3", "12EZ")] {
-        let mut rig = limited(affected(2));
+        let mut rig = limited_session(affected_limit(2));
         rig.client(&some);
         let _ = rig.to_server();
         rig.server(&[frame(b'1', b""), frame(b'2', b""), complete(tag)].concat());
@@ -479,7 +481,7 @@ fn what_cannot_be_counted_is_refused_with_the_next_step() {
         assert_eq!(tags(&rig.to_client()), answer, "{tag}");
     }
     // In the middle of a series, BEGIN would not be the edge's own.
-    let mut rig = limited(affected(2));
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&[parse("", "begin"), bind("", ""), execute("")].concat());
     rig.server(&[frame(b'1', b""), frame(b'2', b""), complete("BEGIN")].concat());
     let _ = (rig.to_server(), rig.to_client());
@@ -488,8 +490,8 @@ fn what_cannot_be_counted_is_refused_with_the_next_step() {
 }
 
 #[test]
-fn a_session_that_ends_in_between_has_an_outcome() {
-    let mut rig = limited(affected(2));
+fn outcome_is_recorded_if_upstream_closes_during_a_wrapped_write() {
+    let mut rig = limited_session(affected_limit(2));
     rig.client(&query("update t"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.server(&[complete("UPDATE 1"), ready(b'T')].concat());
@@ -499,11 +501,17 @@ fn a_session_that_ends_in_between_has_an_outcome() {
 
 #[test]
 fn splitting_a_limited_answer_at_every_byte_changes_nothing() {
-    let reply =
-        [described(), data(5), complete("SELECT 5"), ready(b'I'), error("42601"), ready(b'I')]
-            .concat();
+    let reply = [
+        row_description(),
+        data_rows(5),
+        complete("SELECT 5"),
+        ready(b'I'),
+        error("42601"),
+        ready(b'I'),
+    ]
+    .concat();
     let play = |size: usize| {
-        let mut rig = limited(rows(2));
+        let mut rig = limited_session(row_limit(2));
         rig.client(&query("select all"));
         let mut held = Vec::new();
         for piece in reply.chunks(size) {
@@ -523,17 +531,17 @@ fn splitting_a_limited_answer_at_every_byte_changes_nothing() {
     }
 }
 
-fn asked(rig: &mut Rig) -> String {
+fn take_estimate_request(rig: &mut Rig) -> String {
     let effects = rig.effects();
     let [Effect::Estimate { text, .. }] = effects.as_slice() else { panic!("{effects:?}") };
     text.clone()
 }
 
 #[test]
-fn a_text_waits_for_the_planner_where_a_rule_looks_at_it() {
+fn statement_waits_for_a_row_estimate_if_a_rule_needs_it() {
     let mut rig = Rig::new();
     rig.client(&query("expect much"));
-    assert_eq!(asked(&mut rig), "expect much");
+    assert_eq!(take_estimate_request(&mut rig), "expect much");
     rig.client(&query("select 1"));
     assert_eq!(rig.to_server(), b"", "nothing overtakes it");
     rig.with(|s, _| s.on_estimate(Some(101)));
@@ -543,14 +551,14 @@ fn a_text_waits_for_the_planner_where_a_rule_looks_at_it() {
     for rows in [Some(100), None] {
         let mut rig = Rig::new();
         rig.client(&query("expect less"));
-        let _ = asked(&mut rig);
+        let _ = take_estimate_request(&mut rig);
         rig.with(|s, _| s.on_estimate(rows));
         assert_eq!(rig.to_server(), query("expect less"));
     }
     // In the extended protocol it is asked at Parse; for the same text the answer holds for a while.
     let mut rig = Rig::new();
     rig.client(&[parse("a", "expect $1"), sync()].concat());
-    let _ = asked(&mut rig);
+    let _ = take_estimate_request(&mut rig);
     rig.with(|s, _| s.on_estimate(Some(1)));
     assert_eq!(tags(&rig.to_server()), "PS");
     rig.server(&[frame(b'1', b""), ready(b'I')].concat());
@@ -561,11 +569,11 @@ fn a_text_waits_for_the_planner_where_a_rule_looks_at_it() {
 }
 
 #[test]
-fn an_answer_that_nobody_waits_for_changes_nothing() {
+fn unsolicited_row_estimate_is_ignored() {
     let mut rig = Rig::new();
     rig.with(|s, _| s.on_estimate(Some(1)));
     rig.client(&query("expect much"));
-    let _ = asked(&mut rig);
+    let _ = take_estimate_request(&mut rig);
     rig.with(|s, _| s.on_estimate(Some(1_000))).with(|s, _| s.on_estimate(Some(1)));
     assert_eq!(rig.to_server(), query("writ_refused"));
 }

@@ -4,17 +4,17 @@
 
 use writ_edge_testkit::rig::*;
 
-fn done(rig: &mut Rig, tag: &str, status: u8) {
+fn complete_query(rig: &mut Rig, tag: &str, status: u8) {
     rig.server(&[complete(tag), ready(status)].concat());
 }
 
 #[test]
-fn fetch_does_not_run_what_bind_made() {
+fn sql_fetch_from_a_protocol_portal_is_refused() {
     let long = "p".repeat(70);
     for (bound, fetched) in [("c", "c"), (long.as_str(), &long[..63])] {
         let mut rig = Rig::new();
         rig.client(&query("begin"));
-        done(&mut rig, "BEGIN", b'T');
+        complete_query(&mut rig, "BEGIN", b'T');
         // What is held may be bound: it waits at its Execute.
         rig.client(&[parse("", "hold all"), bind(bound, ""), sync()].concat());
         rig.server(&[frame(b'1', b""), frame(b'2', b""), ready(b'T')].concat());
@@ -27,7 +27,7 @@ fn fetch_does_not_run_what_bind_made() {
         assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("42501"), "{bound}");
         // With the transaction the portal is gone, and another cursor may have its name.
         rig.client(&query("rollback"));
-        done(&mut rig, "ROLLBACK", b'I');
+        complete_query(&mut rig, "ROLLBACK", b'I');
         rig.to_server();
         rig.client(&query(&format!("fetch {fetched}")));
         assert!(String::from_utf8_lossy(&rig.to_server()).contains("fetch"), "control");
@@ -35,7 +35,7 @@ fn fetch_does_not_run_what_bind_made() {
 }
 
 #[test]
-fn fetch_that_was_parsed_before_the_bind_does_not_run_it_either() {
+fn fetch_parsed_before_the_portal_was_bound_is_refused() {
     let mut rig = Rig::new();
     rig.client(
         &[parse("f", "fetch c"), parse("", "hold all"), bind("c", ""), bind("", "f")].concat(),
@@ -47,15 +47,15 @@ fn fetch_that_was_parsed_before_the_bind_does_not_run_it_either() {
 }
 
 #[test]
-fn execute_is_decided_by_what_its_name_stands_for_now() {
+fn execute_is_decided_again_after_its_name_is_prepared_again() {
     for again in ["deny", "hold"] {
         let mut rig = Rig::new();
         rig.client(&query("prepare p select"));
-        done(&mut rig, "PREPARE", b'I');
+        complete_query(&mut rig, "PREPARE", b'I');
         rig.client(&[parse("s", "execute p"), sync()].concat());
         rig.server(&[frame(b'1', b""), ready(b'I')].concat());
         rig.client(&query(&format!("prepare p {again}")));
-        done(&mut rig, "PREPARE", b'I');
+        complete_query(&mut rig, "PREPARE", b'I');
         rig.to_server();
         rig.to_client();
         rig.client(&[bind("", "s"), execute(""), sync()].concat());
@@ -65,7 +65,7 @@ fn execute_is_decided_by_what_its_name_stands_for_now() {
     // As long as it stands for the same, it runs.
     let mut rig = Rig::new();
     rig.client(&query("prepare p select"));
-    done(&mut rig, "PREPARE", b'I');
+    complete_query(&mut rig, "PREPARE", b'I');
     rig.to_server();
     rig.client(&[parse("s", "execute p"), bind("", "s"), execute(""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PBES", "control");
@@ -73,7 +73,7 @@ fn execute_is_decided_by_what_its_name_stands_for_now() {
 
 /// Returns a session with an open transaction and a temporary relation, after another session ran
 /// DDL.
-fn beside_a_definition() -> Rig {
+fn session_after_concurrent_ddl() -> Rig {
     let mut rig = Rig::new();
     rig.with(|s, _| {
         std::sync::Arc::make_mut(&mut s.gate_mut().names).temp_relations = vec!["t".into()]
@@ -82,7 +82,7 @@ fn beside_a_definition() -> Rig {
     if tags(&rig.to_server()) == "PBECCS" {
         rig.server(&[answer(&TEMPORARY), ready(b'I')].concat()).to_server();
     }
-    done(&mut rig, "BEGIN", b'T');
+    complete_query(&mut rig, "BEGIN", b'T');
     rig.with(|s, _| s.gate_mut().epoch = 2);
     let _ = rig.to_client();
     rig
@@ -101,54 +101,54 @@ const TEMPORARY: [&[u8]; 8] = [
 ];
 
 #[test]
-fn before_a_transaction_has_its_snapshot_nothing_is_asked() {
+fn no_internal_query_runs_before_the_transaction_takes_its_snapshot() {
     for text in ["characteristics 1", "savepoint a", "lock t", "commit"] {
-        let mut rig = beside_a_definition();
+        let mut rig = session_after_concurrent_ddl();
         rig.client(&query(text));
         assert_eq!(rig.to_server(), query(text), "a question would take the snapshot before it");
-        done(&mut rig, "SET", b'T');
+        complete_query(&mut rig, "SET", b'T');
         rig.client(&query("select 1"));
         assert_eq!(tags(&rig.to_server()), format!("{}S", "PBECC".repeat(4)), "control: {text}");
         rig.server(&answer_in_block(&[&TEMPORARY]));
         assert_eq!(rig.to_server(), query("select 1"));
     }
     // A BEGIN itself, outside of transactions, still asks first: what comes behind it need not.
-    let mut rig = beside_a_definition();
+    let mut rig = session_after_concurrent_ddl();
     rig.client(&query("commit"));
-    done(&mut rig, "COMMIT", b'I');
+    complete_query(&mut rig, "COMMIT", b'I');
     rig.to_server();
     rig.client(&query("begin"));
     assert_eq!(tags(&rig.to_server()), "PBECCS");
 }
 
 #[test]
-fn drivers_that_prepare_set_transaction_are_not_in_its_way_either() {
-    let mut rig = beside_a_definition();
+fn prepared_set_transaction_is_not_preceded_by_an_internal_query() {
+    let mut rig = session_after_concurrent_ddl();
     let text = "characteristics 1";
     rig.client(&[parse("", text), bind("", ""), execute(""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PBES");
     // Control: what uses names waits.
-    let mut rig = beside_a_definition();
+    let mut rig = session_after_concurrent_ddl();
     rig.client(&[parse("", "select 1"), bind("", ""), execute(""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), format!("{}S", "PBECC".repeat(4)));
 }
 
 #[test]
-fn what_the_session_itself_changed_is_asked_before_a_lock() {
+fn names_are_reloaded_before_lock_if_the_session_changed_search_path() {
     let mut rig = Rig::new();
     rig.client(&query("begin"));
-    done(&mut rig, "BEGIN", b'T');
+    complete_query(&mut rig, "BEGIN", b'T');
     rig.client(&query("set search_path"));
-    done(&mut rig, "SET", b'T');
+    complete_query(&mut rig, "SET", b'T');
     rig.to_server();
     rig.client(&query("characteristics 1"));
     assert_eq!(rig.to_server(), query("characteristics 1"), "it names nothing");
-    done(&mut rig, "SET", b'T');
+    complete_query(&mut rig, "SET", b'T');
     // E1: which relation is locked depends on the search path; and a backslash may not be what it seems.
     for text in ["lock t", "characteristics \\ 1"] {
         let mut rig = Rig::new();
         rig.client(&query("set search_path"));
-        done(&mut rig, "SET", b'T');
+        complete_query(&mut rig, "SET", b'T');
         rig.to_server();
         rig.client(&query(text));
         assert_eq!(tags(&rig.to_server()), format!("{}S", "PBECC".repeat(4)), "{text}");
@@ -156,12 +156,12 @@ fn what_the_session_itself_changed_is_asked_before_a_lock() {
 }
 
 #[test]
-fn a_question_leaves_no_locks_in_a_transaction() {
+fn internal_catalog_query_releases_its_locks_with_a_savepoint() {
     let mut rig = Rig::new();
     rig.client(&query("begin"));
-    done(&mut rig, "BEGIN", b'T');
+    complete_query(&mut rig, "BEGIN", b'T');
     rig.client(&query("define"));
-    done(&mut rig, "CREATE VIEW", b'T');
+    complete_query(&mut rig, "CREATE VIEW", b'T');
     rig.to_server();
     rig.client(&query("select 1"));
     let sent = String::from_utf8_lossy(&rig.to_server()).into_owned();

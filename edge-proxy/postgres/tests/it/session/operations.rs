@@ -14,12 +14,12 @@ fn activity(rig: &mut Rig) -> ActivitySnapshot {
     seen.expect("asked")
 }
 
-fn doing(rig: &mut Rig) -> SessionState {
+fn session_state(rig: &mut Rig) -> SessionState {
     activity(rig).state
 }
 
 #[test]
-fn what_a_session_does_is_told_from_moment_to_moment() {
+fn activity_reports_idle_running_and_transaction_states() {
     let mut rig = Rig::new();
     assert_eq!(
         activity(&mut rig),
@@ -31,7 +31,7 @@ fn what_a_session_does_is_told_from_moment_to_moment() {
         ActivitySnapshot { state: running, statement_count: 1, text: "select 123…".into() };
     assert_eq!(activity(&mut rig), expected);
     rig.server(&[complete("SELECT 1"), ready(b'T')].concat());
-    assert_eq!(doing(&mut rig), SessionState::InTransaction);
+    assert_eq!(session_state(&mut rig), SessionState::InTransaction);
     rig.client(&query("oops"));
     rig.server(&[error("42601"), ready(b'E')].concat());
     let failed = activity(&mut rig);
@@ -39,10 +39,10 @@ fn what_a_session_does_is_told_from_moment_to_moment() {
 }
 
 #[test]
-fn what_holds_a_statement_up_is_told() {
+fn activity_reports_what_a_statement_is_waiting_for() {
     let mut rig = Rig::new();
     rig.client(&query("hold it"));
-    assert_eq!(doing(&mut rig), SessionState::Held { request: None });
+    assert_eq!(session_state(&mut rig), SessionState::Held { request: None });
     let id = || "apr-1".parse().expect("id");
     let pending = ApprovalUpdate::Pending { id: id(), expires: DurationMs(9_000) };
     rig.with(|s, cx| s.on_approval(1, pending, cx));
@@ -51,14 +51,14 @@ fn what_holds_a_statement_up_is_told() {
     assert_eq!(held.text, "hold it");
     let mut rig = Rig::new();
     rig.client(&query("strict write"));
-    assert_eq!(doing(&mut rig), SessionState::Recording);
+    assert_eq!(session_state(&mut rig), SessionState::Recording);
     let mut rig = Rig::pooled();
     rig.client(&query("select 1"));
-    assert_eq!(doing(&mut rig), SessionState::WaitingForConnection);
+    assert_eq!(session_state(&mut rig), SessionState::WaitingForConnection);
 }
 
 #[test]
-fn the_values_of_a_bind_are_never_shown() {
+fn activity_never_shows_bind_values() {
     let mut rig = Rig::new();
     let values = frame(b'B', b"\0s\0\0\0\0\x01\0\0\0\x06secret\0\0");
     rig.client(&[parse("s", "select $1"), values, execute(""), sync()].concat());
@@ -68,7 +68,7 @@ fn the_values_of_a_bind_are_never_shown() {
 }
 
 #[test]
-fn what_the_record_withholds_is_not_shown_either() {
+fn activity_omits_redacted_or_sealed_statement_text() {
     let with = |text| {
         EncodedStatement::from(&StatementProfile {
             text,
@@ -92,11 +92,11 @@ fn what_the_record_withholds_is_not_shown_either() {
 }
 
 #[test]
-fn a_statement_that_an_operator_ends_is_recorded_with_what_its_client_saw() {
+fn terminated_statement_is_recorded_with_the_sqlstate_its_client_saw() {
     let ended = |reason, code: &str| {
         let mut rig = Rig::new();
         rig.client(&query("select 1"));
-        rig.with(|s, cx| s.end_with(ADMIN_SHUTDOWN, "enough", reason, cx));
+        rig.with(|s, cx| s.end_with_error(ADMIN_SHUTDOWN, "enough", reason, cx));
         assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("57P01"));
         assert_eq!(rig.journal.lines, ["intent s-1 forwarded", &format!("outcome s-1 {code} 0")]);
     };

@@ -5,24 +5,24 @@ use writ_edge_postgres::Effect;
 use writ_edge_testkit::rig::*;
 
 /// Returns Parse, Bind, Execute and Sync for `text` as an unnamed statement.
-fn series(text: &str) -> Vec<u8> {
+fn batch(text: &str) -> Vec<u8> {
     [parse("", text), bind("", ""), execute(""), sync()].concat()
 }
 
-fn series_reply(tag: &str) -> Vec<u8> {
+fn batch_reply(tag: &str) -> Vec<u8> {
     [frame(b'1', b""), frame(b'2', b""), complete(tag), ready(b'I')].concat()
 }
 
 #[test]
 fn the_end_of_a_transaction_leaves_the_portals_of_the_next_one() {
     let mut rig = Rig::new();
-    rig.client(&[series("select 1"), series("strict insert")].concat());
+    rig.client(&[batch("select 1"), batch("strict insert")].concat());
     assert_eq!(tags(&rig.to_server()), "PBESPB", "its Execute waits for the record");
     // While it does, the first series is answered.
-    rig.server(&series_reply("SELECT 1"));
+    rig.server(&batch_reply("SELECT 1"));
     rig.durable();
     assert_eq!(tags(&rig.to_server()), "ES");
-    rig.server(&series_reply("INSERT 0 1"));
+    rig.server(&batch_reply("INSERT 0 1"));
     assert_eq!(tags(&rig.to_client()), "12CZ12CZ");
     // Control: afterwards it is gone.
     rig.client(&[execute(""), sync()].concat());
@@ -30,7 +30,7 @@ fn the_end_of_a_transaction_leaves_the_portals_of_the_next_one() {
 }
 
 #[test]
-fn a_bound_portal_is_not_fetched_from_behind_an_older_answer() {
+fn fetch_from_a_bound_portal_is_refused_despite_an_earlier_pending_sync() {
     for answered in [false, true] {
         let mut rig = Rig::new();
         let held = [parse("", "hold delete"), bind("p", "")].concat();
@@ -53,7 +53,7 @@ fn a_bound_portal_is_not_fetched_from_behind_an_older_answer() {
 }
 
 #[test]
-fn what_a_transaction_sets_may_be_undone_whatever_was_answered_before() {
+fn names_are_reloaded_after_a_failed_batch_rolls_back_set() {
     let mut rig = Rig::new();
     rig.client(&[sync(), parse("", "set search_path"), bind("", ""), execute("")].concat());
     rig.server(&ready(b'I'));
@@ -73,7 +73,7 @@ fn asks_for_approval(rig: &mut Rig) -> bool {
 }
 
 #[test]
-fn a_refused_parse_does_not_take_back_a_later_one() {
+fn failed_parse_does_not_revert_a_later_parse_of_the_same_name() {
     for name in ["", "s1"] {
         let mut rig = Rig::new();
         rig.client(&[parse(name, "select 1"), sync()].concat());
@@ -93,7 +93,7 @@ fn a_refused_parse_does_not_take_back_a_later_one() {
 }
 
 #[test]
-fn a_refused_parse_is_answered_before_its_name_is_bound() {
+fn bind_waits_for_the_reply_to_a_duplicate_parse() {
     let mut rig = Rig::new();
     rig.client(&[parse("s1", "select 1"), sync()].concat());
     rig.server(&[frame(b'1', b""), ready(b'I')].concat());
@@ -117,7 +117,7 @@ fn a_refused_parse_is_answered_before_its_name_is_bound() {
 }
 
 #[test]
-fn a_query_between_an_error_and_its_sync_is_not_even_read() {
+fn messages_between_an_error_and_sync_are_discarded() {
     for next in [query("deny"), query("select 1"), parse("", "hold delete"), frame(b'Q', b"half")] {
         let mut rig = Rig::new();
         rig.client(&[parse("", "select 1"), bind("", ""), execute("")].concat());
@@ -134,11 +134,11 @@ fn a_query_between_an_error_and_its_sync_is_not_even_read() {
 }
 
 #[test]
-fn an_error_in_the_middle_of_a_pipeline_ends_its_series_and_no_other() {
+fn pipeline_error_fails_only_its_own_batch() {
     let mut rig = Rig::new();
-    rig.client(&[series("select 1"), series("select 2"), series("select 3")].concat());
+    rig.client(&[batch("select 1"), batch("select 2"), batch("select 3")].concat());
     let failed = [frame(b'1', b""), frame(b'2', b""), error("22012"), ready(b'I')].concat();
-    rig.server(&[series_reply("SELECT 1"), failed, series_reply("SELECT 3")].concat());
+    rig.server(&[batch_reply("SELECT 1"), failed, batch_reply("SELECT 3")].concat());
     assert_eq!(tags(&rig.to_client()), "12CZ12EZ12CZ");
     let outcomes: Vec<&String> = rig.journal.lines.iter().filter(|l| l.contains("out")).collect();
     assert_eq!(outcomes, ["outcome s-1 ok 1", "outcome s-2 22012 0", "outcome s-3 ok 3"]);
@@ -164,7 +164,7 @@ fn a_portal_is_fetched_in_parts_across_flushes() {
 }
 
 #[test]
-fn what_nothing_asked_for_is_not_shown() {
+fn unsolicited_server_results_are_a_protocol_violation() {
     for reply in
         [frame(b'T', b"\0\0"), frame(b'D', b"\0\0"), frame(b'd', b"1\n"), frame(b'V', b"x")]
     {
@@ -180,7 +180,7 @@ fn what_nothing_asked_for_is_not_shown() {
 }
 
 #[test]
-fn a_name_that_an_earlier_series_may_not_have_changed_is_waited_for() {
+fn bind_after_a_failed_duplicate_parse_is_decided_on_the_original_sql() {
     let mut rig = Rig::new();
     rig.client(&[parse("s", "hold delete"), sync()].concat());
     rig.server(&[frame(b'1', b""), ready(b'I')].concat());
@@ -193,7 +193,7 @@ fn a_name_that_an_earlier_series_may_not_have_changed_is_waited_for() {
 }
 
 #[test]
-fn names_that_the_server_takes_for_one_are_one() {
+fn statement_names_equal_in_their_first_63_bytes_are_the_same() {
     let name = |last: &str| format!("{}{last}", "n".repeat(63));
     let mut rig = Rig::new();
     rig.client(&[parse(&name("a"), "select 1"), sync()].concat());
@@ -206,11 +206,11 @@ fn names_that_the_server_takes_for_one_are_one() {
 }
 
 #[test]
-fn the_end_of_a_transaction_leaves_what_a_refused_bind_goes_back_to() {
+fn failed_bind_restores_the_previous_portal_despite_an_earlier_commit() {
     let mut rig = Rig::new();
-    rig.client(&[series("select 1"), series("begin"), series("select 2")].concat());
+    rig.client(&[batch("select 1"), batch("begin"), batch("select 2")].concat());
     rig.to_server();
-    rig.server(&series_reply("SELECT 1"));
+    rig.server(&batch_reply("SELECT 1"));
     let begun = [frame(b'1', b""), frame(b'2', b""), complete("BEGIN"), ready(b'T')].concat();
     rig.server(&[begun, error("42601"), ready(b'E')].concat());
     // The unnamed portal is the BEGIN's still, and what the server says of it is its own.
@@ -235,7 +235,7 @@ fn a_query_ends_the_unnamed_portal() {
 }
 
 #[test]
-fn a_portal_that_a_sync_may_end_is_waited_for() {
+fn execute_waits_for_a_sync_that_may_close_its_portal() {
     let mut rig = Rig::new();
     let bound = [parse("", "select 1"), bind("", ""), parse("x", "deny"), sync()].concat();
     rig.client(&[bound, execute(""), sync()].concat());
@@ -257,7 +257,7 @@ fn a_portal_that_a_sync_may_end_is_waited_for() {
 }
 
 #[test]
-fn a_portal_that_a_query_may_end_is_waited_for() {
+fn execute_waits_for_a_query_that_may_close_its_portal() {
     for (text, status, is_there) in [("commit", b'I', false), ("select 1", b'T', true)] {
         let mut rig = Rig::new();
         rig.client(&[parse("", "begin"), bind("", ""), execute("")].concat());
@@ -274,7 +274,7 @@ fn a_portal_that_a_query_may_end_is_waited_for() {
 }
 
 #[test]
-fn a_portal_that_an_execute_may_end_is_waited_for() {
+fn execute_waits_for_a_pipelined_commit_or_rollback() {
     let ends = [("commit", "COMMIT"), ("commit", "ROLLBACK"), ("rollback", "ROLLBACK")];
     let stays = [("rollback TO s", "ROLLBACK"), ("select 1", "SELECT 1")];
     for (text, tag) in ends.into_iter().chain(stays) {
@@ -294,7 +294,7 @@ fn a_portal_that_an_execute_may_end_is_waited_for() {
 }
 
 #[test]
-fn a_fetch_of_what_may_have_ended_is_waited_for() {
+fn fetch_waits_for_a_sync_that_may_close_its_portal() {
     for (status, refused) in [(b'I', false), (b'T', true)] {
         let mut rig = Rig::new();
         // Prepared before the portal was bound, and executed when that may be gone.
@@ -329,7 +329,7 @@ fn a_parse_that_fails_drops_the_unnamed_statement() {
 }
 
 #[test]
-fn what_came_before_a_wrong_answer_is_passed_on_before_the_error() {
+fn replies_before_an_unexpected_one_are_forwarded_before_the_error() {
     let mut rig = Rig::new();
     rig.client(&query("select 1"));
     // BindComplete answers no query; ParameterDescription before it goes on as it is.
@@ -340,12 +340,12 @@ fn what_came_before_a_wrong_answer_is_passed_on_before_the_error() {
 #[test]
 fn messages_after_a_refused_parse_are_not_recorded() {
     let mut rig = Rig::new();
-    rig.client(&series("select 1"));
-    rig.server(&series_reply("SELECT 1"));
+    rig.client(&batch("select 1"));
+    rig.server(&batch_reply("SELECT 1"));
     let _ = (rig.to_server(), rig.to_client());
-    rig.client(&[series("deny"), series("select 2")].concat());
+    rig.client(&[batch("deny"), batch("select 2")].concat());
     assert_eq!(tags(&rig.to_server()), "PSPBES", "only the next series is forwarded");
-    rig.server(&[error("42601"), ready(b'I'), series_reply("SELECT 1")].concat());
+    rig.server(&[error("42601"), ready(b'I'), batch_reply("SELECT 1")].concat());
     assert_eq!(tags(&rig.to_client()), "EZ12CZ");
     let intents: Vec<_> = rig.journal.lines.iter().filter(|it| it.starts_with("intent")).collect();
     assert_eq!(intents, ["intent s-1 forwarded", "intent s-2 withheld", "intent s-3 forwarded"]);

@@ -7,7 +7,7 @@ use writ_enforcement::{ApprovalUpdate, EndReason};
 use writ_model::{DurationMs, sqlstate};
 
 /// Returns a pooled session in which `message` is waiting for a connection.
-fn waiting(message: &[u8]) -> Rig {
+fn waiting_session(message: &[u8]) -> Rig {
     let mut rig = Rig::pooled();
     rig.client(message);
     assert_eq!(rig.effects(), [Effect::Acquire]);
@@ -20,7 +20,7 @@ fn cancel(rig: &mut Rig) {
 
 #[test]
 fn a_cancel_ends_the_wait_for_a_connection() {
-    let mut rig = waiting(&query("select 1"));
+    let mut rig = waiting_session(&query("select 1"));
     cancel(&mut rig);
     assert_eq!(rig.effects(), [Effect::StopAcquiring]);
     let answer = rig.to_client();
@@ -38,9 +38,9 @@ fn a_cancel_ends_the_wait_for_a_connection() {
 }
 
 #[test]
-fn a_cancelled_series_that_waited_is_ignored_up_to_its_sync() {
+fn batch_cancelled_while_waiting_is_discarded_up_to_sync() {
     let series = [parse("", "select 1"), bind("", ""), execute("")].concat();
-    let mut rig = waiting(&series);
+    let mut rig = waiting_session(&series);
     cancel(&mut rig);
     assert_eq!(tags(&rig.to_client()), "E");
     assert_eq!(rig.effects(), [Effect::StopAcquiring]);
@@ -56,7 +56,7 @@ fn a_cancelled_series_that_waited_is_ignored_up_to_its_sync() {
 }
 
 #[test]
-fn a_cancelled_wait_says_what_did_not_run() {
+fn cancelled_wait_answers_and_records_according_to_message_type() {
     for (message, answer, records) in [
         (parse("s", "select 1"), "E", 1),
         (bind("", "s"), "E", 1),
@@ -64,7 +64,7 @@ fn a_cancelled_wait_says_what_did_not_run() {
         (sync(), "Z", 0),
         (frame(b'F', &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0]), "EZ", 1),
     ] {
-        let mut rig = waiting(&message);
+        let mut rig = waiting_session(&message);
         cancel(&mut rig);
         assert_eq!(tags(&rig.to_client()), answer);
         assert_eq!(rig.journal.lines.len(), 2 * records, "{:?}", rig.journal.lines);
@@ -73,14 +73,14 @@ fn a_cancelled_wait_says_what_did_not_run() {
     // One that is not even read.
     let mut header = vec![b'Q'];
     header.extend((100_u32 << 20).to_be_bytes());
-    let mut rig = waiting(&header);
+    let mut rig = waiting_session(&header);
     cancel(&mut rig);
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("57014"));
     assert_eq!(rig.journal.lines.len(), 2);
 }
 
 #[test]
-fn what_waited_for_approvers_is_cancelled_without_a_connection() {
+fn held_statement_can_be_cancelled_without_a_connection() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("hold delete"));
     rig.session.detach().expect("given to others while it waits");
@@ -108,27 +108,27 @@ fn what_waited_for_approvers_is_cancelled_without_a_connection() {
 }
 
 #[test]
-fn what_waits_when_its_session_ends_has_its_record() {
+fn waiting_statement_is_recorded_once_when_its_session_ends() {
     type End = fn(&mut Rig);
     let gone: End = |rig| {
         rig.with(|session, cx| session.on_client_eof(cx));
     };
     let killed: End = |rig| {
         let (code, reason) = (sqlstate::ADMIN_SHUTDOWN, EndReason::Killed);
-        rig.with(|session, cx| session.end_with(code, "ended by ada", reason, cx));
+        rig.with(|session, cx| session.end_with_error(code, "ended by ada", reason, cx));
     };
     for (end, code) in [(gone, "08006"), (killed, "57P01")] {
-        let mut rig = waiting(&query("select 1"));
+        let mut rig = waiting_session(&query("select 1"));
         end(&mut rig);
         let input = rig.waiting().to_vec();
-        rig.with(|session, cx| session.note_unrun(&input, cx));
+        rig.with(|session, cx| session.record_abandoned_wait(&input, cx));
         assert_eq!(rig.journal.lines, ["intent s-1 withheld", &format!("outcome s-1 {code} 0")]);
-        rig.with(|session, cx| session.note_unrun(&input, cx));
+        rig.with(|session, cx| session.record_abandoned_wait(&input, cx));
         assert_eq!(rig.journal.lines.len(), 2, "once");
     }
     // Control: nothing waits.
     let mut rig = Rig::pooled();
     gone(&mut rig);
-    rig.with(|session, cx| session.note_unrun(&query("select 1"), cx));
+    rig.with(|session, cx| session.record_abandoned_wait(&query("select 1"), cx));
     assert!(rig.journal.lines.is_empty());
 }

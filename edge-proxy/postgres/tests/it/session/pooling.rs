@@ -21,7 +21,7 @@ fn backend_with(name: &str, text: &str) -> BackendStatements {
 }
 
 #[test]
-fn a_connection_is_asked_for_once_and_nothing_goes_before_it_is_there() {
+fn session_requests_one_connection_and_forwards_nothing_until_attached() {
     let mut rig = Rig::pooled();
     assert!(rig.effects().is_empty());
     rig.client(&query("select 1"));
@@ -33,7 +33,7 @@ fn a_connection_is_asked_for_once_and_nothing_goes_before_it_is_there() {
         session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
     });
     assert_eq!(rig.to_server(), query("select 1"));
-    assert!(!rig.session.is_at_rest());
+    assert!(!rig.session.can_detach());
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
     assert_eq!(rig.to_server(), query("select 2"));
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
@@ -43,7 +43,7 @@ fn a_connection_is_asked_for_once_and_nothing_goes_before_it_is_there() {
 }
 
 #[test]
-fn half_a_message_takes_no_connection() {
+fn partial_message_acquires_no_connection() {
     let mut rig = Rig::pooled();
     let whole = query("select 1");
     rig.client(&whole[..whole.len() - 1]);
@@ -53,7 +53,7 @@ fn half_a_message_takes_no_connection() {
 }
 
 #[test]
-fn a_connection_is_kept_while_anything_in_it_is_the_sessions() {
+fn connection_is_kept_during_a_transaction_batch_or_pending_reply() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("begin"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
@@ -62,7 +62,7 @@ fn a_connection_is_kept_while_anything_in_it_is_the_sessions() {
     rig.server(&complete("COMMIT"));
     assert!(rig.session.detach().is_none(), "an answer is due");
     rig.server(&ready(b'I'));
-    assert!(rig.session.is_at_rest());
+    assert!(rig.session.can_detach());
     rig.client(&parse("", "select 1"));
     assert!(rig.session.detach().is_none(), "a series");
     rig.client(&sync());
@@ -71,12 +71,12 @@ fn a_connection_is_kept_while_anything_in_it_is_the_sessions() {
 }
 
 #[test]
-fn what_a_statement_leaves_behind_pins_the_connection() {
+fn set_and_sql_prepare_pin_the_connection() {
     for (text, tag) in [("set search_path", "SET"), ("prepare p select", "PREPARE")] {
         let mut rig = attached(BackendStatements::default());
         rig.client(&query(text));
         rig.server(&[complete(tag), ready(b'I')].concat());
-        assert!(rig.session.pinned().is_some(), "{text}");
+        assert!(rig.session.pin_reason().is_some(), "{text}");
         assert!(rig.session.detach().is_none(), "{text}");
     }
     let mut rig = attached(BackendStatements::default());
@@ -87,7 +87,7 @@ fn what_a_statement_leaves_behind_pins_the_connection() {
 }
 
 #[test]
-fn what_waits_for_approvers_has_no_connection() {
+fn held_statement_releases_its_connection_until_approved() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("hold delete"));
     assert!(matches!(rig.effects()[..], [Effect::RequestApproval(_)]));
@@ -102,7 +102,7 @@ fn what_waits_for_approvers_has_no_connection() {
         session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
     });
     assert!(matches!(rig.effects()[..], [Effect::UseGrant { .. }]));
-    assert!(!rig.session.is_at_rest());
+    assert!(!rig.session.can_detach());
     rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Used, cx));
     rig.durable();
     assert_eq!(rig.to_server(), query("hold delete"));
@@ -129,7 +129,7 @@ fn a_statement_is_prepared_again_in_a_connection_that_lacks_it() {
 }
 
 #[test]
-fn a_name_that_another_session_used_is_made_free() {
+fn another_sessions_statement_is_closed_before_its_name_is_reused() {
     let mut rig = attached(backend_with("s", "select 1"));
     let prepare = parse("s", "select 2");
     rig.client(&[prepare.clone(), sync()].concat());
@@ -144,7 +144,7 @@ fn a_name_that_another_session_used_is_made_free() {
 }
 
 #[test]
-fn what_another_session_prepared_is_met_by_nobody() {
+fn another_sessions_prepared_statement_is_not_accessible() {
     for (message, what) in [(bind("", "s"), "Bind"), (describe("s"), "Describe")] {
         let mut rig = attached(backend_with("s", "select 1"));
         rig.client(&[message, sync()].concat());
@@ -166,7 +166,7 @@ fn what_another_session_prepared_is_met_by_nobody() {
 }
 
 #[test]
-fn execute_in_sql_runs_nothing_that_the_connection_has_of_others() {
+fn sql_execute_never_runs_another_sessions_statement_of_the_same_name() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
@@ -178,7 +178,7 @@ fn execute_in_sql_runs_nothing_that_the_connection_has_of_others() {
 }
 
 #[test]
-fn what_the_connection_has_already_is_not_parsed_again() {
+fn statement_already_on_the_connection_is_not_parsed_again() {
     let mut rig = attached(backend_with("s", "select 1"));
     // Another session's decision may be of any epoch.
     rig.session.gate_mut().epoch = 2;
@@ -194,7 +194,7 @@ fn what_the_connection_has_already_is_not_parsed_again() {
 }
 
 #[test]
-fn what_an_error_made_the_server_ignore_is_not_taken_for_done() {
+fn statement_is_prepared_again_if_its_close_followed_an_error() {
     let mut rig = attached(BackendStatements::default());
     for name in ["s", "t"] {
         rig.client(&[parse(name, "select 1"), sync()].concat());
@@ -211,7 +211,7 @@ fn what_an_error_made_the_server_ignore_is_not_taken_for_done() {
 }
 
 #[test]
-fn names_are_those_of_the_connection() {
+fn session_adopts_the_name_context_of_the_attached_connection() {
     let mut rig = Rig::pooled();
     let other = SessionNames { search_path: vec!["other".into()], ..SessionNames::default() };
     rig.session.attach(BackendStatements::default(), &other, "UTF8");
@@ -219,7 +219,7 @@ fn names_are_those_of_the_connection() {
 }
 
 #[test]
-fn a_connection_of_a_session_that_broke_off_is_nobodys() {
+fn connection_is_not_reused_if_its_client_disconnects_mid_statement() {
     for sent in [query("select 1"), query("begin"), [parse("", "select 1"), sync()].concat()] {
         let mut rig = attached(BackendStatements::default());
         rig.client(&sent);
@@ -235,7 +235,7 @@ fn a_connection_of_a_session_that_broke_off_is_nobodys() {
 }
 
 #[test]
-fn what_an_earlier_series_may_not_have_prepared_is_waited_for() {
+fn bind_waits_for_an_earlier_batch_whose_parse_may_be_skipped() {
     let mut rig = attached(backend_with("s", "select 2"));
     rig.client(&[parse("x", "broken"), parse("s", "select 1"), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PCPS");
@@ -249,7 +249,7 @@ fn what_an_earlier_series_may_not_have_prepared_is_waited_for() {
 }
 
 #[test]
-fn sql_prepare_of_a_name_that_is_taken_opens_nothing() {
+fn failed_sql_prepare_of_a_taken_name_does_not_bypass_a_hold() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("p", "hold"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
@@ -302,7 +302,7 @@ fn a_query_drops_the_unnamed_statement() {
 }
 
 #[test]
-fn a_series_that_begins_before_a_query_is_answered_is_the_sessions() {
+fn batch_pipelined_after_a_query_keeps_the_connection_until_sync() {
     let mut rig = attached(BackendStatements::default());
     let update = [parse("", "update 1"), bind("", ""), execute(""), frame(b'H', b"")].concat();
     rig.client(&[query("select 1"), update].concat());
@@ -315,7 +315,7 @@ fn a_series_that_begins_before_a_query_is_answered_is_the_sessions() {
 }
 
 #[test]
-fn a_second_statement_of_a_name_is_the_servers_to_refuse() {
+fn duplicate_parse_is_rejected_by_the_server_on_any_connection() {
     // Wherever the first one was prepared.
     for (elsewhere, sent) in [(false, "PS"), (true, "CPPS")] {
         let mut rig = attached(BackendStatements::default());
@@ -338,7 +338,7 @@ fn a_second_statement_of_a_name_is_the_servers_to_refuse() {
 }
 
 #[test]
-fn in_a_failed_transaction_the_server_itself_refuses_what_the_connection_has() {
+fn cached_parse_is_still_sent_if_the_transaction_may_have_failed() {
     let series = [parse("", "error"), bind("", ""), execute(""), sync()].concat();
     let of_series = [PARSED, BOUND, &error("22012"), &ready(b'E')].concat();
     let of_query = [error("22012"), ready(b'E')].concat();
@@ -360,7 +360,7 @@ fn in_a_failed_transaction_the_server_itself_refuses_what_the_connection_has() {
 }
 
 #[test]
-fn nothing_that_may_fail_goes_before_a_parse_of_a_taken_name() {
+fn duplicate_parse_in_a_failed_transaction_keeps_the_original_statement() {
     // What the session prepared is in another connection, or in doubt since a Close of it was ignored.
     for elsewhere in [true, false] {
         let mut rig = attached(BackendStatements::default());
@@ -390,7 +390,7 @@ fn nothing_that_may_fail_goes_before_a_parse_of_a_taken_name() {
 }
 
 #[test]
-fn what_a_failed_parse_dropped_is_not_prepared_again() {
+fn unnamed_statement_dropped_by_a_failed_parse_is_not_restored() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
@@ -405,7 +405,7 @@ fn what_a_failed_parse_dropped_is_not_prepared_again() {
 }
 
 #[test]
-fn what_is_described_is_prepared_again_only_where_it_is_still_allowed() {
+fn describe_prepares_a_statement_again_only_if_it_is_still_allowed() {
     for (refuses, sent) in [(false, "CPDS"), (true, "PS")] {
         let mut rig = attached(BackendStatements::default());
         rig.client(&[parse("s", "select 1"), sync()].concat());
@@ -422,7 +422,7 @@ fn what_is_described_is_prepared_again_only_where_it_is_still_allowed() {
 
 /// Returns a session that prepared `p` on another connection, and has now sent an SQL PREPARE with
 /// the same name.
-fn prepares_by_sql_what_it_has() -> Rig {
+fn duplicate_prepare_session() -> Rig {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("p", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
@@ -435,8 +435,8 @@ fn prepares_by_sql_what_it_has() -> Rig {
 }
 
 #[test]
-fn sql_prepare_of_what_the_session_has_elsewhere_finds_the_name_taken() {
-    let mut rig = prepares_by_sql_what_it_has();
+fn sql_prepare_fails_if_the_name_was_prepared_on_another_connection() {
+    let mut rig = duplicate_prepare_session();
     let nothing = parse("p", "");
     assert_eq!(rig.to_server(), [close("p"), nothing, query("prepare p select")].concat());
     rig.server(&[CLOSED, PARSED, &error("42P05"), &ready(b'I')].concat());
@@ -444,8 +444,8 @@ fn sql_prepare_of_what_the_session_has_elsewhere_finds_the_name_taken() {
 }
 
 #[test]
-fn a_query_behind_an_error_of_our_own_is_answered() {
-    let mut rig = prepares_by_sql_what_it_has();
+fn query_is_answered_even_if_an_injected_message_fails() {
+    let mut rig = duplicate_prepare_session();
     rig.to_server();
     // A late cancel request, which the server's client had sent for something else.
     rig.server(&[CLOSED, &error("57014")].concat());
@@ -460,7 +460,7 @@ fn a_query_behind_an_error_of_our_own_is_answered() {
 }
 
 #[test]
-fn a_message_over_the_limit_waits_for_a_connection_as_others_do() {
+fn oversized_message_acquires_a_connection_before_it_is_refused() {
     let mut rig = Rig::pooled();
     let mut header = vec![b'Q'];
     header.extend((100_u32 << 20).to_be_bytes());
@@ -473,10 +473,10 @@ fn a_message_over_the_limit_waits_for_a_connection_as_others_do() {
 }
 
 #[test]
-fn a_connection_with_too_many_names_is_worn() {
+fn connection_with_too_many_prepared_statements_is_retired() {
     let mut backend = BackendStatements::default();
     let mut names = 0;
-    while !backend.is_worn() {
+    while !backend.has_too_many() {
         let mut rig = attached(backend);
         for _ in 0..100 {
             names += 1;
@@ -502,7 +502,7 @@ fn prepared_elsewhere(backend: BackendStatements) -> Rig {
 }
 
 #[test]
-fn deallocate_of_what_another_connection_has_finds_something() {
+fn deallocate_works_for_a_statement_prepared_on_another_connection() {
     for backend in [BackendStatements::default(), backend_with("s", "select 2")] {
         let mut rig = prepared_elsewhere(backend);
         rig.client(&query("deallocate s"));
@@ -522,7 +522,7 @@ fn deallocate_of_what_another_connection_has_finds_something() {
 }
 
 #[test]
-fn deallocate_all_drops_what_other_connections_have() {
+fn deallocate_all_drops_statements_prepared_on_other_connections() {
     let mut rig = prepared_elsewhere(backend_with("t", "select 2"));
     rig.client(&query("deallocate all"));
     assert_eq!(rig.to_server(), query("deallocate all"));
@@ -548,7 +548,7 @@ fn a_deallocate_that_failed_drops_nothing() {
 }
 
 #[test]
-fn what_comes_behind_a_deallocate_waits_for_its_answer() {
+fn messages_after_deallocate_wait_for_its_reply() {
     for mut rig in [prepared_elsewhere(BackendStatements::default()), {
         let mut own = Rig::new();
         own.client(&[parse("s", "select 1"), sync()].concat());
@@ -568,7 +568,7 @@ fn what_comes_behind_a_deallocate_waits_for_its_answer() {
 }
 
 #[test]
-fn a_deallocate_waits_for_what_drops_the_name_before_it() {
+fn deallocate_waits_for_an_earlier_deallocate_all() {
     let mut rig = prepared_elsewhere(BackendStatements::default());
     let run = |text: &str| [parse("", text), bind("", ""), execute("")].concat();
     rig.client(&[run("deallocate all"), sync(), run("deallocate s"), sync()].concat());

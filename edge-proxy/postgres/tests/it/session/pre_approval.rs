@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use writ_edge_postgres::Effect;
 use writ_edge_postgres::pre_approval::{
-    ApprovedChange, DependencyAspect, DependencyDigests, statement,
+    ApprovedChange, DependencyAspect, DependencyDigests, statement_digest,
 };
 use writ_edge_testkit::rig::*;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate};
 use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
 use writ_model::{DurationMs, Timestamp};
 
-fn asked(rig: &mut Rig) -> ApprovalSubmission {
+fn take_submission(rig: &mut Rig) -> ApprovalSubmission {
     let effects = rig.effects();
     match effects.into_iter().next_back() {
         Some(Effect::RequestApproval(ask)) => *ask,
@@ -20,22 +20,22 @@ fn asked(rig: &mut Rig) -> ApprovalSubmission {
     }
 }
 
-fn is_news(rig: &mut Rig, number: u64, news: ApprovalUpdate) {
+fn send_update(rig: &mut Rig, number: u64, news: ApprovalUpdate) {
     rig.with(|session, cx| session.on_approval(number, news, cx));
 }
 
-fn pending(rig: &mut Rig, number: u64) {
+fn send_pending(rig: &mut Rig, number: u64) {
     let id = "apr-1".parse().expect("an id");
-    is_news(rig, number, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
+    send_update(rig, number, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
 }
 
-fn ahead(ask: &ApprovalSubmission) -> PreApproval {
+fn pre_approval_of(ask: &ApprovalSubmission) -> PreApproval {
     let ApprovalPurpose::Ahead(ahead) = &ask.purpose else { panic!("it waits: {:?}", ask.purpose) };
     PreApproval::clone(ahead)
 }
 
 /// Returns a session whose open transaction has changed rows.
-fn with_locks() -> Rig {
+fn session_with_locks() -> Rig {
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.client(&query("UPDATE a SET b = 1 WHERE c = 2"));
@@ -44,27 +44,27 @@ fn with_locks() -> Rig {
     rig
 }
 
-fn approved(ahead: &PreApproval) -> ApprovedChange {
+fn approved_change(ahead: &PreApproval) -> ApprovedChange {
     ApprovedChange {
         id: "apr-1".parse().expect("an id"),
         principal: "user:dana".parse().expect("an id"),
         database: "shop".parse().expect("a name"),
         statements: ahead.statements.0.clone(),
-        footing: DependencyDigests::from(&ahead.footing),
-        used: [].into(),
+        dependencies: DependencyDigests::from(&ahead.footing),
+        used_positions: [].into(),
         usable_until: Timestamp(0).plus(USABLE),
     }
 }
 
 #[test]
-fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
-    let mut rig = with_locks();
+fn transaction_holding_locks_fails_instead_of_waiting_for_approval() {
+    let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
-    let ask = asked(&mut rig);
-    assert_eq!(ahead(&ask).statements.0.len(), 1);
-    pending(&mut rig, ask.number);
+    let ask = take_submission(&mut rig);
+    assert_eq!(pre_approval_of(&ask).statements.0.len(), 1);
+    send_pending(&mut rig, ask.number);
     assert_eq!(rig.to_server(), b"", "the session waits for an immediate approval");
-    is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
+    send_update(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
     assert_eq!(rig.to_server(), query("writ_refused"), "the transaction ends");
     rig.server(&[error("42601"), ready(b'E')].concat());
     let seen = rig.to_client();
@@ -73,44 +73,46 @@ fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
     assert!(field(&seen, b'D').is_some_and(|detail| detail.contains("request=apr-1")));
     assert!(rig.effects().iter().all(|e| !matches!(e, Effect::CancelApproval { .. })));
     // The request is approved immediately.
-    let mut rig = with_locks();
+    let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
-    let ask = asked(&mut rig);
-    pending(&mut rig, ask.number);
-    is_news(&mut rig, ask.number, ApprovalUpdate::Granted);
+    let ask = take_submission(&mut rig);
+    send_pending(&mut rig, ask.number);
+    send_update(&mut rig, ask.number, ApprovalUpdate::Granted);
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
-    is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
-    is_news(&mut rig, ask.number, ApprovalUpdate::Used);
+    send_update(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
+    send_update(&mut rig, ask.number, ApprovalUpdate::Used);
     rig.durable();
     assert_eq!(rig.to_server(), query("DROP TABLE a"));
     // Control: where nobody would wait for it, it waits itself.
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.client(&query("DROP TABLE a"));
-    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits);
+    assert_eq!(take_submission(&mut rig).purpose, ApprovalPurpose::Waits);
 }
 
 #[test]
-fn what_was_approved_runs_without_waiting() {
-    let mut rig = with_locks();
+fn pre_approval_applies_only_to_the_same_unused_statement_and_schema() {
+    let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
-    let change = approved(&ahead(&asked(&mut rig)));
+    let change = approved_change(&pre_approval_of(&take_submission(&mut rig)));
     let run = |change: ApprovedChange, footing: DependencyDigests, text: &str| {
-        let mut rig = with_locks();
+        let mut rig = session_with_locks();
         rig.with(|session, _| {
             session.gate_mut().approved = vec![Arc::new(change.clone())];
             session.gate_mut().footing = footing;
         });
         rig.client(&query(text));
-        asked(&mut rig).purpose
+        take_submission(&mut rig).purpose
     };
     let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 0, places_after: 0 };
     assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP TABLE a"), here);
     assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP /* now */ TABLE a;"), here);
     // Nothing else does, not twice, and not if a name means something else.
-    let used = ApprovedChange { used: [0].into(), ..change.clone() };
-    let moved =
-        DependencyDigests { things: [([1; 16], [2; 16])].into(), ..DependencyDigests::default() };
+    let used = ApprovedChange { used_positions: [0].into(), ..change.clone() };
+    let moved = DependencyDigests {
+        definitions: [([1; 16], [2; 16])].into(),
+        ..DependencyDigests::default()
+    };
     for purpose in [
         run(change.clone(), DependencyDigests::default(), "DROP TABLE b"),
         run(used, DependencyDigests::default(), "DROP TABLE a"),
@@ -121,23 +123,27 @@ fn what_was_approved_runs_without_waiting() {
 }
 
 #[test]
-fn a_change_runs_in_its_order() {
-    let ask = request("CREATE TABLE b (id int); SELECT 1; DROP TABLE a").expect("asked for");
-    let change = Arc::new(approved(&ahead(&ask)));
+fn pre_approved_statements_must_run_in_order() {
+    let ask = request_change("CREATE TABLE b (id int); SELECT 1; DROP TABLE a").expect("asked for");
+    let change = Arc::new(approved_change(&pre_approval_of(&ask)));
     assert_eq!(change.statements.len(), 2, "what changes nothing may come at any time");
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
     rig.client(&query("DROP TABLE a"));
-    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits, "not without what comes before it");
+    assert_eq!(
+        take_submission(&mut rig).purpose,
+        ApprovalPurpose::Waits,
+        "not without what comes before it"
+    );
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
     rig.client(&query("CREATE TABLE b (id int)")).durable();
     rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
     rig.client(&query("DROP TABLE a"));
     assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
-    rig.with(|session, _| session.on_database_fresh());
+    rig.with(|session, _| session.on_reload_done());
     let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
-    assert_eq!(asked(&mut rig).purpose, here);
+    assert_eq!(take_submission(&mut rig).purpose, here);
     // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
     let heard_late = |usable_until: Timestamp| {
         let mut rig = Rig::new();
@@ -146,8 +152,8 @@ fn a_change_runs_in_its_order() {
         let change = Arc::new(ApprovedChange { usable_until, ..ApprovedChange::clone(&change) });
         rig.with(|session, _| session.gate_mut().approved = vec![change]);
         rig.client(&query("DROP TABLE a"));
-        rig.with(|session, _| session.on_database_fresh());
-        asked(&mut rig).purpose
+        rig.with(|session, _| session.on_reload_done());
+        take_submission(&mut rig).purpose
     };
     assert_eq!(heard_late(change.usable_until), here);
     assert_eq!(heard_late(change.usable_until.plus(DurationMs(60_000))), ApprovalPurpose::Waits);
@@ -155,9 +161,9 @@ fn a_change_runs_in_its_order() {
 
 /// A statement that was sent but rolled back does not count as having run.
 #[test]
-fn what_was_undone_is_no_part_of_what_ran() {
-    let ask = request("UPDATE a SET b = 1; DROP TABLE a").expect("asked for");
-    let change = Arc::new(approved(&ahead(&ask)));
+fn rolled_back_statement_does_not_advance_a_pre_approved_change() {
+    let ask = request_change("UPDATE a SET b = 1; DROP TABLE a").expect("asked for");
+    let change = Arc::new(approved_change(&pre_approval_of(&ask)));
     let after = |steps: &[(&str, Vec<u8>)]| {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
@@ -166,7 +172,7 @@ fn what_was_undone_is_no_part_of_what_ran() {
             rig.server(answer);
         }
         rig.client(&query("DROP TABLE a"));
-        asked(&mut rig).purpose
+        take_submission(&mut rig).purpose
     };
     let done = |tag: &str, state| [complete(tag), ready(state)].concat();
     let failed = |state| [error("55P03"), ready(state)].concat();
@@ -202,7 +208,7 @@ fn approvers_see_the_settings_that_change_what_a_text_does() {
         let mut rig = Rig::new();
         rig.client(&query(before)).server(&[complete("SET"), ready(b'I')].concat());
         rig.client(&query("hold"));
-        asked(&mut rig).approver_view.statement
+        take_submission(&mut rig).approver_view.statement
     };
     let seen = shown("SET transform_null_equals = on;");
     assert!(
@@ -216,7 +222,7 @@ fn approvers_see_the_settings_that_change_what_a_text_does() {
         rig.client(&query(&set)).server(&[complete("SET"), ready(b'I')].concat());
     }
     rig.client(&query("hold"));
-    let seen = asked(&mut rig).approver_view.statement;
+    let seen = take_submission(&mut rig).approver_view.statement;
     assert!(seen.contains("= on;\nSET transform_null_equals = off, off;"), "{seen}");
     assert_eq!(shown("SET work_mem = '1GB'"), "hold", "control: that changes nothing");
 }
@@ -224,34 +230,34 @@ fn approvers_see_the_settings_that_change_what_a_text_does() {
 /// For example, a statement affects a few rows when approval is requested, but is held for
 /// affecting thousands when it runs.
 #[test]
-fn a_rule_that_approvers_did_not_see_asks_them() {
-    let mut rig = with_locks();
+fn pre_approval_does_not_cover_a_hold_by_another_rule() {
+    let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
-    let change = Arc::new(approved(&ahead(&asked(&mut rig))));
+    let change = Arc::new(approved_change(&pre_approval_of(&take_submission(&mut rig))));
     let held_by = |rule| {
-        let mut rig = with_locks();
+        let mut rig = session_with_locks();
         rig.with(|session, _| {
             session.gate_mut().approved = vec![Arc::clone(&change)];
             session.gate_mut().watched.rule = rule;
         });
         rig.client(&query("DROP TABLE a"));
-        asked(&mut rig).purpose
+        take_submission(&mut rig).purpose
     };
     assert!(matches!(held_by("many"), ApprovalPurpose::Ahead(_)));
     assert!(matches!(held_by("word"), ApprovalPurpose::Approved { .. }), "control");
 }
 
 #[test]
-fn what_depends_on_a_session_is_not_approved_for_another_time() {
+fn statement_that_reads_session_settings_cannot_be_pre_approved() {
     let change = "UPDATE a SET b = current_setting('x'); DROP TABLE a";
-    let (code, text) = request(change).expect_err("refused");
+    let (code, text) = request_change(change).expect_err("refused");
     assert!(code == "42501" && text.contains("settings of the session"), "{code} {text}");
 }
 
 #[test]
-fn only_what_a_statement_defines_is_taken_for_its_work() {
-    let ask = request("CREATE TABLE b (id int); DROP TABLE a").expect("asked for");
-    let change = Arc::new(approved(&ahead(&ask)));
+fn pre_approval_tolerates_only_schema_changes_by_its_own_statements() {
+    let ask = request_change("CREATE TABLE b (id int); DROP TABLE a").expect("asked for");
+    let change = Arc::new(approved_change(&pre_approval_of(&ask)));
     let after = |appeared: &str, replaced: &[&str]| {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
@@ -259,14 +265,14 @@ fn only_what_a_statement_defines_is_taken_for_its_work() {
         rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
         rig.with(|session, _| {
             session.gate_mut().footing = DependencyDigests {
-                things: [([1; 16], [2; 16])].into(),
-                sorts: [([1; 16], (DependencyAspect::Identity, appeared.to_owned()))].into(),
+                definitions: [([1; 16], [2; 16])].into(),
+                aspects: [([1; 16], (DependencyAspect::Identity, appeared.to_owned()))].into(),
                 replaced: replaced.iter().map(ToString::to_string).collect(),
             };
         });
         rig.client(&query("DROP TABLE a"));
-        rig.with(|session, _| session.on_database_fresh());
-        asked(&mut rig).purpose
+        rig.with(|session, _| session.on_reload_done());
+        take_submission(&mut rig).purpose
     };
     assert_eq!(after("a", &[]), ApprovalPurpose::Waits, "somebody else's");
     assert_eq!(after("b", &["b"]), ApprovalPurpose::Waits, "an older table took the name");
@@ -277,28 +283,28 @@ fn only_what_a_statement_defines_is_taken_for_its_work() {
 }
 
 #[test]
-fn what_says_by_a_name_what_it_runs_is_no_part_of_a_change() {
-    let (code, text) = request("execute p; DROP TABLE a").expect_err("refused");
+fn sql_execute_cannot_be_pre_approved() {
+    let (code, text) = request_change("execute p; DROP TABLE a").expect_err("refused");
     assert!(
         code == "42501" && text.contains("prepared statement or cursor by name"),
         "{code} {text}"
     );
-    let ask = request("DROP TABLE a").expect("asked for");
-    let mut change = approved(&ahead(&ask));
-    change.statements = vec![statement("execute\0p\0", b"", b"")];
+    let ask = request_change("DROP TABLE a").expect("asked for");
+    let mut change = approved_change(&pre_approval_of(&ask));
+    change.statements = vec![statement_digest("execute\0p\0", b"", b"")];
     let mut rig = Rig::new();
     rig.client(&query("prepare p hold")).server(&[complete("PREPARE"), ready(b'I')].concat());
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::new(change)]);
     rig.client(&query("execute p"));
-    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits);
+    assert_eq!(take_submission(&mut rig).purpose, ApprovalPurpose::Waits);
 }
 
 #[test]
-fn what_ran_is_in_nobodys_way() {
-    let mut rig = with_locks();
+fn used_pre_approval_does_not_shadow_a_new_one() {
+    let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
-    let change = approved(&ahead(&asked(&mut rig)));
-    let ran = ApprovedChange { used: [0].into(), ..change.clone() };
+    let change = approved_change(&pre_approval_of(&take_submission(&mut rig)));
+    let ran = ApprovedChange { used_positions: [0].into(), ..change.clone() };
     let again = ApprovedChange { id: "apr-2".parse().expect("an id"), ..change };
     for approved in [[ran.clone(), again.clone()], [again.clone(), ran]] {
         let mut rig = Rig::new();
@@ -306,22 +312,22 @@ fn what_ran_is_in_nobodys_way() {
         rig.client(&query("DROP TABLE a"));
         let here =
             ApprovalPurpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
-        assert_eq!(asked(&mut rig).purpose, here);
+        assert_eq!(take_submission(&mut rig).purpose, here);
     }
 }
 
 #[test]
-fn a_place_that_is_not_to_be_had_is_asked_for_as_always() {
-    let mut rig = with_locks();
+fn unavailable_pre_approval_falls_back_to_a_normal_request() {
+    let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
-    let change = approved(&ahead(&asked(&mut rig)));
+    let change = approved_change(&pre_approval_of(&take_submission(&mut rig)));
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::new(change)]);
     rig.client(&query("DROP TABLE a"));
-    let ask = asked(&mut rig);
+    let ask = take_submission(&mut rig);
     assert!(matches!(ask.purpose, ApprovalPurpose::Approved { .. }));
-    is_news(&mut rig, ask.number, ApprovalUpdate::Ended("it has run".into()));
-    let again = asked(&mut rig);
+    send_update(&mut rig, ask.number, ApprovalUpdate::Ended("it has run".into()));
+    let again = take_submission(&mut rig);
     assert_eq!(again.purpose, ApprovalPurpose::Waits);
     assert_ne!(again.number, ask.number);
     assert!(rig.to_client().is_empty(), "its client sees nothing of that");
@@ -329,13 +335,13 @@ fn a_place_that_is_not_to_be_had_is_asked_for_as_always() {
 
 /// Requests approval for a change. Returns the submission, or the SQLSTATE and message of the
 /// refusal.
-fn request(change: &str) -> Result<ApprovalSubmission, (String, String)> {
+fn request_change(change: &str) -> Result<ApprovalSubmission, (String, String)> {
     let mut rig = Rig::new();
     let text = format!("{REQUEST_START}{}{REQUEST_END}", change.replace('\'', "''"));
     rig.client(&query(&text));
     let effects = rig.effects();
     if let Some(Effect::RequestApproval(ask)) = effects.into_iter().next_back() {
-        pending(&mut rig, ask.number);
+        send_pending(&mut rig, ask.number);
         rig.server(&[error("42601"), ready(b'I')].concat());
         let seen = rig.to_client();
         assert!(field(&seen, b'D').is_some_and(|detail| detail.contains("request=apr-1")));
@@ -348,22 +354,22 @@ fn request(change: &str) -> Result<ApprovalSubmission, (String, String)> {
 }
 
 #[test]
-fn a_whole_change_is_asked_for() {
+fn multi_statement_change_is_validated_and_submitted_as_one_request() {
     let change = "UPDATE a SET b = 'x';\nDROP TABLE a;";
-    let ask = request(change).expect("asked for");
-    assert_eq!(ahead(&ask).statements.0.len(), 2);
+    let ask = request_change(change).expect("asked for");
+    assert_eq!(pre_approval_of(&ask).statements.0.len(), 2);
     assert_eq!(ask.approver_view.statement, change, "approvers see all of it");
     assert_eq!(ask.terms.quorum, 1);
-    let (code, _) = request("UPDATE a SET b = 1").expect_err("nothing to approve");
+    let (code, _) = request_change("UPDATE a SET b = 1").expect_err("nothing to approve");
     assert_eq!(code, "02000");
-    let (code, text) = request("DROP TABLE a; REVOKE ALL ON a FROM b").expect_err("refused");
+    let (code, text) = request_change("DROP TABLE a; REVOKE ALL ON a FROM b").expect_err("refused");
     assert!(code == "42501" && text.contains("statement 2"), "{code} {text}");
-    let (code, _) = request("\\i other.sql").expect_err("no SQL");
+    let (code, _) = request_change("\\i other.sql").expect_err("no SQL");
     assert_eq!(code, "42601");
 }
 
 #[test]
-fn nobody_is_asked_about_what_the_server_refuses() {
+fn no_approval_is_requested_in_a_failed_transaction() {
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'E')].concat());
     let _ = rig.to_client();

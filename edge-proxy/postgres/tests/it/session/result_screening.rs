@@ -4,7 +4,7 @@
 use writ_edge_testkit::rig::*;
 
 /// A RowDescription of one text column that comes from an expression.
-fn described() -> Vec<u8> {
+fn row_description() -> Vec<u8> {
     let column = [&b"\0\x01c\0"[..], &[0; 6], &25_u32.to_be_bytes(), &[0; 8]].concat();
     frame(b'T', &column)
 }
@@ -18,9 +18,10 @@ const SHOWN: &str = "of SECRETS told";
 const HIDDEN: &str = "of ******* told";
 
 #[test]
-fn a_query_is_screened_however_its_bytes_come() {
-    let reply =
-        |value| [described(), row(value), row("plain"), complete("SELECT 2"), ready(b'I')].concat();
+fn result_is_screened_wherever_its_bytes_are_split() {
+    let reply = |value| {
+        [row_description(), row(value), row("plain"), complete("SELECT 2"), ready(b'I')].concat()
+    };
     let (came, goes) = (reply(SHOWN), reply(HIDDEN));
     for at in 0..came.len() {
         let mut rig = Rig::new();
@@ -38,11 +39,11 @@ fn a_query_is_screened_however_its_bytes_come() {
 }
 
 #[test]
-fn an_execute_is_screened_by_its_portals_own_columns() {
+fn execute_is_screened_using_an_injected_describe() {
     let mut rig = Rig::new();
     rig.client(&[parse("", "select screened"), bind("", ""), execute(""), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PBDES", "one Describe more than the client sent");
-    rig.server(&[frame(b'1', b""), frame(b'2', b""), described()].concat());
+    rig.server(&[frame(b'1', b""), frame(b'2', b""), row_description()].concat());
     rig.server(&[row(SHOWN), complete("SELECT 1"), ready(b'I')].concat());
     let seen = rig.to_client();
     assert_eq!(tags(&seen), "12DCZ", "the client did not ask for a description");
@@ -59,7 +60,7 @@ fn an_execute_is_screened_by_its_portals_own_columns() {
 }
 
 #[test]
-fn an_error_at_our_own_describe_ends_the_series_as_the_clients_would() {
+fn error_on_the_injected_describe_fails_the_batch_normally() {
     let mut rig = Rig::new();
     rig.client(&[parse("", "select screened"), bind("", ""), execute(""), sync()].concat());
     rig.to_server();
@@ -76,7 +77,7 @@ fn cursors_and_copies_are_screened() {
     let mut rig = Rig::new();
     rig.client(&query("declare screened c")).server(&[complete("DECLARE"), ready(b'T')].concat());
     rig.to_client();
-    let reply = |value| [described(), row(value), complete("FETCH 1"), ready(b'T')].concat();
+    let reply = |value| [row_description(), row(value), complete("FETCH 1"), ready(b'T')].concat();
     rig.client(&query("fetch c")).server(&reply(SHOWN));
     assert_eq!(rig.to_client(), reply(HIDDEN));
     let copy = |value: &str| {
@@ -88,9 +89,9 @@ fn cursors_and_copies_are_screened() {
 }
 
 #[test]
-fn a_row_that_is_too_large_to_look_through_ends_the_session() {
+fn row_too_large_to_screen_ends_the_session() {
     let mut rig = Rig::new();
-    rig.client(&query("select screened")).server(&described());
+    rig.client(&query("select screened")).server(&row_description());
     rig.to_client();
     rig.server_part(&[&b"D"[..], &(100_i32 << 20).to_be_bytes()].concat());
     let seen = rig.to_client();
@@ -101,7 +102,7 @@ fn a_row_that_is_too_large_to_look_through_ends_the_session() {
 fn a_screened_row_that_comes_in_pieces_is_metered_once() {
     let mut rig = Rig::new();
     rig.with(|s, _| s.gate_mut().limits.rows_max = Some(1));
-    rig.client(&query("select screened")).server(&described());
+    rig.client(&query("select screened")).server(&row_description());
     for piece in row(SHOWN).chunks(3) {
         rig.server_part(piece);
     }

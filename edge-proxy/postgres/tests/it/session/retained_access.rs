@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use writ_edge_postgres::{Outbox, Session, StepContext, lost_access};
+use writ_edge_postgres::{Outbox, Session, StepContext, lost_access_reason};
 use writ_edge_testkit::gates::{
     Arc, ConnectingClient, DatabaseState, DatabaseStateSource, EdgeConfig, Epoch, KnownColumns,
     NOW, PolicyGate, SessionNames, Timestamp,
@@ -19,7 +19,7 @@ impl DatabaseStateSource for Switched {
         Some(Arc::clone(&self.0.lock().expect("no panic")))
     }
 
-    fn last_heard(&self, _: Timestamp) -> Timestamp {
+    fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         NOW
     }
     writ_edge_testkit::source_stubs!(is_newest, ledger);
@@ -53,7 +53,7 @@ impl Real {
             role: "app".into(),
             search_path: ["pg_temp_3", "pg_catalog", "public"].map(Into::into).into(),
             temp_relations: temp_relations.iter().map(|name| (*name).to_owned()).collect(),
-            temp_active: vec![],
+            temp_with_code: vec![],
             standard_conforming_strings: true,
             ..SessionNames::default()
         };
@@ -83,7 +83,9 @@ impl Real {
         let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|at| at == part);
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         // It waits for its record, and for what names mean.
-        while self.session.on_client(&query(text), &mut cx) == 0 && self.session.ended().is_none() {
+        while self.session.on_client(&query(text), &mut cx) == 0
+            && self.session.end_reason().is_none()
+        {
             if has(&cx.out.to_upstream().split(), b"writ_probe") {
                 let names = [
                     writ_edge_testkit::rig::answer(&self.names.each_ref().map(Vec::as_slice)),
@@ -92,7 +94,7 @@ impl Real {
                 self.session.on_upstream(&names.concat(), &mut cx);
             }
             self.session.on_durable(u64::MAX);
-            self.session.on_database_fresh();
+            self.session.on_reload_done();
         }
         let refused = has(&cx.out.to_upstream().split(), b"writ_refused");
         let answer =
@@ -109,13 +111,13 @@ impl Real {
         while self.session.on_client(&query(text), &mut cx) == 0 {
             self.session.on_durable(u64::MAX);
         }
-        self.regroup(group);
+        self.set_group(group);
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
-        lost_access(&mut self.session, &mut cx).is_some()
+        lost_access_reason(&mut self.session, &mut cx).is_some()
     }
 
     /// Starts a new epoch in which the administrator belongs only to `group`.
-    fn regroup(&self, group: &str) {
+    fn set_group(&self, group: &str) {
         let mut current = self.current.0.lock().expect("no panic");
         let mut config = EdgeConfig::clone(&current.config);
         config.epoch = Epoch(config.epoch.0 + 1);
@@ -126,7 +128,7 @@ impl Real {
             Arc::clone(&current.policies),
             current.database.clone(),
             Arc::clone(&current.catalog),
-            KnownColumns::clone(&current.known),
+            KnownColumns::clone(&current.known_columns),
         ));
     }
 }
@@ -134,51 +136,51 @@ impl Real {
 const RAW: &str = "DECLARE c CURSOR WITH HOLD FOR SELECT ssn FROM customers";
 
 #[test]
-fn a_cursor_does_not_outlive_the_right_that_it_was_opened_with() {
+fn fetch_is_refused_after_unmasked_access_is_lost() {
     let mut real = Real::new(&[]);
     assert_eq!(real.run(RAW), None);
     assert_eq!(real.run("FETCH 1 FROM c"), None);
     // Another epoch with the same rights changes nothing.
-    real.regroup("admins");
+    real.set_group("admins");
     assert_eq!(real.run("FETCH 1 FROM c"), None);
-    real.regroup("developers");
+    real.set_group("developers");
     let refused = real.run("FETCH 1 FROM c").expect("refused");
     assert!(refused.contains("cursor c was opened when"), "{refused}");
     assert_eq!(real.run("CLOSE c"), None);
     assert_eq!(real.run(RAW), None);
     assert_eq!(real.run("FETCH 1 FROM c"), None, "opened again, it is masked");
-    real.regroup("admins");
+    real.set_group("admins");
     assert_eq!(real.run("FETCH 1 FROM c"), None, "who may see more may go on with less");
 }
 
 #[test]
-fn a_cursor_over_what_nobody_masks_goes_on() {
+fn cursor_over_unmasked_columns_survives_a_group_change() {
     let mut real = Real::new(&[]);
     assert_eq!(real.run("DECLARE c CURSOR WITH HOLD FOR SELECT status FROM orders"), None);
-    real.regroup("developers");
+    real.set_group("developers");
     assert_eq!(real.run("FETCH 1 FROM c"), None);
 }
 
 #[test]
-fn temporary_tables_do_not_keep_what_is_masked_now() {
+fn session_ends_if_its_temp_table_holds_newly_masked_data() {
     for (text, ends) in [
         ("INSERT INTO mine SELECT ssn FROM customers", true),
         ("INSERT INTO mine SELECT status FROM orders", false),
     ] {
         let mut real = Real::new(&["mine"]);
         assert_eq!(real.run(text), None, "{text}");
-        real.regroup("admins");
+        real.set_group("admins");
         real.run("SELECT * FROM mine");
-        assert_eq!(real.session.ended(), None, "{text}");
-        real.regroup("developers");
+        assert_eq!(real.session.end_reason(), None, "{text}");
+        real.set_group("developers");
         real.run("SELECT * FROM mine");
         let expected = ends.then_some(EndReason::Revoked);
-        assert_eq!(real.session.ended(), expected, "{text}");
+        assert_eq!(real.session.end_reason(), expected, "{text}");
     }
 }
 
 #[test]
-fn a_running_statement_ends_with_the_access_that_it_depends_on() {
+fn running_statement_ends_when_its_access_is_revoked() {
     let copy = "COPY customers TO STDOUT";
     for (before, text, group, ends) in [
         (None, copy, "developers", true),
@@ -194,7 +196,7 @@ fn a_running_statement_ends_with_the_access_that_it_depends_on() {
         assert_eq!(real.loses_access(text, group), ends, "{text} as one of {group}");
     }
     let mut real = Real::new(&[]);
-    real.regroup("developers");
+    real.set_group("developers");
     assert!(!real.loses_access(copy, "admins"), "more access ends nothing");
 }
 
@@ -202,7 +204,7 @@ fn a_running_statement_ends_with_the_access_that_it_depends_on() {
 fn an_override_that_follows_a_rename_is_no_loss_of_access() {
     for is_configured in [true, false] {
         let mut real = Real::new(&[]);
-        real.regroup("developers");
+        real.set_group("developers");
         assert!(!real.loses_access("SELECT status FROM orders", "developers"));
         let mut current = real.current.0.lock().expect("no panic");
         let mut config = EdgeConfig::clone(&current.config);
@@ -224,6 +226,6 @@ fn an_override_that_follows_a_rename_is_no_loss_of_access() {
         ));
         drop(current);
         let mut cx = StepContext { now: NOW, journal: &mut real.journal, out: &mut real.out };
-        assert_eq!(lost_access(&mut real.session, &mut cx).is_some(), is_configured);
+        assert_eq!(lost_access_reason(&mut real.session, &mut cx).is_some(), is_configured);
     }
 }

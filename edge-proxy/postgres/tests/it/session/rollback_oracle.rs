@@ -15,7 +15,7 @@ fn rig(bits_max: u64) -> Rig {
     rig
 }
 
-fn counted(rig: &mut Rig) -> u64 {
+fn bits_charged(rig: &mut Rig) -> u64 {
     let mut bits = 0;
     rig.with(|session, _| bits = session.gate_mut().bits.get());
     bits
@@ -28,7 +28,7 @@ fn run(rig: &mut Rig, text: &str, answer: &[u8], status: u8) {
 }
 
 #[test]
-fn what_stays_costs_nothing() {
+fn committed_guesses_and_ordinary_rollbacks_are_not_charged() {
     let mut rig = rig(10);
     run(&mut rig, "guess a", &complete("UPDATE 5"), b'I');
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
@@ -37,83 +37,83 @@ fn what_stays_costs_nothing() {
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
     run(&mut rig, "update c", &complete("UPDATE 500"), b'T');
     run(&mut rig, "rollback", &complete("ROLLBACK"), b'I');
-    assert_eq!(counted(&mut rig), 0);
+    assert_eq!(bits_charged(&mut rig), 0);
 }
 
 /// Inserting a value and then deleting it reveals whether it already existed, even if both
 /// statements commit.
 #[test]
-fn what_goes_from_under_a_unique_is_counted() {
+fn rows_deleted_from_a_masked_unique_column_are_charged() {
     let mut rig = rig(1_000);
     run(&mut rig, "free a", &complete("DELETE 5"), b'I');
-    assert_eq!(counted(&mut rig), 5);
+    assert_eq!(bits_charged(&mut rig), 5);
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
     run(&mut rig, "free b", &complete("DELETE 2"), b'T');
     run(&mut rig, "delete c", &complete("DELETE 100"), b'T');
-    assert_eq!(counted(&mut rig), 7, "at once, while the transaction is open");
+    assert_eq!(bits_charged(&mut rig), 7, "at once, while the transaction is open");
     run(&mut rig, "commit", &complete("COMMIT"), b'I');
-    assert_eq!(counted(&mut rig), 7);
+    assert_eq!(bits_charged(&mut rig), 7);
     // DELETE in a WITH, and under EXPLAIN ANALYZE: the tag does not say how many rows went.
     run(&mut rig, "free c", &complete("SELECT 0"), b'I');
-    assert_eq!(counted(&mut rig), 107);
+    assert_eq!(bits_charged(&mut rig), 107);
     run(&mut rig, "free d", &complete("EXPLAIN"), b'I');
-    assert_eq!(counted(&mut rig), 207);
+    assert_eq!(bits_charged(&mut rig), 207);
     // An answer that stops after its first row, and is not asked for the rest.
     rig.client(&[parse("", "free e"), bind("", ""), execute(""), sync()].concat());
     let paused = [frame(b'1', b""), frame(b'2', b""), frame(b's', b"")].concat();
     rig.server(&[paused, ready(b'I')].concat());
-    assert_eq!(counted(&mut rig), 307);
+    assert_eq!(bits_charged(&mut rig), 307);
 }
 
 /// ON CONFLICT DO NOTHING reveals for each row whether its value exists, even if nothing is rolled
 /// back.
 #[test]
-fn each_row_that_may_be_left_out_is_counted() {
+fn on_conflict_do_nothing_is_charged_for_every_offered_row() {
     let mut rig = rig(100);
     run(&mut rig, "offer 40", &complete("INSERT 0 0"), b'I');
-    assert_eq!(counted(&mut rig), 40);
+    assert_eq!(bits_charged(&mut rig), 40);
     run(&mut rig, "offer 40", &complete("INSERT 0 40"), b'I');
-    assert_eq!(counted(&mut rig), 80);
+    assert_eq!(bits_charged(&mut rig), 80);
     // Before it runs: nobody learns of 40 values with 20 left.
     run(&mut rig, "offer 40", &error("42601"), b'I');
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("54000"));
     run(&mut rig, "offer 20", &complete("INSERT 0 20"), b'I');
-    assert_eq!(counted(&mut rig), 100);
+    assert_eq!(bits_charged(&mut rig), 100);
 }
 
 #[test]
-fn what_is_undone_is_counted_by_rows() {
+fn rolled_back_guesses_are_charged_per_row() {
     let mut rig = rig(1_000);
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
     run(&mut rig, "guess a", &complete("UPDATE 3"), b'T');
     run(&mut rig, "guess a", &complete("UPDATE 0"), b'T');
     run(&mut rig, "rollback", &complete("ROLLBACK"), b'T');
-    assert_eq!(counted(&mut rig), 4, "to a savepoint");
+    assert_eq!(bits_charged(&mut rig), 4, "to a savepoint");
     run(&mut rig, "guess a", &complete("UPDATE 2"), b'T');
     run(&mut rig, "select", &error("22012"), b'E');
-    assert_eq!(counted(&mut rig), 6, "a failed transaction");
+    assert_eq!(bits_charged(&mut rig), 6, "a failed transaction");
     run(&mut rig, "rollback", &complete("ROLLBACK"), b'I');
-    assert_eq!(counted(&mut rig), 6, "once");
+    assert_eq!(bits_charged(&mut rig), 6, "once");
     run(&mut rig, "guess a", &error("23505"), b'I');
-    assert_eq!(counted(&mut rig), 7, "an error answers too");
+    assert_eq!(bits_charged(&mut rig), 7, "an error answers too");
     run(&mut rig, "guess 40", &error("23505"), b'I');
-    assert_eq!(counted(&mut rig), 47, "for each value that was tried");
+    assert_eq!(bits_charged(&mut rig), 47, "for each value that was tried");
     run(&mut rig, "guess 40", &complete("INSERT 0 40"), b'I');
-    assert_eq!(counted(&mut rig), 47, "what stays costs nothing");
+    assert_eq!(bits_charged(&mut rig), 47, "what stays costs nothing");
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
     run(&mut rig, "guess a", &complete("UPDATE 1"), b'T');
     run(&mut rig, "prepare transaction", &complete("PREPARE TRANSACTION"), b'I');
-    assert_eq!(counted(&mut rig), 48, "out of sight");
+    assert_eq!(bits_charged(&mut rig), 48, "out of sight");
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
     run(&mut rig, "guess a", &complete("UPDATE 1"), b'T');
     rig.client(&query("guess b"));
     rig.with(|session, cx| session.on_client_closed(cx));
-    assert_eq!(rig.session.ended(), Some(EndReason::ClientGone));
-    assert_eq!(counted(&mut rig), 50, "what was open and what ran");
+    assert_eq!(rig.session.end_reason(), Some(EndReason::ClientGone));
+    assert_eq!(bits_charged(&mut rig), 50, "what was open and what ran");
 }
 
 #[test]
-fn a_change_of_too_many_rows_is_one_guess() {
+fn write_rolled_back_by_its_row_limit_is_charged_as_one_guess() {
     let mut rig = rig(1_000);
     rig.with(|session, _| session.gate_mut().limits.rows_affected_max = Some(10));
     rig.client(&query("guess a"));
@@ -123,12 +123,12 @@ fn a_change_of_too_many_rows_is_one_guess() {
     // It is made to fail, and undone.
     rig.server(&[error("42601"), ready(b'E')].concat());
     rig.server(&[complete("ROLLBACK"), ready(b'I')].concat());
-    assert_eq!(rig.session.ended(), None);
-    assert_eq!(counted(&mut rig), 1, "nobody saw single rows of it");
+    assert_eq!(rig.session.end_reason(), None);
+    assert_eq!(bits_charged(&mut rig), 1, "nobody saw single rows of it");
 }
 
 #[test]
-fn a_change_of_too_many_rows_takes_nothing_back_that_was_committed() {
+fn row_limit_rollback_does_not_charge_earlier_committed_guesses() {
     let mut rig = rig(1_000);
     run(&mut rig, "guess a", &complete("UPDATE 5"), b'I');
     rig.with(|session, _| session.gate_mut().limits.rows_affected_max = Some(10));
@@ -138,7 +138,7 @@ fn a_change_of_too_many_rows_takes_nothing_back_that_was_committed() {
     rig.server(&[complete("UPDATE 500"), ready(b'T')].concat());
     rig.server(&[error("42601"), ready(b'E')].concat());
     rig.server(&[complete("ROLLBACK"), ready(b'I')].concat());
-    assert_eq!((rig.session.ended(), counted(&mut rig)), (None, 0));
+    assert_eq!((rig.session.end_reason(), bits_charged(&mut rig)), (None, 0));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn past_the_budget_guesses_are_refused_and_nothing_else_is() {
 }
 
 #[test]
-fn one_guess_at_many_rows_cannot_be_looked_at_row_by_row() {
+fn explain_is_refused_after_a_bulk_guess_exceeds_the_budget() {
     let mut rig = rig(10);
     let looks = |rig: &mut Rig| {
         let _ = rig.to_server();
@@ -177,7 +177,7 @@ fn one_guess_at_many_rows_cannot_be_looked_at_row_by_row() {
 }
 
 #[test]
-fn guesses_in_a_pipeline_do_not_run_ahead_of_their_count() {
+fn pipelined_guesses_cannot_exceed_the_budget() {
     let mut rig = rig(2);
     let guess = [parse("", "guess a"), bind("", ""), execute(""), sync()].concat();
     for _ in 0..4 {
@@ -189,7 +189,7 @@ fn guesses_in_a_pipeline_do_not_run_ahead_of_their_count() {
     rig.server(&failed).server(&failed);
     let _ = rig.to_client();
     rig.server(&[PARSED.to_vec(), BOUND.to_vec()].concat());
-    assert_eq!(counted(&mut rig), 2);
+    assert_eq!(bits_charged(&mut rig), 2);
 }
 
 struct Shared(Arc<DatabaseState>, Arc<UsageLedger>);
@@ -198,7 +198,7 @@ impl DatabaseStateSource for Shared {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
-    fn last_heard(&self, _: Timestamp) -> Timestamp {
+    fn last_contact_at(&self, _: Timestamp) -> Timestamp {
         NOW
     }
     fn ledger(&self) -> Arc<UsageLedger> {
@@ -229,9 +229,9 @@ fn a_person_and_its_agents_have_one_budget() {
     };
     let (mut dana, copilot, mut ada) = (gate("user:dana"), gate("agent:copilot"), gate("user:ada"));
     let change = b"UPDATE customers SET ssn = 'x' WHERE id = 1";
-    let decision = dana.rule(change, NOW);
+    let decision = dana.decide(change, NOW);
     assert!(matches!(decision.policy.verdict, Verdict::Allow));
-    assert_eq!(decision.guesses, 1);
+    assert_eq!(decision.guesses_per_row, 1);
     copilot.budgets().charge_bits(NOW, BITS_PER_HOUR_MAX - 1);
     let left = |gate: &PolicyGate, now| {
         gate.budgets().bits_left(&decision.policy.limits, now).map(|b| b.left)
@@ -242,8 +242,8 @@ fn a_person_and_its_agents_have_one_budget() {
     let later = Timestamp(NOW.0 + 3_700_000_000);
     assert_eq!(left(&dana, later), Some(BITS_PER_HOUR_MAX));
     // A user who sees the column unmasked is charged no guesses.
-    assert_eq!(ada.rule(change, NOW).guesses, 0);
-    assert_eq!(dana.rule(b"UPDATE orders SET status = 'x' WHERE id = 1", NOW).guesses, 0);
+    assert_eq!(ada.decide(change, NOW).guesses_per_row, 0);
+    assert_eq!(dana.decide(b"UPDATE orders SET status = 'x' WHERE id = 1", NOW).guesses_per_row, 0);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn policy_sets_the_budget() {
     let rule = "@id(\"tests\") @bits_per_hour(\"50000\")\n\
         permit (principal in Group::\"developers\", action == Action::\"WithoutApproval\", resource);";
     let mut gate = writ_edge_testkit::gates::gate_with("user:dana", rule);
-    let decision = gate.rule(b"UPDATE customers SET ssn = 'x' WHERE id = 1", NOW);
+    let decision = gate.decide(b"UPDATE customers SET ssn = 'x' WHERE id = 1", NOW);
     assert_eq!(
         gate.budgets().bits_left(&decision.policy.limits, NOW).map(|bits| bits.max),
         Some(50_000)

@@ -7,7 +7,7 @@ use writ_enforcement::ApprovalUpdate;
 use writ_model::DurationMs;
 
 #[test]
-fn an_allowed_query_goes_on_unchanged_and_is_recorded() {
+fn allowed_query_is_forwarded_unchanged_and_recorded() {
     let mut rig = Rig::new();
     rig.client(&query("select 1"));
     assert_eq!(rig.to_server(), query("select 1"));
@@ -18,7 +18,7 @@ fn an_allowed_query_goes_on_unchanged_and_is_recorded() {
 }
 
 #[test]
-fn a_refused_query_is_refused_by_the_server_itself() {
+fn denied_query_is_replaced_by_a_failing_one_and_reported_as_denied() {
     let mut rig = Rig::new();
     rig.client(&query("deny drop table t"));
     assert_eq!(rig.to_server(), query("writ_refused"));
@@ -34,7 +34,7 @@ fn a_refused_query_is_refused_by_the_server_itself() {
 }
 
 #[test]
-fn a_masked_query_is_sent_rewritten_and_errors_do_not_point_into_it() {
+fn masked_query_is_rewritten_and_its_errors_have_no_position() {
     let mut rig = Rig::new();
     rig.client(&query("mask select"));
     assert_eq!(rig.to_server(), query("masked by 1"));
@@ -52,7 +52,7 @@ fn constraint_error(code: &str, relation: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_refused_row_is_quoted_only_where_nothing_in_it_is_masked() {
+fn constraint_error_quotes_the_row_only_if_no_column_is_masked() {
     for (code, relation, quoted) in [
         ("23514", "masked", false),
         ("23505", "masked", false),
@@ -74,7 +74,7 @@ fn a_refused_row_is_quoted_only_where_nothing_in_it_is_masked() {
 }
 
 #[test]
-fn a_strict_statement_waits_for_its_record() {
+fn strict_statement_waits_until_its_audit_record_is_durable() {
     let mut rig = Rig::new();
     rig.client(&query("strict delete"));
     assert_eq!(rig.effects(), [Effect::Sync(1)]);
@@ -87,7 +87,7 @@ fn a_strict_statement_waits_for_its_record() {
 
 /// Returns a session that prepared `text` as the unnamed statement. Its Execute followed a Parse
 /// that the server rejected, and was skipped.
-fn skipped_behind_an_error(text: &str) -> Rig {
+fn skipped_execute_session(text: &str) -> Rig {
     let mut rig = Rig::new();
     rig.client(&[parse("", text), sync()].concat());
     rig.server(&[frame(b'1', b""), ready(b'I')].concat());
@@ -100,9 +100,9 @@ fn skipped_behind_an_error(text: &str) -> Rig {
 }
 
 #[test]
-fn what_admits_a_skipped_statement_admits_no_other() {
+fn permit_of_a_skipped_statement_is_not_reused_for_the_next() {
     for next in [query("deny drop"), parse("", "deny drop"), query("strict delete")] {
-        let mut rig = skipped_behind_an_error("strict insert");
+        let mut rig = skipped_execute_session("strict insert");
         assert_eq!(rig.journal.lines.last().map(String::as_str), Some("outcome s-1 ok 0"));
         rig.client(&next);
         let sent = rig.to_server();
@@ -111,8 +111,8 @@ fn what_admits_a_skipped_statement_admits_no_other() {
 }
 
 #[test]
-fn nobody_is_asked_about_a_skipped_statement() {
-    let mut rig = skipped_behind_an_error("hold delete");
+fn approval_request_of_a_skipped_statement_is_cancelled() {
+    let mut rig = skipped_execute_session("hold delete");
     assert!(matches!(
         rig.effects().as_slice(),
         [Effect::RequestApproval(_), Effect::CancelApproval { .. }, ..]
@@ -122,7 +122,7 @@ fn nobody_is_asked_about_a_skipped_statement() {
 }
 
 #[test]
-fn a_record_admits_only_the_bytes_that_it_was_written_for() {
+fn statement_rewritten_under_a_new_epoch_needs_a_new_durable_record() {
     let mut rig = Rig::new();
     rig.client(&query("strictmask delete"));
     rig.with(|s, _| s.gate_mut().epoch = 2).with(|s, _| s.on_durable(1));
@@ -131,7 +131,7 @@ fn a_record_admits_only_the_bytes_that_it_was_written_for() {
     assert_eq!(rig.to_server(), query("masked by 2"));
 }
 
-fn hold(rig: &mut Rig) {
+fn send_held_query(rig: &mut Rig) {
     rig.client(&query("hold delete"));
     let effects = rig.effects();
     assert!(matches!(effects.as_slice(), [Effect::RequestApproval(_)]), "{effects:?}");
@@ -142,9 +142,9 @@ fn hold(rig: &mut Rig) {
 }
 
 #[test]
-fn a_held_query_goes_on_after_its_grant_was_used() {
+fn held_query_is_forwarded_after_its_grant_is_used() {
     let mut rig = Rig::new();
-    hold(&mut rig);
+    send_held_query(&mut rig);
     let seen = rig.to_client();
     assert_eq!(tags(&seen), "N");
     let message = field(&seen, b'M').expect("message");
@@ -159,9 +159,9 @@ fn a_held_query_goes_on_after_its_grant_was_used() {
 }
 
 #[test]
-fn no_other_news_lets_a_held_statement_pass() {
+fn out_of_order_approval_updates_do_not_release_a_held_statement() {
     let mut rig = Rig::new();
-    hold(&mut rig);
+    send_held_query(&mut rig);
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).durable();
     assert_eq!(rig.to_server(), b"", "a grant that was not asked for");
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Ended("denied by user:ada".into()), cx));
@@ -176,11 +176,11 @@ fn no_other_news_lets_a_held_statement_pass() {
 }
 
 #[test]
-fn what_is_refused_meanwhile_no_approval_lets_pass() {
+fn statement_denied_while_held_is_refused_despite_approval() {
     // The catalog or the time may make policy refuse, in the same epoch, what it held.
     for stage in 0..4 {
         let mut rig = Rig::new();
-        hold(&mut rig);
+        send_held_query(&mut rig);
         if stage > 0 {
             rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
         }
@@ -203,7 +203,7 @@ fn what_is_refused_meanwhile_no_approval_lets_pass() {
 #[test]
 fn cancelling_ends_a_held_statement_and_leaves_the_server_alone() {
     let mut rig = Rig::new();
-    hold(&mut rig);
+    send_held_query(&mut rig);
     rig.with(|s, cx| assert!(!s.on_cancel(cx), "the server runs nothing"));
     assert!(matches!(rig.effects().as_slice(), [Effect::CancelApproval { .. }]));
     assert_eq!(rig.to_server(), query("writ_refused"));
@@ -211,9 +211,9 @@ fn cancelling_ends_a_held_statement_and_leaves_the_server_alone() {
 }
 
 #[test]
-fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
+fn new_epoch_requests_approval_again_up_to_a_limit() {
     let mut rig = Rig::new();
-    hold(&mut rig);
+    send_held_query(&mut rig);
     let mut epoch = 1;
     let mut next = |rig: &mut Rig| {
         epoch += 1;
@@ -257,7 +257,7 @@ fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
 }
 
 #[test]
-fn without_room_for_the_record_nothing_goes_on() {
+fn statements_are_refused_when_the_audit_journal_is_full() {
     let mut rig = Rig::new();
     rig.journal.full = true;
     rig.client(&query("select 1"));
@@ -299,7 +299,7 @@ fn a_refused_parse_fails_its_pipeline_up_to_sync() {
 }
 
 #[test]
-fn a_failed_parse_does_not_change_what_a_name_stands_for() {
+fn failed_duplicate_parse_keeps_the_original_statement() {
     let mut rig = Rig::new();
     rig.client(&[parse("s1", "select 1"), sync()].concat());
     rig.server(&[frame(b'1', b""), ready(b'I')].concat());
@@ -331,7 +331,7 @@ fn a_statement_prepared_under_an_older_epoch_is_prepared_anew() {
 }
 
 #[test]
-fn a_text_that_ends_a_transaction_uses_no_temporary_relation() {
+fn query_cannot_end_a_transaction_and_use_a_temporary_relation() {
     // Once the transaction is over, another relation may stand behind the name: the masked one that it hid.
     // `["customers"]` and `[]`, as they come.
     for (temporary, goes) in [("5b22637573746f6d657273225d", false), ("5b5d", true)] {
@@ -349,7 +349,7 @@ fn a_text_that_ends_a_transaction_uses_no_temporary_relation() {
 }
 
 #[test]
-fn a_text_that_ends_a_transaction_of_definitions_uses_no_names() {
+fn query_cannot_end_a_ddl_transaction_and_then_resolve_names() {
     // What a view of the session's own writes is in no list of what is written.
     for text in ["end and use", "remake 1"] {
         let mut rig = Rig::new();
@@ -382,26 +382,26 @@ fn before_an_unknown_name_is_refused_the_catalog_is_read_again() {
     assert!(asks(&mut rig));
     assert_eq!(rig.to_server(), b"", "E1: it waits");
     rig.with(|s, _| s.gate_mut().epoch = EPOCH_OF_THE_UNKNOWN);
-    rig.with(|s, _| s.on_database_fresh());
+    rig.with(|s, _| s.on_reload_done());
     assert_eq!(rig.to_server(), query("unknown 1"), "someone had made it");
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
 
     rig.with(|s, _| s.gate_mut().epoch = 1);
     rig.client(&query("unknown 2"));
     assert!(asks(&mut rig));
-    rig.with(|s, _| s.on_database_fresh());
+    rig.with(|s, _| s.on_reload_done());
     assert_eq!(rig.to_server(), query("writ_refused"), "nobody had");
     rig.server(&[error("42601"), ready(b'I')].concat());
     rig.client(&query("unknown 2"));
     assert!(asks(&mut rig), "another message, another look");
     // However long the answer takes: once for a message.
-    rig.with(|s, _| s.on_database_fresh());
+    rig.with(|s, _| s.on_reload_done());
     assert!(!asks(&mut rig));
     assert_eq!(rig.to_server(), query("writ_refused"));
 }
 
 #[test]
-fn after_set_the_server_is_asked_what_names_mean() {
+fn name_context_is_reloaded_after_set() {
     let mut rig = Rig::new();
     rig.client(&query("set search_path"));
     let _ = rig.to_server();
@@ -418,7 +418,7 @@ fn after_set_the_server_is_asked_what_names_mean() {
 
 /// The SQL text does not reveal that the parameter's type runs code (E2).
 #[test]
-fn a_parameters_type_may_run_code() {
+fn parse_is_refused_if_a_parameter_type_runs_code() {
     for (oid, goes) in [(TYPE_WITH_CODE, false), (50_002, true), (25, true), (0, true)] {
         let mut rig = Rig::new();
         rig.client(&[parse_with("select $1", oid), sync()].concat());
@@ -428,7 +428,7 @@ fn a_parameters_type_may_run_code() {
 }
 
 #[test]
-fn a_sync_that_copy_swallows_is_not_waited_for() {
+fn sync_ignored_during_copy_in_expects_no_reply() {
     let mut rig = Rig::new();
     rig.client(&[parse("", "copy"), bind("", ""), execute(""), sync()].concat());
     rig.server(&[frame(b'1', b""), frame(b'2', b""), frame(b'G', b"\0\0\0")].concat());

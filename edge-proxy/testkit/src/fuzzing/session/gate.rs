@@ -86,12 +86,12 @@ impl FuzzGate {
     /// verdict.
     fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
-        let whole = Arc::into_inner(self.words.rule(text, now)).expect("just made");
+        let whole = Arc::into_inner(self.words.decide(text, now)).expect("just made");
         let (mut facts, mut policy) = ((*whole.facts).clone(), (*whole.policy).clone());
         let (mut rewritten, mut is_rewritten) = (Vec::new(), false);
         facts.statements = 0;
         for part in shown.split(';') {
-            let decision = self.words.rule(part.as_bytes(), now);
+            let decision = self.words.decide(part.as_bytes(), now);
             let more = &decision.facts;
             facts.statements += more.statements;
             facts.kinds.extend(more.kinds.iter().copied());
@@ -138,7 +138,7 @@ impl FuzzGate {
         if !self.profiles.iter().any(|(known, _)| *known == decision.profile) {
             self.profiles.push((decision.profile.clone(), text.clone()));
         }
-        self.originals.insert(plainly(decision.sent()), text.clone());
+        self.originals.insert(plainly(decision.sql_to_send()), text.clone());
         if Said::of(&decision.policy.verdict) != Said::Deny {
             self.preparable.insert(text.clone());
         }
@@ -153,19 +153,19 @@ impl ApprovalSupport for FuzzGate {
 }
 
 impl DdlWatch for FuzzGate {
-    fn definitions(&self, _own: bool) -> CatalogFreshness {
+    fn catalog_freshness(&self, _own: bool) -> CatalogFreshness {
         CatalogFreshness::Known
     }
-    fn is_outdated(&self) -> bool {
+    fn is_catalog_outdated(&self) -> bool {
         false
     }
-    fn look_takes(&self) -> DurationMs {
+    fn catalog_check_time(&self) -> DurationMs {
         DurationMs(0)
     }
-    fn hides_values(&self) -> bool {
+    fn has_masked_data(&self) -> bool {
         false
     }
-    fn hides_described(&self, _description: &[u8]) -> bool {
+    fn describes_masked_column(&self, _description: &[u8]) -> bool {
         false
     }
 }
@@ -175,28 +175,28 @@ impl Gate for FuzzGate {
         if self.gone {
             return Err("the principal is gone".to_owned());
         }
-        let before = (self.words.stamp(), self.seen_mood);
+        let before = (self.words.version(), self.seen_mood);
         self.seen_mood = self.mood;
         self.words.refresh(now)?;
-        self.changes += u64::from(before != (self.words.stamp(), self.seen_mood));
+        self.changes += u64::from(before != (self.words.version(), self.seen_mood));
         Ok(())
     }
-    fn stamp(&self) -> DecisionVersion {
+    fn version(&self) -> DecisionVersion {
         DecisionVersion(1 + self.changes)
     }
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
+    fn decide(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         self.combined(text, now)
     }
-    fn locks(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
+    fn locking_statements(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
         Some(vec![LOCKS.to_owned()])
     }
-    fn rule_execute(
+    fn decide_execute(
         &mut self,
         outer: &PostgresDecision,
         prepared: &[Option<Arc<PostgresDecision>>],
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let decision = self.words.rule_execute(outer, prepared, now);
+        let decision = self.words.decide_execute(outer, prepared, now);
         let mut decision = Arc::into_inner(decision).expect("just made");
         // If the outer statement is held or refused, that verdict applies whatever it executes.
         if !matches!(outer.policy.verdict, Verdict::Allow) {
@@ -211,8 +211,8 @@ impl Gate for FuzzGate {
     fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         self.words.refuse(code, what, next_step)
     }
-    fn hides_rows(&self, schema: &str, relation: &str) -> bool {
-        self.words.hides_rows(schema, relation)
+    fn must_redact_rows(&self, schema: &str, relation: &str) -> bool {
+        self.words.must_redact_rows(schema, relation)
     }
     fn names(&self) -> &Arc<SessionNames> {
         self.words.names()
@@ -220,29 +220,29 @@ impl Gate for FuzzGate {
     fn set_names(&mut self, names: SessionNames) {
         self.words.set_names(names);
     }
-    fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
-        self.words.type_with_code(types)
+    fn find_type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
+        self.words.find_type_with_code(types)
     }
-    fn own_catalog_is_outdated(&self) -> bool {
-        self.words.own_catalog_is_outdated()
+    fn is_local_catalog_stale(&self) -> bool {
+        self.words.is_local_catalog_stale()
     }
-    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
-        self.words.set_own_catalog(read)
+    fn set_local_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
+        self.words.set_local_catalog(read)
     }
-    fn wants_estimate(&self, decision: &PostgresDecision) -> bool {
-        self.words.wants_estimate(decision)
+    fn needs_estimate(&self, decision: &PostgresDecision) -> bool {
+        self.words.needs_estimate(decision)
     }
-    fn rule_expecting(
+    fn decide_with_estimate(
         &mut self,
         text: &[u8],
         rows: Option<u64>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let decision = self.words.rule_expecting(text, rows, now);
+        let decision = self.words.decide_with_estimate(text, rows, now);
         self.note(Arc::into_inner(decision).expect("just made"))
     }
-    fn detect(&self) -> Option<&dyn ValueDetector> {
-        self.words.detect()
+    fn detector(&self) -> Option<&dyn ValueDetector> {
+        self.words.detector()
     }
     fn counts_usage(&self) -> bool {
         self.words.counts_usage()
@@ -256,13 +256,17 @@ impl Gate for FuzzGate {
         digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
         BasisDigest(digest)
     }
-    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
+    fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
         Vec::new()
     }
-    fn footing(&self, _decisions: &[&PostgresDecision], _seen: CatalogView) -> DependencyDigests {
+    fn dependency_digests(
+        &self,
+        _decisions: &[&PostgresDecision],
+        _seen: CatalogView,
+    ) -> DependencyDigests {
         DependencyDigests::default()
     }
-    fn hidden_in_messages(&self) -> Option<Arc<message_redaction::RedactionRules>> {
+    fn redaction_rules(&self) -> Option<Arc<message_redaction::RedactionRules>> {
         None
     }
     crate::stubs::gate_stubs!();

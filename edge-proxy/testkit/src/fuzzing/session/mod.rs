@@ -50,9 +50,9 @@ pub fn session(data: &[u8]) {
     }
     let closed = whole.server.closed || parts.server.closed;
     if !closed && !rules_by_what_was_sent(&whole, &client) {
-        assert_eq!(whole.session.ended(), parts.session.ended(), "in pieces of {piece}");
+        assert_eq!(whole.session.end_reason(), parts.session.end_reason(), "in pieces of {piece}");
         // How much of an answer came before a session was ended for its principal depends on the pieces.
-        if whole.session.ended() != Some(EndReason::Revoked) {
+        if whole.session.end_reason() != Some(EndReason::Revoked) {
             assert_eq!(answers(&whole, mode), answers(&parts, mode), "in pieces of {piece}");
         }
     }
@@ -114,7 +114,7 @@ fn play(mode: Mode, data: &[u8], piece: usize) -> (World, Client) {
         limits(&mut world, &mut choices);
     }
     let mut steps = 0;
-    while !choices.is_empty() && steps < STEPS_MAX && world.session.ended().is_none() {
+    while !choices.is_empty() && steps < STEPS_MAX && world.session.end_reason().is_none() {
         steps += 1;
         step(mode, &mut world, &mut client, &mut choices);
     }
@@ -206,7 +206,7 @@ fn rogue(world: &mut World, choices: &mut Choices<'_>) {
 
 /// Checks the invariants that hold once no message is in flight.
 fn at_rest(mode: Mode, world: &World) {
-    let ended = world.session.ended();
+    let ended = world.session.end_reason();
     Checks::outcomes(&world.journal, ended.is_some() || mode != Mode::Rogue);
     if mode == Mode::Rogue {
         return;
@@ -228,7 +228,7 @@ fn at_rest(mode: Mode, world: &World) {
         assert!(world.waiting().is_empty(), "stuck: {:?}", shown(world.waiting()));
         assert!(world.in_server().is_empty(), "stuck: {:?}", shown(world.in_server()));
         assert!(!world.session.is_running(), "something is still waited for");
-        assert!(!world.session.is_held() && world.session.awaits_durable().is_none());
+        assert!(!world.session.is_held() && world.session.awaited_record_seq().is_none());
     }
 }
 
@@ -261,15 +261,17 @@ fn like_the_reference(world: &World, client: &Client) {
     let hide = |line: String| line.replace("SECRETS", "*******");
     let want: Vec<String> = shown(reference.flushed()).into_iter().map(hide).collect();
     let got = shown(&world.seen);
-    if world.session.ended().is_none() {
+    if world.session.end_reason().is_none() {
         assert!(!reference.closed, "the server would have closed the connection");
         assert_eq!(got, want, "what the client sees, and what it would see without a gateway");
         return;
     }
-    assert!(reference.closed, "it ended: {:?} after {got:?}", world.session.ended());
+    assert!(reference.closed, "it ended: {:?} after {got:?}", world.session.end_reason());
     let same = got.iter().zip(&want).take_while(|(a, b)| a == b).count();
     let own = &got[same..];
-    if world.session.ended() == Some(EndReason::Terminated) && !want.contains(&"E 08P01".into()) {
+    if world.session.end_reason() == Some(EndReason::Terminated)
+        && !want.contains(&"E 08P01".into())
+    {
         assert_eq!(got, want, "what the client saw before it said goodbye");
     }
     assert!(own.iter().all(|line| line.starts_with("E ")), "{own:?} after {same} of {want:?}");
@@ -278,7 +280,7 @@ fn like_the_reference(world: &World, client: &Client) {
 /// Checks that each unit got exactly one ReadyForQuery, unless the session ended first.
 fn each_unit_is_answered(world: &World, client: &Client) {
     let ready = shown(&world.seen).iter().filter(|line| line.starts_with('Z')).count();
-    if world.session.ended().is_none() {
+    if world.session.end_reason().is_none() {
         assert_eq!(ready, client.units, "answers, units: {:?}", shown(&world.seen));
     } else {
         assert!(ready <= client.units, "{ready} answers to {} units", client.units);

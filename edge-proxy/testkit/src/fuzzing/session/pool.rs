@@ -47,7 +47,7 @@ fn share(data: &[u8], fault: Fault) {
     while !choices.is_empty() && steps < 2 * STEPS_MAX {
         steps += 1;
         let (world, client) = &mut pairs[choices.below(SESSIONS)];
-        if world.session.ended().is_some() {
+        if world.session.end_reason().is_some() {
             continue;
         }
         match choices.below(8) {
@@ -77,7 +77,7 @@ fn finish(pairs: &mut [Pair]) {
 }
 
 fn judge(mode: Mode, world: &World, client: &Client) {
-    let ended = world.session.ended();
+    let ended = world.session.end_reason();
     assert!(ended.is_some(), "a session that does not end");
     at_rest(mode, world);
     if mode == Mode::Reference {

@@ -146,7 +146,7 @@ impl World {
     }
 
     fn step<T>(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>) -> T) -> T {
-        let ended = self.session.ended().is_some();
+        let ended = self.session.end_reason().is_some();
         let mut cx =
             StepContext { now: Timestamp(1), journal: &mut self.journal, out: &mut self.out };
         let result = f(&mut self.session, &mut cx);
@@ -220,13 +220,13 @@ impl World {
         if self.eof
             && !self.arriving
             && self.client_wire.is_empty()
-            && self.session.ended().is_none()
+            && self.session.end_reason().is_none()
         {
             self.step(|s, cx| s.on_client_eof(cx));
         }
-        if self.session.ended().is_some() {
+        if self.session.end_reason().is_some() {
             let input = std::mem::take(&mut self.client_inbox);
-            self.step(|s, cx| s.note_unrun(&input, cx));
+            self.step(|s, cx| s.record_abandoned_wait(&input, cx));
             self.client_inbox = input;
         }
         self.note_executed();
@@ -290,7 +290,7 @@ impl World {
         let seq = self.durable;
         self.with(|s, _| s.on_durable(seq));
         // Who only waits for the disk reads no answer of the server's.
-        assert!(self.session.awaits_durable().is_none_or(|next| next > seq));
+        assert!(self.session.awaited_record_seq().is_none_or(|next| next > seq));
     }
 
     /// Completes the oldest pending effect of the kind that `which` selects.
@@ -323,7 +323,7 @@ impl World {
             }
             4 if self.todo.refreshes > 0 => {
                 self.todo.refreshes -= 1;
-                self.with(|s, _| s.on_database_fresh());
+                self.with(|s, _| s.on_reload_done());
             }
             5 if self.todo.cancels > 0 => {
                 self.todo.cancels -= 1;
@@ -404,7 +404,7 @@ impl Drop for World {
             println!("the server was sent: {:#?}", shown(&self.sent));
             println!("the client saw: {:#?}", shown(&self.seen));
             println!("records: {:#?}", self.journal.lines);
-            println!("ended: {:?}", self.session.ended());
+            println!("ended: {:?}", self.session.end_reason());
         }
     }
 }

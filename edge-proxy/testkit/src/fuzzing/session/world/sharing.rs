@@ -127,7 +127,7 @@ impl World {
     /// Returns the connection to the pool if the session detaches, or closes it if the session has
     /// ended.
     pub(super) fn release(&mut self) {
-        if self.session.ended().is_some() {
+        if self.session.end_reason().is_some() {
             self.stop_waiting();
         }
         if self.lease.is_none() || !self.is_connected() {
@@ -136,7 +136,7 @@ impl World {
         self.note_executed();
         let quiet = self.upstream_inbox.is_empty() && !self.server.closed;
         let given = if quiet { self.session.detach() } else { None };
-        if given.is_none() && self.session.ended().is_none() {
+        if given.is_none() && self.session.end_reason().is_none() {
             return;
         }
         let Some(lease) = &mut self.lease else { return };
