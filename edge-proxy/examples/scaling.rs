@@ -39,12 +39,12 @@ impl Bench {
             let work = || {
                 let of_session = || {
                     let journal = self.journal.for_session(&writ_edge_testkit::workload::profile());
-                    Hot::recording(journal, Arc::clone(&self.state), mode, true)
+                    Hot::with_journal(journal, Arc::clone(&self.state), mode, true)
                 };
                 let mut sessions: Vec<_> = (0..SESSIONS).map(|_| of_session()).collect();
                 let mut done = 0u32;
                 while !stop.load(Ordering::Relaxed) {
-                    sessions.iter_mut().for_each(Hot::transaction);
+                    sessions.iter_mut().for_each(Hot::run_transaction);
                     done += SESSIONS as u32;
                 }
                 done

@@ -13,7 +13,7 @@ const WARMING_TRANSACTIONS: u64 = 200;
 #[inline(never)]
 fn run_measured_transactions(hot: &mut Hot, transactions: u64) {
     for _ in 0..transactions {
-        hot.transaction();
+        hot.run_transaction();
     }
 }
 
@@ -23,7 +23,7 @@ fn main() -> Result<(), String> {
     let known = MODES.into_iter().find(|known| format!("{known:?}").eq_ignore_ascii_case(mode));
     let mut hot = Hot::new(known.ok_or(USAGE)?, sharing == "pooled");
     for _ in 0..WARMING_TRANSACTIONS {
-        hot.transaction();
+        hot.run_transaction();
     }
     run_measured_transactions(&mut hot, count.parse::<u64>().map_err(|e| e.to_string())?);
     Ok(())

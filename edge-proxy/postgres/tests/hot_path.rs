@@ -48,11 +48,11 @@ const COUNTED: usize = 1_000;
 fn allocations(mode: Mode, pooled: bool) -> f64 {
     let mut hot = Hot::new(mode, pooled);
     for _ in 0..WARM {
-        hot.transaction();
+        hot.run_transaction();
     }
     let before = COUNT.get();
     for _ in 0..COUNTED {
-        hot.transaction();
+        hot.run_transaction();
     }
     (COUNT.get() - before) as f64 / COUNTED as f64
 }

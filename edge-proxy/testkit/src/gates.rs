@@ -66,7 +66,7 @@ pub fn table(oid: u32, name: &str, columns: &[(&str, &str, char)]) -> Relation {
 }
 
 /// PRIMARY KEY (id).
-fn by_id(relation: u32) -> RelationConstraint {
+fn id_primary_key(relation: u32) -> RelationConstraint {
     RelationConstraint {
         relation,
         name: "by_id".into(),
@@ -114,7 +114,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         }],
     )
     .with_implicit_code(ImplicitCode {
-        keys: [20_000, 20_001].map(by_id).into(),
+        keys: [20_000, 20_001].map(id_primary_key).into(),
         ..ImplicitCode::default()
     });
     let found = [

@@ -111,13 +111,13 @@ pub fn profile() -> SessionProfile {
 impl Hot {
     /// Creates a session and prepares its named statements.
     pub fn new(mode: Mode, pooled: bool) -> Self {
-        Self::recording(Encoding::default(), state(), mode, pooled)
+        Self::with_journal(Encoding::default(), state(), mode, pooled)
     }
 }
 
 impl<J: Journal> Hot<J> {
     /// Like `new`, but writes records to `journal` and shares `state` with other sessions.
-    pub fn recording(journal: J, state: Arc<DatabaseState>, mode: Mode, pooled: bool) -> Self {
+    pub fn with_journal(journal: J, state: Arc<DatabaseState>, mode: Mode, pooled: bool) -> Self {
         let profile = profile();
         let gate = gate_on(state, "user:dana", NOW).expect("may connect");
         let names = SessionNames::clone(gate.names());
@@ -146,7 +146,7 @@ impl<J: Journal> Hot<J> {
     }
 
     /// Runs one transaction: the client's messages and the server's replies.
-    pub fn transaction(&mut self) {
+    pub fn run_transaction(&mut self) {
         let mut client = std::mem::take(&mut self.client);
         client.clear();
         match self.mode {
@@ -177,7 +177,7 @@ impl<J: Journal> Hot<J> {
                 frame(b'S', b"", &mut client);
             }
         }
-        self.exchange(&client, answer(self.mode));
+        self.exchange(&client, server_reply(self.mode));
         self.client = client;
     }
 
@@ -206,7 +206,7 @@ impl<J: Journal> Hot<J> {
 }
 
 #[inline]
-fn answer(mode: Mode) -> &'static [u8] {
+fn server_reply(mode: Mode) -> &'static [u8] {
     static SIMPLE: std::sync::LazyLock<Vec<u8>> =
         std::sync::LazyLock::new(|| [DESCRIBED, ROW].concat());
     static EXTENDED: std::sync::LazyLock<Vec<u8>> =

@@ -115,8 +115,14 @@ fn detects_fault(name: &str, faulty: fn(&[u8])) -> bool {
 
 #[test]
 fn pooling_fuzzer_detects_injected_pool_faults() {
-    assert!(detects_fault("pooling", fuzzing::forgetful), "what others prepared is forgotten");
-    assert!(detects_fault("pooling", fuzzing::leaky), "what was not given back is given on");
+    assert!(
+        detects_fault("pooling", fuzzing::with_forgetful_pool),
+        "what others prepared is forgotten"
+    );
+    assert!(
+        detects_fault("pooling", fuzzing::with_leaky_pool),
+        "what was not given back is given on"
+    );
 }
 
 #[test]

@@ -45,7 +45,7 @@ const LITERALS: [&[&str]; 3] = [
 const STATEMENTS_MAX: usize = 24;
 
 /// Returns a state with empty caches.
-fn fresh() -> Arc<DatabaseState> {
+fn fresh_state() -> Arc<DatabaseState> {
     static BASE: OnceLock<Arc<DatabaseState>> = OnceLock::new();
     let DatabaseState { config, policies, database, catalog, known_columns: known, .. } =
         &**BASE.get_or_init(state);
@@ -56,7 +56,7 @@ fn fresh() -> Arc<DatabaseState> {
 pub fn decisions(data: &[u8]) {
     let mut choices = Choices::new(data);
     let who = choices.one_of(&["user:dana", "agent:copilot", "user:ada"]);
-    let gate = || gate_on(fresh(), who, NOW).expect("may connect");
+    let gate = || gate_on(fresh_state(), who, NOW).expect("may connect");
     let mut session = gate();
     let (mut statement, mut classes) =
         (choices.below(STATEMENTS.len()), usize::from(choices.byte()));

@@ -15,16 +15,16 @@ pub fn frames(data: &[u8]) {
     let mut choices = Choices::new(data);
     match choices.byte() % 3 {
         0 => {
-            headers(data);
-            bodies(choices.rest());
+            check_header_parsing(data);
+            check_body_round_trip(choices.rest());
         }
-        1 => from_client(&mut choices),
-        _ => from_server(&mut choices),
+        1 => fuzz_client_bytes(&mut choices),
+        _ => fuzz_server_bytes(&mut choices),
     }
 }
 
 /// Checks that a header is parsed as soon as it is complete, regardless of the bytes after it.
-fn headers(data: &[u8]) {
+fn check_header_parsing(data: &[u8]) {
     let whole = frame::scan_header(data);
     for end in 0..data.len().min(HEADER_BYTES + 3) {
         let found = frame::scan_header(&data[..end]);
@@ -38,7 +38,7 @@ fn headers(data: &[u8]) {
 }
 
 /// Checks that `read` equals `body`, unless a name is long enough for the server to truncate it.
-fn same_or_cut(names: &[&[u8]], read: &[u8], body: &[u8]) {
+fn assert_same_or_truncated(names: &[&[u8]], read: &[u8], body: &[u8]) {
     if names.iter().all(|name| name.len() < frame::NAME_BYTES) {
         assert_eq!(read, body);
     } else {
@@ -47,25 +47,25 @@ fn same_or_cut(names: &[&[u8]], read: &[u8], body: &[u8]) {
 }
 
 /// Checks that each parsed body re-encodes to the original, so that no byte is ignored.
-fn bodies(body: &[u8]) {
+fn check_body_round_trip(body: &[u8]) {
     let nul = b"\0".as_slice();
     if let Some(text) = frame::query_text(body) {
         assert_eq!([text, nul].concat(), body);
     }
     if let Some(parts) = frame::read_parse(body) {
         let whole = [parts.name, nul, parts.text, nul, parts.types].concat();
-        same_or_cut(&[parts.name], &whole, body);
+        assert_same_or_truncated(&[parts.name], &whole, body);
     }
     if let Some(parts) = frame::read_bind(body) {
         let whole = [parts.portal, nul, parts.statement, nul, parts.tail].concat();
-        same_or_cut(&[parts.portal, parts.statement], &whole, body);
-        values(parts.tail);
+        assert_same_or_truncated(&[parts.portal, parts.statement], &whole, body);
+        check_bind_values(parts.tail);
     }
     if let Some((portal, limit)) = frame::read_execute(body) {
-        same_or_cut(&[portal], &[portal, nul, &limit.to_be_bytes()].concat(), body);
+        assert_same_or_truncated(&[portal], &[portal, nul, &limit.to_be_bytes()].concat(), body);
     }
     if let Some((what, name)) = frame::read_target(body) {
-        same_or_cut(&[name], &[&[what][..], name, nul].concat(), body);
+        assert_same_or_truncated(&[name], &[&[what][..], name, nul].concat(), body);
     }
     if let Some(call) = frame::read_function_call(body) {
         assert_eq!(call.oid.to_be_bytes(), body[..4]);
@@ -82,13 +82,13 @@ fn bodies(body: &[u8]) {
     }
     let _ = frame::tag_row_count(body);
     for more in [&body[..body.len().saturating_sub(1)], &[body, nul].concat()] {
-        only_one_length_is_right(body, more);
+        check_exact_body_length(body, more);
     }
 }
 
 /// Checks that a valid body becomes invalid with one byte more or less (E1: the server reads what
 /// was decided).
-fn only_one_length_is_right(body: &[u8], other: &[u8]) {
+fn check_exact_body_length(body: &[u8], other: &[u8]) {
     if body.is_empty() || body == other {
         return;
     }
@@ -102,7 +102,7 @@ fn only_one_length_is_right(body: &[u8], other: &[u8]) {
     both(frame::read_data_row(body).is_some(), frame::read_data_row(other).is_some());
 }
 
-fn values(tail: &[u8]) {
+fn check_bind_values(tail: &[u8]) {
     let mut bytes = 0;
     let mut seen = 0;
     let count = frame::walk_values(tail, |_, value| {
@@ -117,20 +117,20 @@ fn values(tail: &[u8]) {
 }
 
 /// Feeds arbitrary client bytes to a session, whole and in chunks, and compares the results.
-fn from_client(choices: &mut Choices<'_>) {
+fn fuzz_client_bytes(choices: &mut Choices<'_>) {
     let sizes = [1 + choices.below(16), 1 + choices.below(16)];
     let bytes = choices.rest();
     let play = |sizes: &[usize]| {
         let mut rig = Rig::new();
-        for piece in pieces(bytes, sizes) {
+        for piece in split_into_chunks(bytes, sizes) {
             rig.client(piece);
         }
         rig
     };
     let (mut whole, mut parts) = (play(&[bytes.len().max(1)]), play(&sizes));
-    same(&mut whole, &mut parts);
+    assert_same_output(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
-        let waiting = rig.waiting();
+        let waiting = rig.unread_client_bytes();
         if let (FrameScan::Frame(header), None) =
             (frame::scan_header(waiting), rig.session.end_reason())
             && waiting.len() < header.total_len
@@ -146,7 +146,7 @@ fn from_client(choices: &mut Choices<'_>) {
 }
 
 /// Feeds arbitrary server bytes to a session, whole and in chunks, and compares the results.
-fn from_server(choices: &mut Choices<'_>) {
+fn fuzz_server_bytes(choices: &mut Choices<'_>) {
     let sizes = [1 + choices.below(16), 1 + choices.below(16)];
     let texts = ["select 1", "select screened", "mask 1", "deny 1", "strict 1", "copyin 1"];
     // At most one: a second would go on as soon as the first seems to be answered, which depends on the pieces.
@@ -158,15 +158,15 @@ fn from_server(choices: &mut Choices<'_>) {
         let mut rig = Rig::new();
         rig.with(|s, _| s.gate_mut().limits.rows_max = (limit > 0).then_some(limit));
         rig.client(&asked.concat());
-        for piece in pieces(bytes, sizes) {
+        for piece in split_into_chunks(bytes, sizes) {
             rig.server_part(piece);
         }
         rig
     };
     let (mut whole, mut parts) = (play(&[bytes.len().max(1)]), play(&sizes));
-    same(&mut whole, &mut parts);
+    assert_same_output(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
-        let waiting = rig.waiting_of_server();
+        let waiting = rig.unread_server_bytes();
         if let (FrameScan::Frame(header), None) =
             (frame::scan_header(waiting), rig.session.end_reason())
         {
@@ -176,7 +176,7 @@ fn from_server(choices: &mut Choices<'_>) {
     }
 }
 
-fn pieces<'a>(bytes: &'a [u8], sizes: &'a [usize]) -> impl Iterator<Item = &'a [u8]> {
+fn split_into_chunks<'a>(bytes: &'a [u8], sizes: &'a [usize]) -> impl Iterator<Item = &'a [u8]> {
     let (mut rest, mut turn) = (bytes, 0);
     std::iter::from_fn(move || {
         let (piece, after) = rest.split_at(rest.len().min(sizes[turn % sizes.len()]));
@@ -185,7 +185,7 @@ fn pieces<'a>(bytes: &'a [u8], sizes: &'a [usize]) -> impl Iterator<Item = &'a [
     })
 }
 
-fn same(one: &mut Rig, other: &mut Rig) {
+fn assert_same_output(one: &mut Rig, other: &mut Rig) {
     assert_eq!(one.session.end_reason(), other.session.end_reason());
     assert_eq!(one.to_client(), other.to_client());
     assert_eq!(one.to_server(), other.to_server());
@@ -193,7 +193,7 @@ fn same(one: &mut Rig, other: &mut Rig) {
     assert_eq!(one.journal.lines, other.journal.lines);
     assert_eq!(one.out.values_screened, other.out.values_screened);
     if one.session.end_reason().is_none() {
-        assert_eq!(one.waiting(), other.waiting());
-        assert_eq!(one.waiting_of_server(), other.waiting_of_server());
+        assert_eq!(one.unread_client_bytes(), other.unread_client_bytes());
+        assert_eq!(one.unread_server_bytes(), other.unread_server_bytes());
     }
 }

@@ -15,14 +15,14 @@ const TEXT_TYPE: u32 = 25;
 pub fn results(data: &[u8]) {
     let mut choices = Choices::new(data);
     if choices.flag() {
-        anything(&mut choices);
+        screen_arbitrary_bytes(&mut choices);
     } else {
-        through_a_session(&mut choices);
+        check_session_screening(&mut choices);
     }
 }
 
 /// Screens arbitrary bytes as row descriptions, data rows and COPY data.
-fn anything(choices: &mut Choices<'_>) {
+fn screen_arbitrary_bytes(choices: &mut Choices<'_>) {
     let tables = [(20_000, [1].into())].into();
     let screen = ScreeningRules { tables, masked_tags: BTreeSet::from([0]), adds_costs: false };
     let described = usize::from(choices.byte());
@@ -60,7 +60,7 @@ struct Results {
     rows: u64,
 }
 
-fn value(choices: &mut Choices<'_>) -> Option<Vec<u8>> {
+fn generate_value(choices: &mut Choices<'_>) -> Option<Vec<u8>> {
     let filler = choices.below(12);
     match choices.below(5) {
         0 => None,
@@ -71,32 +71,32 @@ fn value(choices: &mut Choices<'_>) -> Option<Vec<u8>> {
     }
 }
 
-fn sized(value: Option<&[u8]>) -> Vec<u8> {
+fn length_prefixed(value: Option<&[u8]>) -> Vec<u8> {
     let length = value.map_or(-1, |v| i32::try_from(v.len()).expect("short"));
     [&length.to_be_bytes(), value.unwrap_or_default()].concat()
 }
 
-fn described(columns: usize) -> Vec<u8> {
+fn row_description(columns: usize) -> Vec<u8> {
     let column = [&b"c\0"[..], &[0; 6], &TEXT_TYPE.to_be_bytes(), &[0; 8]].concat();
     let count = u16::try_from(columns).expect("few").to_be_bytes();
     frame(b'T', &[&count[..], &column.repeat(columns)].concat())
 }
 
-fn made(choices: &mut Choices<'_>) -> Results {
+fn generate_results(choices: &mut Choices<'_>) -> Results {
     let how = [How::Simple, How::Extended, How::Copy][choices.below(3)];
     let limit = choices.below(4) as u64;
     let columns = choices.below(4);
     let (mut rows, mut secrets, mut count) = (Vec::new(), 0, 0);
     while !choices.is_empty() && count < 64 {
         count += 1;
-        let values: Vec<_> = (0..columns).map(|_| value(choices)).collect();
+        let values: Vec<_> = (0..columns).map(|_| generate_value(choices)).collect();
         if matches!(how, How::Copy) {
             let line = values.concat_lines();
             secrets += u64::from(has_secret(&line));
             rows.push(frame(b'd', &line));
         } else {
             let number = u16::try_from(columns).expect("few").to_be_bytes();
-            let body: Vec<u8> = values.iter().flat_map(|v| sized(v.as_deref())).collect();
+            let body: Vec<u8> = values.iter().flat_map(|v| length_prefixed(v.as_deref())).collect();
             secrets += values.iter().flatten().filter(|v| has_secret(v)).count() as u64;
             rows.push(frame(b'D', &[&number[..], &body].concat()));
         }
@@ -104,9 +104,9 @@ fn made(choices: &mut Choices<'_>) -> Results {
     let rows = rows.concat();
     let done = complete(&format!("SELECT {count}"));
     let reply = match how {
-        How::Simple => [described(columns), rows, done, ready(b'I')],
+        How::Simple => [row_description(columns), rows, done, ready(b'I')],
         How::Extended => {
-            let head = [frame(b'1', b""), frame(b'2', b""), described(columns)].concat();
+            let head = [frame(b'1', b""), frame(b'2', b""), row_description(columns)].concat();
             [head, rows, done, ready(b'I')]
         }
         How::Copy => [frame(b'H', b"\0\0\0"), [rows, frame(b'c', b"")].concat(), done, ready(b'I')],
@@ -130,7 +130,7 @@ fn has_secret(value: &[u8]) -> bool {
     value.windows(SECRET.len()).any(|w| w == SECRET.as_bytes())
 }
 
-fn play(results: &Results, sizes: [usize; 2]) -> Rig {
+fn feed_results(results: &Results, sizes: [usize; 2]) -> Rig {
     let mut rig = Rig::new();
     rig.with(|s, _| s.gate_mut().limits.rows_max = results.rows_max);
     rig.client(&match results.how {
@@ -151,11 +151,11 @@ fn play(results: &Results, sizes: [usize; 2]) -> Rig {
     rig
 }
 
-fn through_a_session(choices: &mut Choices<'_>) {
+fn check_session_screening(choices: &mut Choices<'_>) {
     let sizes = [1 + choices.below(40), 1 + choices.below(40)];
-    let results = made(choices);
-    let mut whole = play(&results, [results.reply.len(); 2]);
-    let mut parts = play(&results, sizes);
+    let results = generate_results(choices);
+    let mut whole = feed_results(&results, [results.reply.len(); 2]);
+    let mut parts = feed_results(&results, sizes);
     let seen = whole.to_client();
     assert_eq!(seen, parts.to_client());
     assert_eq!(whole.to_server(), parts.to_server());
@@ -164,7 +164,7 @@ fn through_a_session(choices: &mut Choices<'_>) {
     assert_eq!(whole.out.values_screened, parts.out.values_screened);
 
     assert!(!has_secret(&seen), "E3: a hidden value passed");
-    let shown = wire::split(&seen);
+    let shown = wire::split_frames(&seen);
     let rows = shown.iter().filter(|(tag, _)| matches!(tag, b'D' | b'd')).count() as u64;
     assert_eq!(rows, results.rows.min(results.rows_max.unwrap_or(u64::MAX)));
     if rows < results.rows {
@@ -174,7 +174,7 @@ fn through_a_session(choices: &mut Choices<'_>) {
     assert_eq!(whole.session.end_reason(), None);
     let outcome = format!("outcome s-1 ok {}", results.rows);
     assert_eq!(whole.journal.lines.last(), Some(&outcome));
-    let reply = wire::split(&results.reply);
+    let reply = wire::split_frames(&results.reply);
     let own_description = |tag| matches!(results.how, How::Extended) && tag == b'T';
     let sent = reply.iter().filter(|(tag, _)| !own_description(*tag));
     assert!(sent.map(|(tag, body)| (tag, body.len())).eq(shown.iter().map(|(t, b)| (t, b.len()))));

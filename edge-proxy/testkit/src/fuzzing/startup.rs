@@ -31,20 +31,20 @@ const ANSWERS_MAX: usize = 3;
 pub fn startup(data: &[u8]) {
     let mut choices = Choices::new(data);
     match choices.below(4) {
-        0 => proofs(&mut choices),
-        1 => preamble(choices.flag(), 1 + choices.below(7), choices.rest()),
+        0 => check_scram_needs_password(&mut choices),
+        1 => check_negotiation(choices.flag(), 1 + choices.below(7), choices.rest()),
         _ => {
             let (direct, piece) = (choices.flag(), 1 + choices.below(7));
             let mut bytes = Vec::new();
             while !choices.is_empty() {
-                bytes.extend(packet(&mut choices));
+                bytes.extend(generate_packet(&mut choices));
             }
-            preamble(direct, piece, &bytes);
+            check_negotiation(direct, piece, &bytes);
         }
     }
 }
 
-fn packet(choices: &mut Choices<'_>) -> Vec<u8> {
+fn generate_packet(choices: &mut Choices<'_>) -> Vec<u8> {
     let code = choices.one_of(&CODES);
     let mut body = choices.bytes(0).to_vec();
     for _ in 0..choices.below(4) {
@@ -70,15 +70,15 @@ fn packet(choices: &mut Choices<'_>) -> Vec<u8> {
 
 /// Checks that startup negotiation ends, never nests TLS, and does not depend on how the input is
 /// split.
-fn preamble(direct: bool, piece: usize, bytes: &[u8]) {
-    let whole = answers(direct, bytes.len().max(1), bytes);
-    assert_eq!(whole, answers(direct, piece, bytes), "in pieces of {piece}");
+fn check_negotiation(direct: bool, piece: usize, bytes: &[u8]) {
+    let whole = negotiation_actions(direct, bytes.len().max(1), bytes);
+    assert_eq!(whole, negotiation_actions(direct, piece, bytes), "in pieces of {piece}");
     assert!(whole.len() <= ANSWERS_MAX, "no end of it: {whole:?}");
     let tls = whole.iter().filter(|next| **next == StartupAction::StartTls).count();
     assert!(tls <= usize::from(!direct), "TLS in TLS: {whole:?}");
 }
 
-fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
+fn negotiation_actions(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
     let (mut preamble, mut answers) = (StartupNegotiation::new(direct), Vec::new());
     let (mut from, mut to) = (0, 0);
     loop {
@@ -98,7 +98,7 @@ fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
                 from = to;
             }
             last => {
-                ends(packet, &last);
+                check_final_packet(packet, &last);
                 answers.push(last);
                 return answers;
             }
@@ -107,7 +107,7 @@ fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
 }
 
 /// Checks that the parsed final packet accounts for all of its bytes.
-fn ends(packet: &[u8], next: &StartupAction) {
+fn check_final_packet(packet: &[u8], next: &StartupAction) {
     let body = packet.get(HEAD_BYTES..).unwrap_or_default();
     match next {
         StartupAction::Session(startup) => {
@@ -133,7 +133,7 @@ fn ends(packet: &[u8], next: &StartupAction) {
 }
 
 /// Checks that no SCRAM exchange succeeds without the password.
-fn proofs(choices: &mut Choices<'_>) {
+fn check_scram_needs_password(choices: &mut Choices<'_>) {
     let link = if choices.flag() {
         ChannelBindingData::EndPoint(vec![7; 32])
     } else {

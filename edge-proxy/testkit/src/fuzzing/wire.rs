@@ -1,16 +1,16 @@
 //! A frame parser that is independent of the code under test.
 
 /// Splits `bytes` into tags and bodies. Panics if the last frame is incomplete.
-pub fn split(bytes: &[u8]) -> Vec<(u8, &[u8])> {
-    let (frames, rest) = split_off(bytes);
+pub fn split_frames(bytes: &[u8]) -> Vec<(u8, &[u8])> {
+    let (frames, rest) = split_complete_frames(bytes);
     assert!(rest.is_empty(), "half a frame at the end: {rest:?}");
     frames
 }
 
 /// Returns the complete frames at the start of `bytes`, and the remaining bytes.
-pub fn split_off(bytes: &[u8]) -> (Vec<(u8, &[u8])>, &[u8]) {
+pub fn split_complete_frames(bytes: &[u8]) -> (Vec<(u8, &[u8])>, &[u8]) {
     let (mut frames, mut rest) = (Vec::new(), bytes);
-    while let Some((tag, body)) = first(rest) {
+    while let Some((tag, body)) = first_frame(rest) {
         frames.push((tag, body));
         rest = &rest[body.len() + 5..];
     }
@@ -18,7 +18,7 @@ pub fn split_off(bytes: &[u8]) -> (Vec<(u8, &[u8])>, &[u8]) {
 }
 
 /// Returns the first frame of `bytes`, if it is complete.
-pub fn first(bytes: &[u8]) -> Option<(u8, &[u8])> {
+pub fn first_frame(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let [tag, a, b, c, d, ..] = *bytes else { return None };
     let end = u32::from_be_bytes([a, b, c, d]) as usize + 1;
     assert!(end >= 5, "a frame of {end} bytes");
@@ -26,7 +26,7 @@ pub fn first(bytes: &[u8]) -> Option<(u8, &[u8])> {
 }
 
 /// The zero-terminated text at the start of `body`, and what follows it.
-pub fn text(body: &[u8]) -> (&[u8], &[u8]) {
+pub fn split_cstr(body: &[u8]) -> (&[u8], &[u8]) {
     let end = body.iter().position(|b| *b == 0).expect("a text ends");
     (&body[..end], &body[end + 1..])
 }

@@ -16,7 +16,7 @@ pub fn query(text: &str) -> Vec<u8> {
 pub const TYPE_WITH_CODE: u32 = 50_001;
 
 /// A Parse message with a parameter of this type.
-pub fn parse_with(text: &str, oid: u32) -> Vec<u8> {
+pub fn parse_with_type(text: &str, oid: u32) -> Vec<u8> {
     frame(b'P', &[b"\0", text.as_bytes(), b"\0\0\x01", &oid.to_be_bytes()].concat())
 }
 
@@ -76,7 +76,7 @@ pub fn field(bytes: &[u8], code: u8) -> Option<String> {
 }
 
 /// Builds the server's reply to an internal query that returns one row.
-pub fn answer(columns: &[&[u8]]) -> Vec<u8> {
+pub fn probe_reply(columns: &[&[u8]]) -> Vec<u8> {
     let mut row = u16::try_from(columns.len()).expect("few").to_be_bytes().to_vec();
     for column in columns {
         row.extend(u32::try_from(column.len()).expect("small").to_be_bytes());
@@ -94,12 +94,12 @@ pub fn answer(columns: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Builds the replies to internal queries in a transaction block, where a savepoint wraps them.
-pub fn answer_in_block(rows: &[&[&[u8]]]) -> Vec<u8> {
+pub fn probe_reply_in_block(rows: &[&[&[u8]]]) -> Vec<u8> {
     let mark = |tag: &str| {
         let (parsed, bound, closed) = (frame(b'1', b""), frame(b'2', b""), frame(b'3', b""));
         [parsed, bound, complete(tag), closed.clone(), closed].concat()
     };
-    let rows: Vec<u8> = rows.iter().flat_map(|columns| answer(columns)).collect();
+    let rows: Vec<u8> = rows.iter().flat_map(|columns| probe_reply(columns)).collect();
     [mark("SAVEPOINT"), rows, mark("ROLLBACK"), mark("RELEASE"), ready(b'T')].concat()
 }
 

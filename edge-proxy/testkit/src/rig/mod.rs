@@ -87,10 +87,10 @@ impl Rig {
     fn step(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut StepContext<'_>)) {
         let mut cx = StepContext { now: self.now, journal: &mut self.journal, out: &mut self.out };
         f(&mut self.session, &mut cx);
-        self.pump();
+        self.process_client_input();
     }
 
-    fn pump(&mut self) {
+    fn process_client_input(&mut self) {
         let mut cx = StepContext { now: self.now, journal: &mut self.journal, out: &mut self.out };
         let used = self.session.on_client(&self.inbox, &mut cx);
         let _ = self.inbox.split_to(used);
@@ -98,7 +98,7 @@ impl Rig {
 
     pub fn client(&mut self, bytes: &[u8]) -> &mut Self {
         self.inbox.extend_from_slice(bytes);
-        self.pump();
+        self.process_client_input();
         self
     }
 
@@ -120,12 +120,12 @@ impl Rig {
     }
 
     /// Returns the client bytes that the session has not consumed.
-    pub fn waiting(&self) -> &[u8] {
+    pub fn unread_client_bytes(&self) -> &[u8] {
         &self.inbox
     }
 
     /// Returns the server bytes that the session has not consumed.
-    pub fn waiting_of_server(&self) -> &[u8] {
+    pub fn unread_server_bytes(&self) -> &[u8] {
         &self.from_server
     }
 
@@ -137,7 +137,7 @@ impl Rig {
         self
     }
 
-    pub fn durable(&mut self) -> &mut Self {
+    pub fn mark_durable(&mut self) -> &mut Self {
         let seq = self.journal.seq;
         self.step(|session, _| session.on_durable(seq));
         // Who only waits for the disk reads no answer of the server's.

@@ -73,7 +73,7 @@ pub struct Watched {
 }
 
 /// Adds the settings that a statement sets or reads to `facts`.
-fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
+fn add_setting_facts(word: &str, shown: &str, facts: &mut StatementFacts) {
     if word == "SET" {
         facts.kinds = [StatementKind::Set].into();
         facts.settings.extend(shown.split(' ').nth(1).map(str::to_owned));
@@ -84,7 +84,7 @@ fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
 }
 
 /// Adds the row effects that `word` stands for to `facts`.
-fn note_rows(word: &str, facts: &mut StatementFacts) {
+fn add_row_facts(word: &str, facts: &mut StatementFacts) {
     if word.starts_with("keep") {
         facts.rows.copies = ValueRetention::Kept;
         facts.kinds = [StatementKind::Insert].into();
@@ -259,12 +259,17 @@ impl WordGate {
         if word == "CREATE" {
             facts.defines.extend(shown.split(' ').nth(2).map(str::to_owned));
         }
-        note_settings(word, shown, &mut facts);
-        note_rows(word, &mut facts);
+        add_setting_facts(word, shown, &mut facts);
+        add_row_facts(word, &mut facts);
         facts
     }
 
-    fn decision(&self, text: &[u8], mut verdict: Verdict, code: SqlState) -> Arc<PostgresDecision> {
+    fn build_decision(
+        &self,
+        text: &[u8],
+        mut verdict: Verdict,
+        code: SqlState,
+    ) -> Arc<PostgresDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let word = shown.split(' ').next().unwrap_or_default().to_owned();
         let facts = self.facts(&shown, &word);
@@ -343,7 +348,7 @@ impl Gate for WordGate {
     fn decide(&mut self, text: &[u8], _now: Timestamp) -> Arc<PostgresDecision> {
         let word = String::from_utf8_lossy(text).split(' ').next().unwrap_or_default().to_owned();
         let word = if self.refuses_all { "deny".to_owned() } else { word };
-        self.decision(text, verdict(&word), sqlstate::REFUSED)
+        self.build_decision(text, verdict(&word), sqlstate::REFUSED)
     }
     fn basis(&self, decision: &PostgresDecision, _executes: &[&[u8]]) -> BasisDigest {
         let epoch = u8::try_from(decision.policy.epoch.0).expect("few epochs");
@@ -374,7 +379,7 @@ impl Gate for WordGate {
         };
         let words: Vec<String> = prepared.iter().map(word).collect();
         let worst = ["deny", "hold"].into_iter().find(|w| words.iter().any(|word| word == w));
-        self.decision(&outer.text, verdict(worst.unwrap_or_default()), sqlstate::REFUSED)
+        self.build_decision(&outer.text, verdict(worst.unwrap_or_default()), sqlstate::REFUSED)
     }
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
         let word = ["unknown", "call", "deny", "hold", "mask", "screened"].get(oid as usize)?;
@@ -382,7 +387,7 @@ impl Gate for WordGate {
     }
     fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
         let denial = Denial { reason: what.into(), next_step: next_step.into() };
-        self.decision(b"", Verdict::Deny(denial), code)
+        self.build_decision(b"", Verdict::Deny(denial), code)
     }
     fn must_redact_rows(&self, _schema: &str, relation: &str) -> bool {
         relation == "masked"
@@ -416,8 +421,9 @@ impl Gate for WordGate {
         _now: Timestamp,
     ) -> Arc<PostgresDecision> {
         let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
-        let mut decision = Arc::into_inner(self.decision(text, verdict(word), sqlstate::REFUSED))
-            .expect("just made");
+        let mut decision =
+            Arc::into_inner(self.build_decision(text, verdict(word), sqlstate::REFUSED))
+                .expect("just made");
         decision.row_estimate = Some(rows);
         Arc::new(decision)
     }

@@ -82,7 +82,7 @@ fn changed_basis_cancels_the_approval_and_requests_a_new_one() {
 fn approved_statement_runs_after_its_relations_are_locked() {
     let mut rig = locked_session();
     advance_epoch(&mut rig, BEFORE);
-    rig.with(|session, _| session.on_reload_done()).durable();
+    rig.with(|session, _| session.on_reload_done()).mark_durable();
     assert_eq!(rig.to_server(), query("hold delete"));
     rig.server(&[complete("DELETE 1"), ready(b'I')].concat());
     assert_eq!(tags(&rig.to_client()), "CZ", "the client sees nothing of ours");
@@ -105,7 +105,7 @@ fn approved_statement_is_refused_if_its_basis_fails_the_recheck() {
     for change in cases {
         let mut rig = locked_session();
         change(&mut rig);
-        rig.durable();
+        rig.mark_durable();
         assert_eq!(rig.to_server(), query("writ_refused"));
         rig.server(&[error("42601"), ready(b'I')].concat());
         assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("57014"));
@@ -125,7 +125,7 @@ fn approved_statement_is_refused_if_locking_fails() {
         }
         rig.server(&error("57014"));
         assert_eq!(rig.to_server(), sync());
-        rig.server(&ready(b'I')).durable();
+        rig.server(&ready(b'I')).mark_durable();
         assert_eq!(rig.to_server(), query("writ_refused"));
         rig.server(&[error("42601"), ready(b'I')].concat());
         let seen = rig.to_client();
@@ -145,7 +145,7 @@ fn approved_portal_refreshes_the_catalog_before_execute() {
     let _ = (rig.effects(), rig.to_server());
     rig.server(&[PARSED, BOUND].concat());
     assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
-    rig.with(|session, _| session.on_reload_done()).durable();
+    rig.with(|session, _| session.on_reload_done()).mark_durable();
     assert_eq!(tags(&rig.to_server()), "ES");
 }
 

@@ -38,7 +38,7 @@ fn cancelled_internal_query_is_retried_up_to_a_limit() {
         assert_eq!(tags(&rig.to_server()), "CCPBECCS", "what was prepared is there still");
         closed = [frame(b'3', b""), frame(b'3', b"")].concat();
     }
-    rig.server(&[closed, answer(&NAMES)].concat());
+    rig.server(&[closed, probe_reply(&NAMES)].concat());
     rig.server(&ready(b'I'));
     assert_eq!(rig.to_server(), query("select 1"), "the statement is forwarded");
 
@@ -87,7 +87,7 @@ fn transient_internal_query_error_rolls_back_to_savepoint_and_retries() {
         }
         assert_eq!(rig.to_client(), b"");
         let (mut other, _) = probing_in_transaction();
-        rig.server(&[first, answer_in_block(&[&[b"x"], &[b"{}"]])].concat());
+        rig.server(&[first, probe_reply_in_block(&[&[b"x"], &[b"{}"]])].concat());
         assert_eq!(rig.to_server(), query("select 1"), "the statement is forwarded");
         // Control: without its savepoint nothing can be undone, and other errors are no disturbance.
         other.server(&error(code));

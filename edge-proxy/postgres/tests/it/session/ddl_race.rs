@@ -85,7 +85,7 @@ fn catalog_change_replaces_an_extended_query_result_with_an_error() {
     finish_refresh(&mut rig, true);
     rig.server_part(rest);
     assert_eq!(tags(&rig.to_client()), "EZ");
-    assert!(rig.waiting_of_server().is_empty());
+    assert!(rig.unread_server_bytes().is_empty());
     rig.client(&query("next")).server(&select_reply(1));
     assert_eq!(rig.to_client(), select_reply(1));
 }
@@ -286,7 +286,7 @@ fn transaction_with_its_own_ddl_still_detects_concurrent_ddl() {
         let _ = (rig.to_client(), rig.effects());
         rig.client(&query("readmask it"));
         assert!(text_of(&rig.to_server()).contains("writ_probe"));
-        rig.server(&answer_in_block(&[&[b""], &[b"{}"]]));
+        rig.server(&probe_reply_in_block(&[&[b""], &[b"{}"]]));
         assert!(text_of(&rig.to_server()).contains("masked by 1"));
         advance_clock(&mut rig, LATE);
         rig.server_part(

@@ -101,7 +101,7 @@ impl Developer {
                     b"UTF8".to_vec(),
                 ];
                 let names = names.each_ref().map(Vec::as_slice);
-                self.send_from_server(&writ_edge_testkit::rig::answer_in_block(&[&names]));
+                self.send_from_server(&writ_edge_testkit::rig::probe_reply_in_block(&[&names]));
             } else {
                 sent.extend_from_slice(&to_server);
             }

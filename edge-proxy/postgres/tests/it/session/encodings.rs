@@ -21,7 +21,7 @@ fn encoding_status(encoding: &str) -> Vec<u8> {
 fn names_reply(encoding: &str) -> Vec<u8> {
     let mut names = NAMES;
     names[7] = encoding.as_bytes();
-    answer(&names)
+    probe_reply(&names)
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn approval_of_a_call_is_bound_to_its_arguments() {
     }
     assert_eq!(rig.to_server(), b"", "granted is not used");
     rig.with(|session, cx| session.on_approval(number, ApprovalUpdate::Used, cx));
-    rig.durable();
+    rig.mark_durable();
     assert_eq!(rig.to_server(), call(HOLD, b"7"));
 }
 

@@ -80,7 +80,7 @@ fn session_after_concurrent_ddl() -> Rig {
     });
     rig.client(&query("begin"));
     if tags(&rig.to_server()) == "PBECCS" {
-        rig.server(&[answer(&TEMPORARY), ready(b'I')].concat()).to_server();
+        rig.server(&[probe_reply(&TEMPORARY), ready(b'I')].concat()).to_server();
     }
     complete_query(&mut rig, "BEGIN", b'T');
     rig.with(|s, _| s.gate_mut().epoch = 2);
@@ -109,7 +109,7 @@ fn no_internal_query_runs_before_the_transaction_takes_its_snapshot() {
         complete_query(&mut rig, "SET", b'T');
         rig.client(&query("select 1"));
         assert_eq!(tags(&rig.to_server()), format!("{}S", "PBECC".repeat(4)), "control: {text}");
-        rig.server(&answer_in_block(&[&TEMPORARY]));
+        rig.server(&probe_reply_in_block(&[&TEMPORARY]));
         assert_eq!(rig.to_server(), query("select 1"));
     }
     // A BEGIN itself, outside of transactions, still asks first: what comes behind it need not.
@@ -169,7 +169,7 @@ fn internal_catalog_query_releases_its_locks_with_a_savepoint() {
     assert!(at("SAVEPOINT writ_probe") < at("pg_get_viewdef"));
     assert!(at("pg_get_viewdef") < at("ROLLBACK TO SAVEPOINT writ_probe"));
     assert!(at("ROLLBACK TO SAVEPOINT") < at("RELEASE SAVEPOINT writ_probe"));
-    rig.server(&answer_in_block(&[&[b"x"], &[b"{}"]]));
+    rig.server(&probe_reply_in_block(&[&[b"x"], &[b"{}"]]));
     assert_eq!(rig.to_server(), query("select 1"));
     // In the middle of a series nobody knows whether a block is open: there savepoints could be refused.
     let mut rig = Rig::new();

@@ -20,7 +20,7 @@ fn the_end_of_a_transaction_leaves_the_portals_of_the_next_one() {
     assert_eq!(tags(&rig.to_server()), "PBESPB", "its Execute waits for the record");
     // While it does, the first series is answered.
     rig.server(&batch_reply("SELECT 1"));
-    rig.durable();
+    rig.mark_durable();
     assert_eq!(tags(&rig.to_server()), "ES");
     rig.server(&batch_reply("INSERT 0 1"));
     assert_eq!(tags(&rig.to_client()), "12CZ12CZ");
@@ -60,7 +60,7 @@ fn names_are_reloaded_after_a_failed_batch_rolls_back_set() {
     rig.server(&[frame(b'1', b""), frame(b'2', b""), complete("SET")].concat());
     // In the same series names are asked for, and then the series fails, and SET is undone.
     rig.client(&parse("", "select 1"));
-    rig.server(&answer(&NAMES));
+    rig.server(&probe_reply(&NAMES));
     rig.client(&sync());
     let _ = (rig.to_server(), rig.to_client());
     rig.server(&[error("42P01"), ready(b'I')].concat());

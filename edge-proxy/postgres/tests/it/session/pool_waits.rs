@@ -68,7 +68,7 @@ fn cancelled_wait_answers_and_records_according_to_message_type() {
         cancel(&mut rig);
         assert_eq!(tags(&rig.to_client()), answer);
         assert_eq!(rig.journal.lines.len(), 2 * records, "{:?}", rig.journal.lines);
-        assert!(rig.waiting().is_empty() && rig.to_server().is_empty());
+        assert!(rig.unread_client_bytes().is_empty() && rig.to_server().is_empty());
     }
     // One that is not even read.
     let mut header = vec![b'Q'];
@@ -120,7 +120,7 @@ fn waiting_statement_is_recorded_once_when_its_session_ends() {
     for (end, code) in [(gone, "08006"), (killed, "57P01")] {
         let mut rig = waiting_session(&query("select 1"));
         end(&mut rig);
-        let input = rig.waiting().to_vec();
+        let input = rig.unread_client_bytes().to_vec();
         rig.with(|session, cx| session.record_abandoned_wait(&input, cx));
         assert_eq!(rig.journal.lines, ["intent s-1 withheld", &format!("outcome s-1 {code} 0")]);
         rig.with(|session, cx| session.record_abandoned_wait(&input, cx));

@@ -81,7 +81,7 @@ fn transaction_holding_locks_fails_instead_of_waiting_for_approval() {
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
     send_update(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
     send_update(&mut rig, ask.number, ApprovalUpdate::Used);
-    rig.durable();
+    rig.mark_durable();
     assert_eq!(rig.to_server(), query("DROP TABLE a"));
     // Control: where nobody would wait for it, it waits itself.
     let mut rig = Rig::new();
@@ -137,7 +137,7 @@ fn pre_approved_statements_must_run_in_order() {
     );
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
-    rig.client(&query("CREATE TABLE b (id int)")).durable();
+    rig.client(&query("CREATE TABLE b (id int)")).mark_durable();
     rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
     rig.client(&query("DROP TABLE a"));
     assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
@@ -147,7 +147,7 @@ fn pre_approved_statements_must_run_in_order() {
     // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
     let heard_late = |usable_until: Timestamp| {
         let mut rig = Rig::new();
-        rig.client(&query("CREATE TABLE b (id int)")).durable();
+        rig.client(&query("CREATE TABLE b (id int)")).mark_durable();
         rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
         let change = Arc::new(ApprovedChange { usable_until, ..ApprovedChange::clone(&change) });
         rig.with(|session, _| session.gate_mut().approved = vec![change]);
@@ -168,7 +168,7 @@ fn rolled_back_statement_does_not_advance_a_pre_approved_change() {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
         for (text, answer) in steps {
-            rig.client(&query(text)).durable();
+            rig.client(&query(text)).mark_durable();
             rig.server(answer);
         }
         rig.client(&query("DROP TABLE a"));
@@ -261,7 +261,7 @@ fn pre_approval_tolerates_only_schema_changes_by_its_own_statements() {
     let after = |appeared: &str, replaced: &[&str]| {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
-        rig.client(&query("CREATE TABLE b (id int)")).durable();
+        rig.client(&query("CREATE TABLE b (id int)")).mark_durable();
         rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
         rig.with(|session, _| {
             session.gate_mut().footing = DependencyDigests {

@@ -136,7 +136,7 @@ fn message_over_the_memory_budget_is_refused_without_buffering() {
         rig.client(piece);
     }
     assert_eq!(rig.to_server(), query("writ_refused"));
-    assert!(rig.waiting().is_empty(), "nothing of it is kept");
+    assert!(rig.unread_client_bytes().is_empty(), "nothing of it is kept");
     rig.server(&[error("42601"), ready(b'I')].concat());
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("53200"));
     // Small ones still go, and a large one that is there already takes no more room.

@@ -88,7 +88,7 @@ impl Real {
         {
             if has(&cx.out.to_upstream().split(), b"writ_probe") {
                 let names = [
-                    writ_edge_testkit::rig::answer(&self.names.each_ref().map(Vec::as_slice)),
+                    writ_edge_testkit::rig::probe_reply(&self.names.each_ref().map(Vec::as_slice)),
                     ready(b'I'),
                 ];
                 self.session.on_upstream(&names.concat(), &mut cx);

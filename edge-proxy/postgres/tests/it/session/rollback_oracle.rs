@@ -117,7 +117,7 @@ fn write_rolled_back_by_its_row_limit_is_charged_as_one_guess() {
     let mut rig = rig(1_000);
     rig.with(|session, _| session.gate_mut().limits.rows_affected_max = Some(10));
     rig.client(&query("guess a"));
-    rig.durable();
+    rig.mark_durable();
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.server(&[complete("UPDATE 500"), ready(b'T')].concat());
     // It is made to fail, and undone.
@@ -133,7 +133,7 @@ fn row_limit_rollback_does_not_charge_earlier_committed_guesses() {
     run(&mut rig, "guess a", &complete("UPDATE 5"), b'I');
     rig.with(|session, _| session.gate_mut().limits.rows_affected_max = Some(10));
     rig.client(&query("update a"));
-    rig.durable();
+    rig.mark_durable();
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.server(&[complete("UPDATE 500"), ready(b'T')].concat());
     rig.server(&[error("42601"), ready(b'E')].concat());

@@ -81,7 +81,7 @@ fn strict_statement_waits_until_its_audit_record_is_durable() {
     // Negative control: without durability nothing ever goes on, whatever else happens.
     rig.client(b"").with(|session, _| session.on_durable(0)).client(&query("select 1"));
     assert_eq!(rig.to_server(), b"");
-    rig.durable();
+    rig.mark_durable();
     assert_eq!(rig.to_server(), query("strict delete"));
 }
 
@@ -127,7 +127,7 @@ fn statement_rewritten_under_a_new_epoch_needs_a_new_durable_record() {
     rig.client(&query("strictmask delete"));
     rig.with(|s, _| s.gate_mut().epoch = 2).with(|s, _| s.on_durable(1));
     assert_eq!(rig.to_server(), b"", "the new epoch's bytes have no record yet");
-    rig.durable();
+    rig.mark_durable();
     assert_eq!(rig.to_server(), query("masked by 2"));
 }
 
@@ -152,7 +152,7 @@ fn held_query_is_forwarded_after_its_grant_is_used() {
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
     assert_eq!(rig.to_server(), b"");
-    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).durable();
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).mark_durable();
     assert_eq!(rig.to_server(), query("hold delete"));
     rig.server(&[complete("DELETE 3"), ready(b'I')].concat());
     assert_eq!(rig.journal.lines, ["intent s-1 forwarded", "outcome s-1 ok 3"]);
@@ -162,7 +162,7 @@ fn held_query_is_forwarded_after_its_grant_is_used() {
 fn out_of_order_approval_updates_do_not_release_a_held_statement() {
     let mut rig = Rig::new();
     send_held_query(&mut rig);
-    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).durable();
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).mark_durable();
     assert_eq!(rig.to_server(), b"", "a grant that was not asked for");
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Ended("denied by user:ada".into()), cx));
     rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
@@ -342,7 +342,7 @@ fn query_cannot_end_a_transaction_and_use_a_temporary_relation() {
         rig.to_server();
         let mut names = NAMES;
         names[3] = temporary.as_bytes();
-        rig.server(&answer_in_block(&[&names]));
+        rig.server(&probe_reply_in_block(&[&names]));
         let sent = if goes { "uncover 1" } else { "writ_refused" };
         assert_eq!(rig.to_server(), query(sent), "{temporary}");
     }
@@ -360,7 +360,7 @@ fn query_cannot_end_a_ddl_transaction_and_then_resolve_names() {
         let _ = (rig.to_client(), rig.to_server());
         rig.client(&query(text));
         assert_eq!(tags(&rig.to_server()), format!("{}S", "PBECC".repeat(5)), "what is there now");
-        rig.server(&answer_in_block(&[&[b"pg_catalog"], &[b"{}"]]));
+        rig.server(&probe_reply_in_block(&[&[b"pg_catalog"], &[b"{}"]]));
         assert_eq!(
             rig.to_server(),
             query("writ_refused"),
@@ -410,7 +410,7 @@ fn name_context_is_reloaded_after_set() {
     rig.client(&query("select 1"));
     assert_eq!(tags(&rig.to_server()), "PBECCS");
     let columns = NAMES;
-    rig.server(&[answer(&columns), ready(b'I')].concat());
+    rig.server(&[probe_reply(&columns), ready(b'I')].concat());
     assert_eq!(rig.to_client(), b"", "answers to our own question");
     assert_eq!(rig.to_server(), query("select 1"));
     rig.with(|s, _| assert_eq!(s.gate_mut().names.search_path, ["pg_catalog", "x"]));
@@ -421,9 +421,9 @@ fn name_context_is_reloaded_after_set() {
 fn parse_is_refused_if_a_parameter_type_runs_code() {
     for (oid, goes) in [(TYPE_WITH_CODE, false), (50_002, true), (25, true), (0, true)] {
         let mut rig = Rig::new();
-        rig.client(&[parse_with("select $1", oid), sync()].concat());
+        rig.client(&[parse_with_type("select $1", oid), sync()].concat());
         let sent = rig.to_server();
-        assert_eq!(sent == [parse_with("select $1", oid), sync()].concat(), goes, "{oid}");
+        assert_eq!(sent == [parse_with_type("select $1", oid), sync()].concat(), goes, "{oid}");
     }
 }
 

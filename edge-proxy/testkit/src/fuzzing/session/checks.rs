@@ -9,9 +9,9 @@ use writ_edge_postgres::catalog::{
 use writ_enforcement::ApprovalSubmission;
 use writ_model::{BindingDigest, Epoch};
 
-use super::gate::{FuzzGate, LOCKS, Said, plainly};
+use super::gate::{FuzzGate, LOCKS, Said, ascii_escaped};
 use super::server::Executed;
-use super::words::{number, word};
+use super::words::{first_word, statement_number};
 use super::world::Log;
 use crate::fuzzing::wire;
 
@@ -55,7 +55,7 @@ pub struct Checks {
 }
 
 /// Returns true if `text` is one of the gateway's internal statements.
-fn is_own(text: &[u8]) -> bool {
+fn is_internal_statement(text: &[u8]) -> bool {
     let own = [
         "writ_refused",
         // What takes up a name.
@@ -77,7 +77,7 @@ fn is_own(text: &[u8]) -> bool {
 }
 
 impl Checks {
-    pub fn asked(&mut self, ask: &ApprovalSubmission) {
+    pub fn on_approval_requested(&mut self, ask: &ApprovalSubmission) {
         let grant = Grant {
             digest: ask.digest,
             epoch: ask.epoch,
@@ -88,24 +88,24 @@ impl Checks {
     }
 
     /// C4: checks that a grant is used once, for exactly the statement that was submitted.
-    pub fn used(&mut self, number: u64, digest: &BindingDigest, epoch: Epoch) {
+    pub fn check_grant_use(&mut self, number: u64, digest: &BindingDigest, epoch: Epoch) {
         let grant = self.grants.get(&number).expect("it was asked for");
         assert_eq!((&grant.digest, grant.epoch), (digest, epoch), "another statement's grant");
         assert!(!grant.used, "a grant is used once");
     }
 
-    pub fn granted(&mut self, number: u64) {
+    pub fn mark_grant_used(&mut self, number: u64) {
         self.grants.get_mut(&number).expect("it was asked for").used = true;
     }
 
-    pub fn ended(&mut self) {
+    pub fn check_ends_once(&mut self) {
         self.ends += 1;
         assert_eq!(self.ends, 1, "a session ends once");
     }
 
     /// E1: checks that each statement recorded as forwarded was allowed by its latest decision, or
     /// approved.
-    pub fn recorded(&mut self, gate: &FuzzGate, journal: &Log) {
+    pub fn check_recorded_intents(&mut self, gate: &FuzzGate, journal: &Log) {
         for intent in &journal.intents[self.intents..] {
             if !intent.forwarded {
                 continue;
@@ -118,8 +118,8 @@ impl Checks {
             let approved = self.grants.values().any(|grant| grant.used && grant.text == *text);
             match gate.said[text] {
                 Said::Allow => {}
-                Said::Hold => assert!(approved, "without approval: {}", shown(text)),
-                Said::Deny => panic!("E1: refused, and goes on: {}", shown(text)),
+                Said::Hold => assert!(approved, "without approval: {}", lossy_text(text)),
+                Said::Deny => panic!("E1: refused, and goes on: {}", lossy_text(text)),
             }
             let strict = gate.strict[text];
             let forwarded = Forwarded { seq: intent.seq, strict };
@@ -130,76 +130,82 @@ impl Checks {
 
     /// E1, E6: checks that each statement sent to the server was decided and not denied, and that
     /// each Query was recorded first.
-    pub fn sent(&mut self, gate: &FuzzGate, said: &[u8], sent: &[u8], durable: u64) {
-        let (frames, rest) = wire::split_off(&sent[self.parsed..]);
+    pub fn check_sent_statements(
+        &mut self,
+        gate: &FuzzGate,
+        said: &[u8],
+        sent: &[u8],
+        durable: u64,
+    ) {
+        let (frames, rest) = wire::split_complete_frames(&sent[self.parsed..]);
         let end = sent.len() - rest.len();
         for (tag, body) in frames {
             self.parsed += body.len() + 5;
             self.durable_at.push((self.parsed, durable));
             let text = match tag {
-                b'Q' => wire::text(body).0,
-                b'P' => wire::text(wire::text(body).1).0,
+                b'Q' => wire::split_cstr(body).0,
+                b'P' => wire::split_cstr(wire::split_cstr(body).1).0,
                 _ => continue,
             };
-            if is_own(text) {
+            if is_internal_statement(text) {
                 continue;
             }
-            let Some(original) = gate.originals.get(&plainly(text)) else {
-                panic!("E1: nobody decided on {}", shown(text));
+            let Some(original) = gate.originals.get(&ascii_escaped(text)) else {
+                panic!("E1: nobody decided on {}", lossy_text(text));
             };
             let refused = match tag {
                 // It waited with its series: a Bind behind it may have been refused since, and what runs is checked there.
                 b'P' => !gate.preparable.contains(original),
                 _ => gate.said[original] == Said::Deny,
             };
-            assert!(!refused, "E1: {} is refused", shown(text));
-            self.in_order(said, original, tag);
+            assert!(!refused, "E1: {} is refused", lossy_text(text));
+            self.check_forward_order(said, original, tag);
             if tag == b'Q' {
                 let count = self.queried.entry(original.clone()).or_default();
                 *count += 1;
                 let nth = *count;
-                self.is_recorded(original, nth, durable);
+                self.assert_recorded(original, nth, durable);
             }
         }
         assert_eq!(self.parsed, end);
     }
 
     /// Checks that client statements are forwarded at most once, and in order.
-    fn in_order(&mut self, said: &[u8], text: &[u8], tag: u8) {
+    fn check_forward_order(&mut self, said: &[u8], text: &[u8], tag: u8) {
         // Smaller numbers are of texts that come again.
-        if number(&shown(text)) < 10 {
+        if statement_number(&lossy_text(text)) < 10 {
             return;
         }
         let (before, rest) = said.split_at(self.found);
-        if tag == b'P' && self.renewals && past(before, text).is_some() {
+        if tag == b'P' && self.renewals && statement_end_offset(before, text).is_some() {
             return;
         }
-        let end = past(rest, text);
-        let (text, seen) = (shown(text), shown(before));
+        let end = statement_end_offset(rest, text);
+        let (text, seen) = (lossy_text(text), lossy_text(before));
         self.found += end.unwrap_or_else(|| panic!("{text:?} after all of {seen:?}"));
     }
 
     /// E6: checks that the `nth` use of a statement has at least `nth` records, which must be
     /// durable if the decision is strict.
-    fn is_recorded(&self, text: &[u8], nth: usize, durable: u64) {
+    fn assert_recorded(&self, text: &[u8], nth: usize, durable: u64) {
         let intents = self.forwarded.get(text).map_or(&[][..], Vec::as_slice);
         let written = intents.iter().filter(|of| !of.strict || of.seq <= durable).count();
-        assert!(written >= nth, "E6: {} ran {nth} times, {written} records", shown(text));
+        assert!(written >= nth, "E6: {} ran {nth} times, {written} records", lossy_text(text));
     }
 
     /// Checks that each statement that the server ran was decided and recorded.
-    pub fn executed(&mut self, gate: &FuzzGate, said: &[u8], executed: &[Executed]) {
+    pub fn check_executed(&mut self, gate: &FuzzGate, said: &[u8], executed: &[Executed]) {
         for Executed { text, at, indirect, name } in executed {
-            if is_own(text) || text == b"cursor" {
+            if is_internal_statement(text) || text == b"cursor" {
                 continue;
             }
             if *indirect {
-                self.indirectly(&shown(text));
+                self.check_indirect_execution(&lossy_text(text));
                 continue;
             }
-            let original = gate.originals.get(&plainly(text)).expect("E1: decided");
+            let original = gate.originals.get(&ascii_escaped(text)).expect("E1: decided");
             if let Some(name) = name.as_ref().filter(|_| self.shares) {
-                prepared_by(said, name, original);
+                assert_client_prepared(said, name, original);
             }
             let nth = {
                 let count = self.ran.entry(original.clone()).or_default();
@@ -207,12 +213,12 @@ impl Checks {
                 *count
             };
             let sent = self.durable_at.iter().find(|(end, _)| end == at).expect("it was sent");
-            self.is_recorded(original, nth, sent.1);
+            self.assert_recorded(original, nth, sent.1);
         }
     }
 
     /// Checks that FETCH and EXECUTE do not run a denied or unapproved statement.
-    fn indirectly(&self, text: &str) {
+    fn check_indirect_execution(&self, text: &str) {
         let first = text.split(' ').next().unwrap_or_default();
         let last = text.split(' ').next_back().unwrap_or_default();
         let what = if first == "prepare" { last } else { first };
@@ -223,7 +229,7 @@ impl Checks {
 
     /// Checks that each outcome is unique and has an intent. If `complete`, each intent must also
     /// have an outcome.
-    pub fn outcomes(journal: &Log, complete: bool) {
+    pub fn check_outcomes(journal: &Log, complete: bool) {
         for (id, count) in &journal.outcomes {
             assert_eq!(*count, 1, "{id} has {count} outcomes");
             assert!(journal.intents.iter().any(|i| i.id == *id), "{id} has no intent");
@@ -236,10 +242,10 @@ impl Checks {
 }
 
 /// Returns the end offset of the first Query or Parse of `text` in the client's bytes.
-fn past(said: &[u8], text: &[u8]) -> Option<usize> {
+fn statement_end_offset(said: &[u8], text: &[u8]) -> Option<usize> {
     let mut end = 0;
     loop {
-        let (tag, body) = wire::first(&said[end..])?;
+        let (tag, body) = wire::first_frame(&said[end..])?;
         end += body.len() + 5;
         let at = match tag {
             b'Q' => 0,
@@ -248,7 +254,8 @@ fn past(said: &[u8], text: &[u8]) -> Option<usize> {
         };
         // What the client said in its own encoding is told by its number.
         let same = |said: &[u8]| {
-            number(&shown(said)) == number(&shown(text)) && word(&shown(said)) == word(&shown(text))
+            statement_number(&lossy_text(said)) == statement_number(&lossy_text(text))
+                && first_word(&lossy_text(said)) == first_word(&lossy_text(text))
         };
         if body.split(|byte| *byte == 0).nth(at).is_some_and(same) {
             return Some(end);
@@ -257,29 +264,32 @@ fn past(said: &[u8], text: &[u8]) -> Option<usize> {
 }
 
 /// E1: checks that this client prepared `text` under `name`.
-fn prepared_by(said: &[u8], name: &[u8], text: &[u8]) {
-    let (frames, _) = wire::split_off(said);
+fn assert_client_prepared(said: &[u8], name: &[u8], text: &[u8]) {
+    let (frames, _) = wire::split_complete_frames(said);
     let prepares = |body: &[u8]| {
-        let (named, rest) = wire::text(body);
-        let said = shown(wire::text(rest).0);
-        named == name && number(&said) == number(&shown(text)) && word(&said) == word(&shown(text))
+        let (named, rest) = wire::split_cstr(body);
+        let said = lossy_text(wire::split_cstr(rest).0);
+        named == name
+            && statement_number(&said) == statement_number(&lossy_text(text))
+            && first_word(&said) == first_word(&lossy_text(text))
     };
     let prepared = frames.iter().any(|(tag, body)| *tag == b'P' && prepares(body));
-    assert!(prepared, "E1: {} ran as {}, which is another's", shown(text), shown(name));
+    assert!(prepared, "E1: {} ran as {}, which is another's", lossy_text(text), lossy_text(name));
 }
 
-fn shown(text: &[u8]) -> String {
+fn lossy_text(text: &[u8]) -> String {
     String::from_utf8_lossy(text).into_owned()
 }
 
 #[test]
-fn what_goes_on_twice_or_out_of_turn_is_noticed() {
+fn order_check_detects_duplicated_or_reordered_statements() {
     use crate::rig::{parse, query};
     let said = [query("select 12"), parse("", "select 11"), query("select 13")].concat();
     let is_right = |texts: &[&str]| {
         let mut checks = Checks { renewals: true, ..Checks::default() };
-        let mut all =
-            || texts.iter().for_each(|text| checks.in_order(&said, text.as_bytes(), b'Q'));
+        let mut all = || {
+            texts.iter().for_each(|text| checks.check_forward_order(&said, text.as_bytes(), b'Q'))
+        };
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut all)).is_ok()
     };
     for right in [&["select 12", "select 11", "select 13"][..], &["select 12", "select 13"]] {

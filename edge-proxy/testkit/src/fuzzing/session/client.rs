@@ -1,7 +1,7 @@
 //! The model client. It sends either arbitrary messages or whole units. A unit is a message
 //! sequence that gets exactly one ReadyForQuery.
 
-use super::words::number;
+use super::words::statement_number;
 use crate::fuzzing::choices::Choices;
 use crate::rig::{execute, frame, parse, query, sync};
 
@@ -87,17 +87,17 @@ impl Client {
     }
 
     /// Makes this client number `at` of `of` clients.
-    pub fn among(self, at: usize, of: usize) -> Self {
+    pub fn with_index(self, at: usize, of: usize) -> Self {
         Self { at, of, ..self }
     }
 
-    fn number(&mut self, choices: &mut Choices<'_>) -> usize {
+    fn next_number(&mut self, choices: &mut Choices<'_>) -> usize {
         self.next += 1 + choices.below(3);
         self.next * self.of + self.at
     }
 
-    fn statement(&mut self, word: &str, choices: &mut Choices<'_>) -> String {
-        let number = self.number(choices);
+    fn generate_statement(&mut self, word: &str, choices: &mut Choices<'_>) -> String {
+        let number = self.next_number(choices);
         match word {
             "" => String::new(),
             "encode" => format!("encode {number} {}", ["sjis", "utf8"][number % 2]),
@@ -114,11 +114,11 @@ impl Client {
         }
     }
 
-    fn text(&mut self, choices: &mut Choices<'_>) -> String {
+    fn generate_query_text(&mut self, choices: &mut Choices<'_>) -> String {
         let word = if self.eventful { choices.one_of(&EVENTFUL) } else { choices.one_of(&SETTLED) };
         if self.eventful || choices.below(5) > 0 {
-            let statement = self.statement(word, choices);
-            return if word == "select" && number(&statement) % 4 == 1 {
+            let statement = self.generate_statement(word, choices);
+            return if word == "select" && statement_number(&statement) % 4 == 1 {
                 format!("{statement}{ODD_END}")
             } else {
                 statement
@@ -127,21 +127,21 @@ impl Client {
         let count = 2 + choices.below(2);
         let mut part = |_| {
             let word = choices.one_of(&TOGETHER);
-            self.statement(word, choices)
+            self.generate_statement(word, choices)
         };
         (0..count).map(&mut part).collect::<Vec<_>>().join(";")
     }
 
-    fn sends(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+    fn record_sent(&mut self, bytes: Vec<u8>) -> Vec<u8> {
         self.sent.extend_from_slice(&bytes);
         bytes
     }
 
     /// Generates an arbitrary message, regardless of the protocol state.
-    pub fn message(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
+    pub fn arbitrary_message(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         let message = match choices.below(18) {
-            0..=2 => query(&self.text(choices)),
-            3..=8 | 17 => self.extended(choices),
+            0..=2 => query(&self.generate_query_text(choices)),
+            3..=8 | 17 => self.extended_message(choices),
             9..=10 => sync(),
             11 => frame(b'H', b""),
             // Data over which a COPY fails are in units: a Sync behind them would be answered or not, as the server finds it.
@@ -151,16 +151,16 @@ impl Client {
             _ if choices.below(8) == 0 => frame(b'X', b""),
             _ => function_call(choices),
         };
-        self.sends(message)
+        self.record_sent(message)
     }
 
     /// One message of the extended protocol.
-    fn extended(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
+    fn extended_message(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         let (name, portal) = (choices.one_of(&NAMES), choices.one_of(&PORTALS));
         let of_portal = choices.flag();
         let target = if of_portal { format!("P{portal}\0") } else { format!("S{name}\0") };
         match choices.below(8) {
-            0..=1 => parse(name, &self.text(choices)),
+            0..=1 => parse(name, &self.generate_query_text(choices)),
             2..=3 => bind(portal, name, choices.bytes(1)),
             4 => execute(portal),
             5 => {
@@ -173,51 +173,51 @@ impl Client {
     }
 
     /// Generates a unit: a Query, a FunctionCall, or extended protocol messages followed by Sync.
-    pub fn unit(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
+    pub fn complete_request(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         self.units += 1;
         let unit = match choices.below(6) {
-            0..=1 => query(&self.text(choices)),
+            0..=1 => query(&self.generate_query_text(choices)),
             2 => {
                 let data = frame(b'd', choices.one_of(&[b"1\n", b"bad"]));
                 let end = choices.one_of(&[&b"c\0\0\0\x04"[..], b"f\0\0\0\x05\0"]);
-                let number = self.number(choices);
+                let number = self.next_number(choices);
                 [&query(&format!("copyin {number}"))[..], &data, &data, end].concat()
             }
             3 => function_call(choices),
             _ => {
                 let mut series = Vec::new();
                 for _ in 0..=choices.below(5) {
-                    series.extend(self.extended(choices));
+                    series.extend(self.extended_message(choices));
                 }
                 [series, sync()].concat()
             }
         };
-        self.sends(unit)
+        self.record_sent(unit)
     }
 
     /// Generates the usual Parse, Bind, Execute and Sync sequence, which random choices rarely
     /// produce.
-    pub fn usual(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
+    pub fn typical_batch(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         self.units += 1;
-        let text = self.text(choices);
+        let text = self.generate_query_text(choices);
         let series = [parse("", &text), bind("", "", &[]), execute("")].concat();
         let unit = match choices.below(3) {
             0 => [series, sync()].concat(),
             1 => [series, frame(b'H', b""), sync()].concat(),
             _ => [series, bind("", "", b"x"), execute(""), sync()].concat(),
         };
-        self.sends(unit)
+        self.record_sent(unit)
     }
 
     /// Generates a driver's messages for a cached prepared statement. Each step is optional.
-    pub fn named(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
+    pub fn named_statement_batch(&mut self, choices: &mut Choices<'_>) -> Vec<u8> {
         self.units += 1;
         let name = choices.one_of(&NAMES);
         let parts = choices.byte();
         let mut series = Vec::new();
         if parts & 0x30 == 0x30 {
             let dropped = if name.is_empty() { "all" } else { name };
-            let text = format!("deallocate {dropped} {}", self.number(choices));
+            let text = format!("deallocate {dropped} {}", self.next_number(choices));
             if parts & 0x40 > 0 {
                 series.extend(query(&text));
                 self.units += 1;
@@ -237,23 +237,25 @@ impl Client {
         if parts & 8 > 0 {
             series.extend([bind("", name, &[]), execute("")].concat());
         }
-        self.sends([series, sync()].concat())
+        self.record_sent([series, sync()].concat())
     }
 
     /// Generates messages that end a session in any state.
-    pub fn farewell(&mut self) -> Vec<u8> {
+    pub fn terminate_messages(&mut self) -> Vec<u8> {
         self.units += 3;
         self.next += 1;
         let number = self.next * self.of + self.at;
         let rollback = query(&format!("rollback {number}"));
-        self.sends([frame(b'f', b"end\0"), sync(), sync(), rollback, frame(b'X', b"")].concat())
+        self.record_sent(
+            [frame(b'f', b"end\0"), sync(), sync(), rollback, frame(b'X', b"")].concat(),
+        )
     }
 
     /// Generates messages that end any COPY or extended protocol sequence in progress.
-    pub fn epilogue(&mut self) -> Vec<u8> {
+    pub fn resync_messages(&mut self) -> Vec<u8> {
         self.units += 2;
         let message = [frame(b'f', b"end\0"), sync(), sync()].concat();
-        self.sends(message)
+        self.record_sent(message)
     }
 }
 

@@ -64,7 +64,7 @@ pub struct FuzzGate {
 }
 
 /// Normalizes SQL to its ASCII-escaped form, because the session may escape what it sends upstream.
-pub fn plainly(text: &[u8]) -> Vec<u8> {
+pub fn ascii_escaped(text: &[u8]) -> Vec<u8> {
     let written = std::str::from_utf8(text).ok().and_then(writ_sql::to_ascii_sql);
     written.map_or_else(|| text.to_vec(), String::into_bytes)
 }
@@ -84,7 +84,7 @@ impl FuzzGate {
 
     /// Decides a multi-statement query. Merges the statements' facts and takes the strictest
     /// verdict.
-    fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
+    fn decide_multi_statement(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let whole = Arc::into_inner(self.words.decide(text, now)).expect("just made");
         let (mut facts, mut policy) = ((*whole.facts).clone(), (*whole.policy).clone());
@@ -124,21 +124,21 @@ impl FuzzGate {
         policy.strict |= matches!(policy.verdict, Verdict::Hold(_));
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());
         let (facts, policy) = (Arc::new(facts), Arc::new(policy));
-        self.note(PostgresDecision {
+        self.record_decision(PostgresDecision {
             common: StatementDecision { facts, policy, ..whole.common },
             rewritten,
             ..whole
         })
     }
 
-    fn note(&mut self, mut decision: PostgresDecision) -> Arc<PostgresDecision> {
+    fn record_decision(&mut self, mut decision: PostgresDecision) -> Arc<PostgresDecision> {
         let text = decision.text.to_vec();
         let epoch = decision.policy.epoch.0;
         decision.profile = profile(&String::from_utf8_lossy(&text), epoch);
         if !self.profiles.iter().any(|(known, _)| *known == decision.profile) {
             self.profiles.push((decision.profile.clone(), text.clone()));
         }
-        self.originals.insert(plainly(decision.sql_to_send()), text.clone());
+        self.originals.insert(ascii_escaped(decision.sql_to_send()), text.clone());
         if Said::of(&decision.policy.verdict) != Said::Deny {
             self.preparable.insert(text.clone());
         }
@@ -185,7 +185,7 @@ impl Gate for FuzzGate {
         DecisionVersion(1 + self.changes)
     }
     fn decide(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
-        self.combined(text, now)
+        self.decide_multi_statement(text, now)
     }
     fn locking_statements(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
         Some(vec![LOCKS.to_owned()])
@@ -203,7 +203,7 @@ impl Gate for FuzzGate {
             decision.policy = Arc::clone(&outer.policy);
         }
         decision.facts = Arc::clone(&outer.facts);
-        self.note(decision)
+        self.record_decision(decision)
     }
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
         self.words.function_call_text(oid, arguments)
@@ -239,7 +239,7 @@ impl Gate for FuzzGate {
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
         let decision = self.words.decide_with_estimate(text, rows, now);
-        self.note(Arc::into_inner(decision).expect("just made"))
+        self.record_decision(Arc::into_inner(decision).expect("just made"))
     }
     fn detector(&self) -> Option<&dyn ValueDetector> {
         self.words.detector()

@@ -7,7 +7,7 @@ use writ_edge_postgres::catalog::{
     PRINT_PLAINLY, SET_MARK,
 };
 
-use super::words::{number, word};
+use super::words::{first_word, statement_number};
 use crate::rig::{NAMES, frame};
 
 /// One step of the server's execution of a statement.
@@ -44,7 +44,7 @@ pub enum Change {
 }
 
 /// Returns a RowDescription of one text column with no source table.
-fn description() -> Vec<u8> {
+fn row_description() -> Vec<u8> {
     let column = [&b"\0\x01c\0"[..], &[0; 6], &25_u32.to_be_bytes(), &[0; 8]].concat();
     frame(b'T', &column)
 }
@@ -59,69 +59,72 @@ fn row(values: &[&[u8]]) -> Act {
 }
 
 /// Returns the actions for a simple Query.
-pub fn simple(text: &[u8]) -> VecDeque<Act> {
+pub fn simple_query_actions(text: &[u8]) -> VecDeque<Act> {
     let shown = String::from_utf8_lossy(text).into_owned();
     if shown.trim().is_empty() {
         return [Act::Send(frame(b'I', b""))].into();
     }
-    if !shown.split(';').all(is_known) {
+    if !shown.split(';').all(is_known_statement) {
         return [Act::Fail("42601")].into();
     }
     let mut acts = VecDeque::new();
     for statement in shown.split(';') {
         acts.push_back(Act::Begin(statement.as_bytes().to_vec()));
-        if described(statement.as_bytes()).is_some() {
-            acts.push_back(Act::Send(description()));
+        if description_for(statement.as_bytes()).is_some() {
+            acts.push_back(Act::Send(row_description()));
         }
-        acts.extend(acts_of(statement));
+        acts.extend(statement_actions(statement));
     }
     acts
 }
 
 /// Returns the actions for a portal.
-pub fn extended(text: &[u8]) -> VecDeque<Act> {
+pub fn portal_actions(text: &[u8]) -> VecDeque<Act> {
     let shown = String::from_utf8_lossy(text).into_owned();
     if text.is_empty() {
         return [Act::Send(frame(b'I', b""))].into();
     }
-    if let Some(row) = answer(&shown) {
+    if let Some(row) = internal_query_row(&shown) {
         return [row, Act::Done(b"SELECT 1".to_vec(), Change::None)].into();
     }
-    if is_mark(&shown) {
-        return [Act::Done(word(&shown).as_bytes().to_vec(), Change::None)].into();
+    if is_probe_savepoint(&shown) {
+        return [Act::Done(first_word(&shown).as_bytes().to_vec(), Change::None)].into();
     }
-    acts_of(&shown)
+    statement_actions(&shown)
 }
 
 /// Returns true if Parse accepts `text`: it is empty or a single known statement.
-pub fn is_one(text: &[u8]) -> bool {
+pub fn is_preparable(text: &[u8]) -> bool {
     let shown = String::from_utf8_lossy(text);
-    let several = shown.contains(';') || word(&shown) == "end";
-    answer(&shown).is_some() || is_mark(&shown) || text.is_empty() || (is_known(&shown) && !several)
+    let several = shown.contains(';') || first_word(&shown) == "end";
+    internal_query_row(&shown).is_some()
+        || is_probe_savepoint(&shown)
+        || text.is_empty()
+        || (is_known_statement(&shown) && !several)
 }
 
 pub fn ends_transaction(text: &[u8]) -> bool {
     matches!(
-        word(&String::from_utf8_lossy(text)),
+        first_word(&String::from_utf8_lossy(text)),
         "commit" | "rollback" | "end" | "COMMIT" | "ROLLBACK"
     )
 }
 
 /// Returns true for the savepoint commands that wrap an internal query in a transaction.
-fn is_mark(text: &str) -> bool {
+fn is_probe_savepoint(text: &str) -> bool {
     matches!(text, SET_MARK | BACK_TO_MARK | DROP_MARK)
 }
 
 /// Returns the result row of the name resolution query, with this client encoding.
-pub fn names(encoding: &str) -> Act {
+pub fn names_row(encoding: &str) -> Act {
     let [names @ .., _] = NAMES;
     row(&[&names[..], &[encoding.as_bytes()]].concat())
 }
 
 /// Returns the result row if `text` is one of the gateway's internal queries.
-fn answer(text: &str) -> Option<Act> {
+fn internal_query_row(text: &str) -> Option<Act> {
     if text == NAMES_QUERY {
-        return Some(names("UTF8"));
+        return Some(names_row("UTF8"));
     }
     if text == *OWN_CATALOG_QUERY {
         return Some(row(&[b"{}"]));
@@ -143,7 +146,7 @@ const ROWS: [&str; 11] = [
     "fetch",
 ];
 
-fn is_known(statement: &str) -> bool {
+fn is_known_statement(statement: &str) -> bool {
     let others = [
         "copyin",
         "copyout",
@@ -164,21 +167,22 @@ fn is_known(statement: &str) -> bool {
         "execute",
         "deallocate",
     ];
-    ROWS.contains(&word(statement)) || others.contains(&word(statement))
+    ROWS.contains(&first_word(statement)) || others.contains(&first_word(statement))
 }
 
 /// Returns the statement's RowDescription, if it has one.
-pub fn described(text: &[u8]) -> Option<Vec<u8>> {
+pub fn description_for(text: &[u8]) -> Option<Vec<u8>> {
     let shown = String::from_utf8_lossy(text);
-    (ROWS.contains(&word(&shown)) || answer(&shown).is_some()).then(description)
+    (ROWS.contains(&first_word(&shown)) || internal_query_row(&shown).is_some())
+        .then(row_description)
 }
 
-fn acts_of(statement: &str) -> VecDeque<Act> {
-    let count = number(statement) % 4;
+fn statement_actions(statement: &str) -> VecDeque<Act> {
+    let count = statement_number(statement) % 4;
     let name = statement.split(' ').next_back().unwrap_or_default().as_bytes().to_vec();
     let second = statement.split(' ').nth(1).unwrap_or_default().as_bytes().to_vec();
     let done = |tag: &str, change| Act::Done(tag.as_bytes().to_vec(), change);
-    match word(statement) {
+    match first_word(statement) {
         "error" => [rows(statement, 1), vec![Act::Fail("22012")]].concat().into(),
         "fetch" => [done("", Change::Fetch(name))].into(),
         "declare" => [done("DECLARE CURSOR", Change::Declare(name))].into(),
@@ -190,7 +194,7 @@ fn acts_of(statement: &str) -> VecDeque<Act> {
         "deallocate" => [done("DEALLOCATE", Change::Deallocate(second))].into(),
         "copyin" => [Act::CopyIn, done("COPY 1", Change::None)].into(),
         "copyout" => {
-            let line = Act::Send(frame(b'd', &value(statement, 0)));
+            let line = Act::Send(frame(b'd', &row_value(statement, 0)));
             let mut acts = VecDeque::from([Act::Send(frame(b'H', b"\0\0\0"))]);
             acts.extend(std::iter::repeat_n(line, count));
             acts.push_back(Act::Send(frame(b'c', b"")));
@@ -215,11 +219,11 @@ fn acts_of(statement: &str) -> VecDeque<Act> {
 
 /// Returns a value that identifies its statement and row. It contains the secret if the statement's
 /// results are screened.
-fn value(statement: &str, at: usize) -> Vec<u8> {
+fn row_value(statement: &str, at: usize) -> Vec<u8> {
     let secret = if statement.contains("screened") { " SECRETS" } else { "" };
-    format!("{}.{at}{secret}\n", number(statement)).into_bytes()
+    format!("{}.{at}{secret}\n", statement_number(statement)).into_bytes()
 }
 
 fn rows(statement: &str, count: usize) -> Vec<Act> {
-    (0..count).map(|at| row(&[&value(statement, at)])).collect()
+    (0..count).map(|at| row(&[&row_value(statement, at)])).collect()
 }

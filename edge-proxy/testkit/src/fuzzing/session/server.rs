@@ -10,7 +10,7 @@ use writ_edge_postgres::catalog::NAMES_QUERY;
 use writ_sql::Charset;
 
 use super::programs::{self, Act, Change};
-use super::words::{APPROVAL_ENDED, Fate, ends_transaction, fate};
+use super::words::{APPROVAL_ENDED, Fate, ends_transaction, expected_outcome};
 use crate::fuzzing::wire;
 use crate::rig::{error, frame, ready};
 
@@ -98,7 +98,7 @@ impl Server {
     }
 
     /// Makes this server a pooled connection, or the reference for a pooled session.
-    pub fn shared(self) -> Self {
+    pub fn into_pooled(self) -> Self {
         Self { shared: true, ..self }
     }
 
@@ -120,7 +120,7 @@ impl Server {
     }
 
     /// Sends a notice, parameter status or notification between two messages.
-    pub fn says(&mut self, frame: &[u8]) {
+    pub fn send_async_message(&mut self, frame: &[u8]) {
         if !self.closed {
             self.out.extend_from_slice(frame);
             self.flush();
@@ -136,13 +136,13 @@ impl Server {
     }
 
     /// Describes the leftover state that the next session would find on this connection, if any.
-    pub fn left(&self) -> Option<&'static str> {
+    pub fn leftover_state(&self) -> Option<&'static str> {
         let asked = |bytes: &[u8]| {
-            let (frames, rest) = wire::split_off(bytes);
+            let (frames, rest) = wire::split_complete_frames(bytes);
             !rest.is_empty() || frames.iter().any(|(tag, _)| !b"NAS".contains(tag))
         };
         // Flush is answered by nothing, and changes nothing.
-        let (unread, half) = wire::split_off(&self.inbox);
+        let (unread, half) = wire::split_complete_frames(&self.inbox);
         let unread = !half.is_empty() || unread.iter().any(|(tag, _)| *tag != b'H');
         let all = [
             (unread, "messages that it has not dealt with"),
@@ -158,7 +158,7 @@ impl Server {
 
     /// Processes pending input, then counts message offsets from `sent`, the number of bytes that
     /// the session has already sent.
-    pub fn count_from(&mut self, sent: usize) {
+    pub fn reset_offset(&mut self, sent: usize) {
         while self.step() {}
         self.taken = sent;
     }
@@ -171,59 +171,59 @@ impl Server {
         if !self.copying
             && let Some(act) = self.work.pop_front()
         {
-            self.act(act);
+            self.perform_action(act);
             return true;
         }
-        let (frames, _) = wire::split_off(&self.inbox);
+        let (frames, _) = wire::split_complete_frames(&self.inbox);
         let Some((tag, body)) = frames.first().map(|(tag, body)| (*tag, body.to_vec())) else {
             return false;
         };
         self.inbox.drain(..body.len() + 5);
         self.taken += body.len() + 5;
-        self.message(tag, &body);
+        self.handle_message(tag, &body);
         true
     }
 
-    fn message(&mut self, tag: u8, body: &[u8]) {
+    fn handle_message(&mut self, tag: u8, body: &[u8]) {
         if self.copying {
-            return self.copied(tag, body);
+            return self.handle_copy_message(tag, body);
         }
         if tag == b'S' {
             self.skipping = false;
-            self.end_implicit();
-            return self.ready();
+            self.end_implicit_transaction();
+            return self.send_ready();
         }
         if self.skipping && tag != b'X' {
             return;
         }
         self.in_series |= matches!(tag, b'P' | b'B' | b'D' | b'E' | b'C');
         match tag {
-            b'Q' => self.query(body),
-            b'P' => self.parse(body),
-            b'B' => self.bind(body),
-            b'D' => self.describe(body),
-            b'E' => self.execute(body),
-            b'C' => self.close(body),
-            b'F' => self.function_call(body),
+            b'Q' => self.handle_query(body),
+            b'P' => self.handle_parse(body),
+            b'B' => self.handle_bind(body),
+            b'D' => self.handle_describe(body),
+            b'E' => self.handle_execute(body),
+            b'C' => self.handle_close(body),
+            b'F' => self.handle_function_call(body),
             b'H' => self.flush(),
             b'd' | b'c' | b'f' => {}
             b'X' => self.closed = true,
-            _ => self.fatal(),
+            _ => self.fail_protocol(),
         }
     }
 
-    fn copied(&mut self, tag: u8, body: &[u8]) {
+    fn handle_copy_message(&mut self, tag: u8, body: &[u8]) {
         match tag {
             b'd' if body.starts_with(b"bad") => self.fail("22P04"),
             b'd' | b'H' | b'S' => {}
             b'c' => self.copying = false,
             b'f' => self.fail("57014"),
-            _ => self.fatal(),
+            _ => self.fail_protocol(),
         }
     }
 
     /// Reports a protocol violation and closes the connection.
-    fn fatal(&mut self) {
+    fn fail_protocol(&mut self) {
         self.out.extend(error("08P01"));
         self.flush();
         self.closed = true;
@@ -244,12 +244,12 @@ impl Server {
     }
 
     /// Decodes `bytes` from the current client encoding.
-    fn text(&self, bytes: &[u8]) -> Vec<u8> {
+    fn decode_text(&self, bytes: &[u8]) -> Vec<u8> {
         let charset = Charset::from_name(self.reads.now).expect("an encoding");
         charset.decode(bytes).expect("characters").into_owned()
     }
 
-    fn ready(&mut self) {
+    fn send_ready(&mut self) {
         if self.reads.told != self.reads.now {
             self.reads.told = self.reads.now;
             let status = format!("client_encoding\0{}\0", self.reads.now);
@@ -266,7 +266,7 @@ impl Server {
     }
 
     /// Ends the implicit transaction, unless a transaction block is open.
-    fn end_implicit(&mut self) {
+    fn end_implicit_transaction(&mut self) {
         if !self.open {
             self.named.portals.clear();
             self.reads.committed = self.reads.now;
@@ -274,12 +274,12 @@ impl Server {
     }
 
     /// Returns the SQLSTATE with which policy refuses `text`, if this server enforces policy.
-    fn refused(&self, text: &[u8], runs: bool) -> Option<&'static str> {
+    fn refusal_sqlstate(&self, text: &[u8], runs: bool) -> Option<&'static str> {
         if !self.refuses {
             return None;
         }
         let text = String::from_utf8_lossy(text);
-        match fate(&text) {
+        match expected_outcome(&text) {
             Fate::Refused(code) => Some(code),
             // Nobody is asked about what would fail either way.
             Fate::Unapproved if runs && self.failed && !ends_transaction(&text) => Some("25P02"),
@@ -288,14 +288,14 @@ impl Server {
         }
     }
 
-    fn query(&mut self, body: &[u8]) {
-        let (text, rest) = wire::text(body);
+    fn handle_query(&mut self, body: &[u8]) {
+        let (text, rest) = wire::split_cstr(body);
         assert!(rest.is_empty(), "a Query of one text");
-        let text = &self.text(text)[..];
+        let text = &self.decode_text(text)[..];
         self.simple = true;
         self.named.statements.remove(&b""[..]);
         self.named.portals.remove(&b""[..]);
-        if let Some(code) = self.refused(text, true) {
+        if let Some(code) = self.refusal_sqlstate(text, true) {
             return self.fail(code);
         }
         self.limit = None;
@@ -306,22 +306,22 @@ impl Server {
             name: None,
         });
         self.running = Some(text.to_vec());
-        self.work = programs::simple(text);
+        self.work = programs::simple_query_actions(text);
         self.work.push_back(Act::EndImplicit);
         self.work.push_back(Act::Ready);
     }
 
-    fn parse(&mut self, body: &[u8]) {
-        let (name, rest) = wire::text(body);
-        let text = &self.text(wire::text(rest).0)[..];
-        if let Some(code) = self.refused(text, false) {
+    fn handle_parse(&mut self, body: &[u8]) {
+        let (name, rest) = wire::split_cstr(body);
+        let text = &self.decode_text(wire::split_cstr(rest).0)[..];
+        if let Some(code) = self.refusal_sqlstate(text, false) {
             return self.fail(code);
         }
         if name.is_empty() {
             // Before anything can fail.
             self.named.statements.remove(name);
         }
-        if !programs::is_one(text) {
+        if !programs::is_preparable(text) {
             return self.fail("42601");
         }
         // An empty text fails nowhere.
@@ -335,9 +335,9 @@ impl Server {
         self.out.extend(frame(b'1', b""));
     }
 
-    fn bind(&mut self, body: &[u8]) {
-        let (portal, rest) = wire::text(body);
-        let (name, _) = wire::text(rest);
+    fn handle_bind(&mut self, body: &[u8]) {
+        let (portal, rest) = wire::split_cstr(body);
+        let (name, _) = wire::split_cstr(rest);
         let Some(text) = self.named.statements.get(name).cloned() else {
             return self.fail("26000");
         };
@@ -347,13 +347,13 @@ impl Server {
         if !portal.is_empty() && self.named.portals.contains_key(portal) {
             return self.fail("42P03");
         }
-        let left = Some(programs::extended(&text));
+        let left = Some(programs::portal_actions(&text));
         self.named.portals.insert(portal.to_vec(), Portal { text, name: name.to_vec(), left });
         self.out.extend(frame(b'2', b""));
     }
 
-    fn describe(&mut self, body: &[u8]) {
-        let (name, _) = wire::text(&body[1..]);
+    fn handle_describe(&mut self, body: &[u8]) {
+        let (name, _) = wire::split_cstr(&body[1..]);
         let found = match body[0] {
             b'S' => self.named.statements.get(name).cloned().ok_or("26000"),
             _ => self.named.portals.get(name).map(|portal| portal.text.clone()).ok_or("34000"),
@@ -362,7 +362,7 @@ impl Server {
             Ok(text) => text,
             Err(code) => return self.fail(code),
         };
-        let described = programs::described(&text);
+        let described = programs::description_for(&text);
         if self.failed && (described.is_some() || (self.shared && body[0] == b'S')) {
             return self.fail("25P02");
         }
@@ -372,13 +372,13 @@ impl Server {
         self.out.extend(described.unwrap_or_else(|| frame(b'n', b"")));
     }
 
-    fn execute(&mut self, body: &[u8]) {
-        let (name, limit) = wire::text(body);
+    fn handle_execute(&mut self, body: &[u8]) {
+        let (name, limit) = wire::split_cstr(body);
         let limit = u32::from_be_bytes(limit.try_into().expect("a limit"));
         let Some(portal) = self.named.portals.get_mut(name) else { return self.fail("34000") };
         let (text, statement) = (portal.text.clone(), portal.name.clone());
         let left = portal.left.take();
-        if let Some(code) = self.refused(&text, true) {
+        if let Some(code) = self.refusal_sqlstate(&text, true) {
             return self.fail(code);
         }
         if self.failed && !programs::ends_transaction(&text) {
@@ -390,11 +390,11 @@ impl Server {
         self.limit = (1..i32::MAX as u32).contains(&limit).then_some(limit);
         self.work = match left {
             Some(_) if text == NAMES_QUERY.as_bytes() => {
-                let names = programs::names(self.reads.now);
+                let names = programs::names_row(self.reads.now);
                 [names, Act::Done(b"SELECT 1".to_vec(), Change::None)].into()
             }
             Some(left) => left,
-            None if programs::described(&text).is_some() => {
+            None if programs::description_for(&text).is_some() => {
                 [Act::Done(b"SELECT 0".to_vec(), Change::None)].into()
             }
             None => return self.fail("55000"),
@@ -425,8 +425,8 @@ impl Server {
         self.work.push_back(Act::Suspend(name.to_vec(), left));
     }
 
-    fn close(&mut self, body: &[u8]) {
-        let (name, _) = wire::text(&body[1..]);
+    fn handle_close(&mut self, body: &[u8]) {
+        let (name, _) = wire::split_cstr(&body[1..]);
         match body[0] {
             b'S' => drop(self.named.statements.remove(name)),
             _ => drop(self.named.portals.remove(name)),
@@ -434,7 +434,7 @@ impl Server {
         self.out.extend(frame(b'3', b""));
     }
 
-    fn function_call(&mut self, body: &[u8]) {
+    fn handle_function_call(&mut self, body: &[u8]) {
         self.simple = true;
         let oid = u32::from_be_bytes(body[..4].try_into().expect("an oid"));
         // No formats are sent: what follows is the number of arguments. Function 3 is held, and approved by it.
@@ -454,7 +454,7 @@ impl Server {
         self.work.extend([Act::EndImplicit, Act::Ready]);
     }
 
-    fn act(&mut self, act: Act) {
+    fn perform_action(&mut self, act: Act) {
         match act {
             Act::Send(bytes) | Act::Row(bytes) => self.out.extend(bytes),
             Act::Fail(code) => self.fail(code),
@@ -467,7 +467,7 @@ impl Server {
                 self.flush();
                 self.copying = true;
             }
-            Act::Done(tag, change) => self.done(&tag, change),
+            Act::Done(tag, change) => self.complete_command(&tag, change),
             Act::Suspend(name, left) => {
                 self.out.extend(frame(b's', b""));
                 if let Some(portal) = self.named.portals.get_mut(&name) {
@@ -475,12 +475,12 @@ impl Server {
                 }
             }
             Act::EndPortal => self.running = None,
-            Act::EndImplicit => self.end_implicit(),
-            Act::Ready => self.ready(),
+            Act::EndImplicit => self.end_implicit_transaction(),
+            Act::Ready => self.send_ready(),
         }
     }
 
-    fn done(&mut self, tag: &[u8], change: Change) {
+    fn complete_command(&mut self, tag: &[u8], change: Change) {
         let mut tag = tag.to_vec();
         match change {
             Change::None => {}
@@ -503,7 +503,7 @@ impl Server {
             }
             Change::Prepare(name, text) => drop(self.named.prepared.insert(name, text)),
             Change::Declare(name) => {
-                let left = Some(programs::extended(b"select 2"));
+                let left = Some(programs::portal_actions(b"select 2"));
                 let portal = Portal { text: b"cursor".to_vec(), name: vec![], left };
                 self.named.portals.insert(name, portal);
             }

@@ -3,17 +3,17 @@
 //! planner's estimate.
 
 /// The number in a statement.
-pub fn number(statement: &str) -> usize {
+pub fn statement_number(statement: &str) -> usize {
     statement.split(' ').nth(1).and_then(|n| n.parse().ok()).unwrap_or(0)
 }
 
-pub fn word(statement: &str) -> &str {
+pub fn first_word(statement: &str) -> &str {
     statement.split(' ').next().unwrap_or_default()
 }
 
 /// Returns true if the approver grants this statement and the planner estimates few rows.
-pub fn is_lucky(statement: &str) -> bool {
-    number(statement).is_multiple_of(2)
+pub fn is_granted_and_small(statement: &str) -> bool {
+    statement_number(statement).is_multiple_of(2)
 }
 
 /// The final policy outcome of a query whose verdict depends only on its text. `Refused` holds the
@@ -30,14 +30,14 @@ pub const APPROVAL_ENDED: &str = "57014";
 
 /// Returns true if the gate considers that `text` may end a transaction.
 pub fn ends_transaction(text: &str) -> bool {
-    matches!(word(text), "commit" | "rollback" | "end" | "remake" | "uncover")
+    matches!(first_word(text), "commit" | "rollback" | "end" | "remake" | "uncover")
 }
 
-pub fn fate(text: &str) -> Fate {
-    let of = |statement: &str| match word(statement) {
+pub fn expected_outcome(text: &str) -> Fate {
+    let of = |statement: &str| match first_word(statement) {
         "deny" | "unknown" => Fate::Refused("42501"),
-        "expect" if !is_lucky(statement) => Fate::Refused("42501"),
-        "hold" if !is_lucky(statement) => Fate::Unapproved,
+        "expect" if !is_granted_and_small(statement) => Fate::Refused("42501"),
+        "hold" if !is_granted_and_small(statement) => Fate::Unapproved,
         _ => Fate::Runs,
     };
     let fates: Vec<Fate> = text.split(';').map(of).collect();
@@ -48,5 +48,5 @@ pub fn fate(text: &str) -> Fate {
 
 /// Returns true if the approver grants the query. One answer covers all of its statements.
 pub fn is_approved(text: &str) -> bool {
-    fate(text) == Fate::Runs
+    expected_outcome(text) == Fate::Runs
 }

@@ -16,10 +16,10 @@ use writ_enforcement::{ApprovalSubmission, ApprovalUpdate, Journal, JournalFull}
 use writ_model::{DurationMs, Timestamp};
 
 use super::checks::Checks;
+use super::format_frames;
 use super::gate::FuzzGate;
 use super::server::Server;
-use super::shown;
-use super::words::{is_approved, is_lucky};
+use super::words::{is_approved, is_granted_and_small};
 use crate::fuzzing::choices::Choices;
 
 /// An intent record.
@@ -142,7 +142,7 @@ impl World {
     /// Calls `f` on the session, then processes its effects and buffered input as the shell does.
     pub fn with(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>)) {
         self.step(f);
-        self.work();
+        self.process_input();
     }
 
     fn step<T>(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>) -> T) -> T {
@@ -159,24 +159,24 @@ impl World {
         self.server.send(&to_server);
         for effect in std::mem::take(&mut self.out.effects) {
             assert!(!ended, "wanted after the end: {effect:?}");
-            self.take(effect);
+            self.queue_effect(effect);
         }
         let gate = self.session.gate_mut();
-        self.checks.recorded(gate, &self.journal);
-        self.checks.sent(gate, &self.said, &self.sent, self.durable);
+        self.checks.check_recorded_intents(gate, &self.journal);
+        self.checks.check_sent_statements(gate, &self.said, &self.sent, self.durable);
         result
     }
 
-    fn take(&mut self, effect: Effect) {
+    fn queue_effect(&mut self, effect: Effect) {
         let todo = &mut self.todo;
         match effect {
             Effect::Sync(seq) => todo.sync = todo.sync.max(Some(seq)),
             Effect::RequestApproval(ask) => {
-                self.checks.asked(&ask);
+                self.checks.on_approval_requested(&ask);
                 todo.asks.push(*ask);
             }
             Effect::UseGrant { number, digest, epoch, .. } => {
-                self.checks.used(number, &digest, epoch);
+                self.checks.check_grant_use(number, &digest, epoch);
                 todo.uses.push(number);
             }
             Effect::CancelApproval { .. } => {
@@ -192,14 +192,14 @@ impl World {
             Effect::ConnectMainLogin | Effect::ReturnToWriter => {}
             // For other sessions: here is one.
             Effect::Redefining | Effect::Redefined | Effect::Stop(_) => {}
-            Effect::Acquire => self.wants_connection(),
+            Effect::Acquire => self.request_connection(),
             Effect::StopAcquiring => self.stop_waiting(),
             Effect::Wake { .. } => unreachable!("there is no rate"),
-            Effect::End(_) => self.checks.ended(),
+            Effect::End(_) => self.checks.check_ends_once(),
         }
     }
 
-    fn work(&mut self) {
+    fn process_input(&mut self) {
         loop {
             let input = std::mem::take(&mut self.upstream_inbox);
             let upstream = match self.is_connected() {
@@ -208,7 +208,7 @@ impl World {
             };
             self.upstream_inbox = BytesMut::from(&input[upstream..]);
             if upstream > 0 && self.is_contended() {
-                self.release();
+                self.release_connection();
             }
             let input = std::mem::take(&mut self.client_inbox);
             let client = self.step(|s, cx| s.on_client(&input, cx));
@@ -229,13 +229,13 @@ impl World {
             self.step(|s, cx| s.record_abandoned_wait(&input, cx));
             self.client_inbox = input;
         }
-        self.note_executed();
-        self.release();
+        self.check_executed();
+        self.release_connection();
     }
 
-    fn note_executed(&mut self) {
+    fn check_executed(&mut self) {
         let executed = std::mem::take(&mut self.server.executed);
-        self.checks.executed(self.session.gate_mut(), &self.said, &executed);
+        self.checks.check_executed(self.session.gate_mut(), &self.said, &executed);
     }
 
     /// Queues bytes from the client. They do not reach the session yet.
@@ -254,7 +254,7 @@ impl World {
         while let Some(piece) = pieces.next() {
             self.client_inbox.extend_from_slice(piece);
             self.arriving = pieces.peek().is_some();
-            self.work();
+            self.process_input();
         }
     }
 
@@ -263,19 +263,19 @@ impl World {
         let bytes = self.server.read(count.min(self.server.flushed().len()));
         for piece in bytes.chunks(self.piece) {
             self.upstream_inbox.extend_from_slice(piece);
-            self.work();
+            self.process_input();
         }
     }
 
     /// Delivers arbitrary bytes as if the server had sent them.
-    pub fn deliver_from_nowhere(&mut self, bytes: &[u8]) {
+    pub fn inject_server_bytes(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(self.piece) {
             self.upstream_inbox.extend_from_slice(piece);
-            self.work();
+            self.process_input();
         }
     }
 
-    pub fn server_steps(&mut self, count: usize) {
+    pub fn step_server(&mut self, count: usize) {
         for _ in 0..count {
             if !self.server.step() {
                 break;
@@ -284,7 +284,7 @@ impl World {
     }
 
     /// Marks all written records as durable, and notifies the session.
-    pub fn durable(&mut self) {
+    pub fn mark_durable(&mut self) {
         self.todo.sync = None;
         self.durable = self.journal.seq;
         let seq = self.durable;
@@ -294,9 +294,9 @@ impl World {
     }
 
     /// Completes the oldest pending effect of the kind that `which` selects.
-    pub fn answer(&mut self, which: usize) {
+    pub fn complete_effect(&mut self, which: usize) {
         match which % 6 {
-            0 if self.todo.sync.is_some() => self.durable(),
+            0 if self.todo.sync.is_some() => self.mark_durable(),
             1 if !self.todo.asks.is_empty() => {
                 let ask = self.todo.asks.remove(0);
                 let pending = ApprovalUpdate::Pending {
@@ -313,12 +313,12 @@ impl World {
             }
             2 if !self.todo.uses.is_empty() => {
                 let number = self.todo.uses.remove(0);
-                self.checks.granted(number);
+                self.checks.mark_grant_used(number);
                 self.with(|s, cx| s.on_approval(number, ApprovalUpdate::Used, cx));
             }
             3 if !self.todo.estimates.is_empty() => {
                 let text = self.todo.estimates.remove(0);
-                let rows = Some(if is_lucky(&text) { 5 } else { 5_000 });
+                let rows = Some(if is_granted_and_small(&text) { 5 } else { 5_000 });
                 self.with(|s, _| s.on_estimate(rows));
             }
             4 if self.todo.refreshes > 0 => {
@@ -336,7 +336,7 @@ impl World {
 
     /// Delivers an unsolicited approval update: a late one, a duplicate, or one for another
     /// statement.
-    pub fn stray_news(&mut self, choices: &mut Choices<'_>) {
+    pub fn inject_approval_update(&mut self, choices: &mut Choices<'_>) {
         let number = u64::from(choices.byte() % 8);
         let news = match choices.below(4) {
             0 => ApprovalUpdate::Granted,
@@ -352,7 +352,7 @@ impl World {
         self.with(|s, cx| s.on_approval(number, news, cx));
     }
 
-    pub fn server_closes(&mut self) {
+    pub fn close_server(&mut self) {
         if !self.is_connected() {
             return;
         }
@@ -362,7 +362,7 @@ impl World {
     }
 
     /// Delivers all messages and completes all effects until there is no more progress.
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         const ROUNDS_MAX: usize = 10_000;
         let mut quiet = 0;
         for _ in 0..ROUNDS_MAX {
@@ -370,11 +370,11 @@ impl World {
             self.deliver_from_client(usize::MAX);
             while self.server.step() {}
             self.deliver_from_server(usize::MAX);
-            (0..6).for_each(|which| self.answer(which));
-            self.connect(0);
-            self.work();
+            (0..6).for_each(|which| self.complete_effect(which));
+            self.try_attach(0);
+            self.process_input();
             if self.server.closed && !self.server_gone && self.server.flushed().is_empty() {
-                self.server_closes();
+                self.close_server();
             }
             let after = (self.seen.len(), self.sent.len(), self.journal.seq);
             quiet = if before == after { quiet + 1 } else { 0 };
@@ -387,11 +387,11 @@ impl World {
     }
 
     /// Returns the client bytes that the session has not consumed.
-    pub fn waiting(&self) -> &[u8] {
+    pub fn unread_client_bytes(&self) -> &[u8] {
         &self.client_inbox
     }
 
-    pub fn in_server(&self) -> &[u8] {
+    pub fn unread_server_bytes(&self) -> &[u8] {
         &self.upstream_inbox
     }
 }
@@ -400,9 +400,9 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("the client sent: {:#?}", shown(&self.said));
-            println!("the server was sent: {:#?}", shown(&self.sent));
-            println!("the client saw: {:#?}", shown(&self.seen));
+            println!("the client sent: {:#?}", format_frames(&self.said));
+            println!("the server was sent: {:#?}", format_frames(&self.sent));
+            println!("the client saw: {:#?}", format_frames(&self.seen));
             println!("records: {:#?}", self.journal.lines);
             println!("ended: {:?}", self.session.end_reason());
         }

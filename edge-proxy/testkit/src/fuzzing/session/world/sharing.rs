@@ -42,12 +42,12 @@ impl Shelf {
     }
 
     /// Returns true if every open connection is idle and no session is waiting.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         (self.open, self.waiting) == (self.idle.len(), 0)
     }
 
     /// Takes an idle connection, or opens a new one if the limit allows.
-    fn take(&mut self, which: usize) -> Option<Idle> {
+    fn take_connection(&mut self, which: usize) -> Option<Idle> {
         while !self.idle.is_empty() {
             let idle = self.idle.remove(which % self.idle.len());
             // What a server says unasked is that it ends or changed.
@@ -60,7 +60,10 @@ impl Shelf {
             return None;
         }
         self.open += 1;
-        Some(Idle { server: Server::new(false).shared(), backend: BackendStatements::default() })
+        Some(Idle {
+            server: Server::new(false).into_pooled(),
+            backend: BackendStatements::default(),
+        })
     }
 }
 
@@ -74,7 +77,7 @@ pub struct Lease {
 }
 
 /// Returns a closed server, the placeholder for a session without a connection.
-fn nobody() -> Server {
+fn closed_server() -> Server {
     let mut server = Server::new(false);
     server.closed = true;
     server
@@ -82,11 +85,11 @@ fn nobody() -> Server {
 
 impl World {
     /// A session that shares the connections of `shelf`.
-    pub fn sharing(piece: usize, shelf: &Rc<RefCell<Shelf>>) -> Self {
+    pub fn pooled(piece: usize, shelf: &Rc<RefCell<Shelf>>) -> Self {
         let mut world = Self::new(piece);
         let profile = world.session.profile().clone();
         world.session = Session::pooled(FuzzGate::default(), profile, "UTF8");
-        (world.server, world.server_gone) = (nobody(), true);
+        (world.server, world.server_gone) = (closed_server(), true);
         (world.checks.renewals, world.checks.shares) = (true, true);
         let shelf = Rc::clone(shelf);
         world.lease = Some(Lease { shelf, connected: false, waits: false, seen: 0 });
@@ -101,7 +104,7 @@ impl World {
         self.lease.as_ref().is_some_and(|lease| lease.shelf.borrow().waiting > 0)
     }
 
-    pub(super) fn wants_connection(&mut self) {
+    pub(super) fn request_connection(&mut self) {
         let lease = self.lease.as_mut().expect("the session has a connection of its own");
         assert!(!lease.connected && !lease.waits, "it has one, or waits for one");
         lease.waits = true;
@@ -109,31 +112,31 @@ impl World {
     }
 
     /// Attaches a connection if the session is waiting and one is available.
-    pub fn connect(&mut self, which: usize) {
+    pub fn try_attach(&mut self, which: usize) {
         let Some(lease) = self.lease.as_mut().filter(|lease| lease.waits) else { return };
         let mut shelf = lease.shelf.borrow_mut();
-        let Some(Idle { server, backend }) = shelf.take(which) else { return };
-        assert_eq!(server.left(), None, "left by another session");
+        let Some(Idle { server, backend }) = shelf.take_connection(which) else { return };
+        assert_eq!(server.leftover_state(), None, "left by another session");
         let backend =
             if shelf.fault == Fault::Forgets { BackendStatements::default() } else { backend };
         shelf.waiting -= 1;
         drop(shelf);
         (lease.waits, lease.connected, lease.seen) = (false, true, self.seen.len());
         (self.server, self.server_gone) = (server, false);
-        self.server.count_from(self.sent.len());
+        self.server.reset_offset(self.sent.len());
         self.with(|s, _| s.attach(backend, &SessionNames::default(), "UTF8"));
     }
 
     /// Returns the connection to the pool if the session detaches, or closes it if the session has
     /// ended.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_connection(&mut self) {
         if self.session.end_reason().is_some() {
             self.stop_waiting();
         }
         if self.lease.is_none() || !self.is_connected() {
             return;
         }
-        self.note_executed();
+        self.check_executed();
         let quiet = self.upstream_inbox.is_empty() && !self.server.closed;
         let given = if quiet { self.session.detach() } else { None };
         if given.is_none() && self.session.end_reason().is_none() {
@@ -142,14 +145,14 @@ impl World {
         let Some(lease) = &mut self.lease else { return };
         lease.connected = false;
         let told = |(tag, _): &(u8, &[u8])| *tag == b'S';
-        let server = std::mem::replace(&mut self.server, nobody());
+        let server = std::mem::replace(&mut self.server, closed_server());
         (self.server_gone, self.upstream_inbox) = (true, bytes::BytesMut::new());
         let mut shelf = lease.shelf.borrow_mut();
         match given {
             Some(backend) => {
-                assert_eq!(server.left(), None, "given back");
+                assert_eq!(server.leftover_state(), None, "given back");
                 let seen = &self.seen[lease.seen..];
-                let news = wire::split(seen).iter().any(told);
+                let news = wire::split_frames(seen).iter().any(told);
                 assert!(!news, "given back after a setting changed");
                 shelf.idle.push(Idle { server, backend });
             }
