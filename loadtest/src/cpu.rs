@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 
 /// Returns the process's user and system CPU time, in microseconds.
-pub(crate) fn micros(pid: u32) -> Result<u64> {
+pub(crate) fn process_time_micros(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/stat");
     let stat = std::fs::read_to_string(&path)
         .with_context(|| format!("{path}: is the proxy still running?"))?;

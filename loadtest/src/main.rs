@@ -64,7 +64,7 @@ fn main() -> Result<()> {
     }
     ensure!(args.rounds > 0, "--rounds must be at least 1");
     let mut report = BenchmarkReport::default();
-    let measured = measure(&args, &mut report);
+    let measured = run_benchmarks(&args, &mut report);
     // Print partial results even after a failure: they took minutes to collect.
     if args.json {
         println!("{:#}", report.to_json());
@@ -75,7 +75,7 @@ fn main() -> Result<()> {
 }
 
 /// Runs all pgbench modes, then the streaming benchmarks.
-fn measure(args: &Args, report: &mut BenchmarkReport) -> Result<()> {
+fn run_benchmarks(args: &Args, report: &mut BenchmarkReport) -> Result<()> {
     for mode in &args.modes {
         for &clients in &args.clients {
             let name = format!("{mode}, {clients} clients");

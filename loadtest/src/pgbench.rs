@@ -28,7 +28,7 @@ const CONNECT_MODE: &str = "connect";
 const WRITES_PREFIX: &str = "tpcb-";
 
 /// Returns pgbench's arguments for `mode`. A custom script, if needed, is written to `scratch`.
-fn script(mode: &str, scratch: &Path) -> Result<Vec<String>> {
+fn mode_arguments(mode: &str, scratch: &Path) -> Result<Vec<String>> {
     if let Some(protocol) = mode.strip_prefix(WRITES_PREFIX) {
         return Ok(["-b", "tpcb-like", "-M", protocol].map(str::to_owned).to_vec());
     }
@@ -52,7 +52,7 @@ fn script(mode: &str, scratch: &Path) -> Result<Vec<String>> {
 /// pgbench blocks a whole thread while it waits for a Parse. In write modes each client therefore
 /// needs its own thread, or it could wait for a connection held by another client's transaction on
 /// that thread.
-fn threads(mode: &str, clients: u32) -> u32 {
+fn thread_count(mode: &str, clients: u32) -> u32 {
     if mode.starts_with(WRITES_PREFIX) { clients } else { clients.min(2) }
 }
 
@@ -67,17 +67,17 @@ pub(crate) fn run(
     let scratch = tempfile::tempdir()?;
     let mut command = Command::new(bin_dir.join("pgbench"));
     command
-        .args(script(mode, scratch.path())?)
-        .args(["-n", "-c", &clients.to_string(), "-j", &threads(mode, clients).to_string()])
+        .args(mode_arguments(mode, scratch.path())?)
+        .args(["-n", "-c", &clients.to_string(), "-j", &thread_count(mode, clients).to_string()])
         .args(["-T", &seconds.to_string()])
         .current_dir(scratch.path());
     let logged = clients <= LOG_LATENCY_CLIENTS_MAX;
     if logged {
         command.args(["-l", "--log-prefix", "latency"]);
     }
-    let before = target.pid.map(cpu::micros).transpose()?;
+    let before = target.pid.map(cpu::process_time_micros).transpose()?;
     let output = command.arg(&target.url).output().context("pgbench does not start")?;
-    let after = target.pid.map(cpu::micros).transpose()?;
+    let after = target.pid.map(cpu::process_time_micros).transpose()?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
         bail!("pgbench failed: {}{}", text, String::from_utf8_lossy(&output.stderr));
@@ -86,7 +86,8 @@ pub(crate) fn run(
     let per_second = number_after(&text, "tps = ")?;
     let cpu_micros =
         before.zip(after).map(|(before, after)| (after - before) as f64 / transactions);
-    let (p50_micros, p99_micros) = if logged { percentiles(scratch.path())? } else { (None, None) };
+    let (p50_micros, p99_micros) =
+        if logged { latency_percentiles(scratch.path())? } else { (None, None) };
     Ok(RunResult { per_second, cpu_micros, p50_micros, p99_micros })
 }
 
@@ -99,7 +100,7 @@ fn number_after(text: &str, label: &str) -> Result<f64> {
 
 /// Returns the median and 99th percentile latency from the pgbench logs in `dir`, whose third
 /// column is the latency in microseconds.
-fn percentiles(dir: &Path) -> Result<(Option<f64>, Option<f64>)> {
+fn latency_percentiles(dir: &Path) -> Result<(Option<f64>, Option<f64>)> {
     let mut latencies: Vec<u64> = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         for line in BufReader::new(std::fs::File::open(entry?.path())?).lines() {

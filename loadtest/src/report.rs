@@ -34,14 +34,14 @@ struct MinMedianMax {
     max: f64,
 }
 
-fn spread(mut figures: Vec<f64>) -> Option<MinMedianMax> {
+fn min_median_max(mut figures: Vec<f64>) -> Option<MinMedianMax> {
     figures.sort_by(f64::total_cmp);
     let median = *figures.get(figures.len() / 2)?;
     Some(MinMedianMax { min: *figures.first()?, median, max: *figures.last()? })
 }
 
 impl MinMedianMax {
-    fn show(&self, digits: usize) -> String {
+    fn format(&self, digits: usize) -> String {
         let Self { min, median, max } = self;
         format!("{min:.digits$} / {median:.digits$} / {max:.digits$}")
     }
@@ -62,19 +62,19 @@ impl BenchmarkReport {
         cases
     }
 
-    fn figures(
+    fn metric_summary(
         &self,
         case: &str,
         target: &str,
         pick: impl Fn(&RunResult) -> Option<f64>,
     ) -> Option<MinMedianMax> {
         let of_target = self.runs.iter().filter(|(c, t, _)| c == case && t == target);
-        spread(of_target.filter_map(|(_, _, run)| pick(run)).collect())
+        min_median_max(of_target.filter_map(|(_, _, run)| pick(run)).collect())
     }
 
     /// Returns the ratios of `target` to `base`. They are computed per round, so that machine noise
     /// affects both sides.
-    fn ratios(
+    fn per_round_ratios(
         &self,
         case: &str,
         target: &str,
@@ -86,7 +86,9 @@ impl BenchmarkReport {
             runs.filter_map(|(_, _, run)| pick(run)).collect()
         };
         let bases = rounds(base);
-        spread(rounds(target).into_iter().zip(bases).map(|(figure, base)| figure / base).collect())
+        min_median_max(
+            rounds(target).into_iter().zip(bases).map(|(figure, base)| figure / base).collect(),
+        )
     }
 
     /// Returns a table with one row per case and target. Ratios to the first target and to `peer`
@@ -101,21 +103,21 @@ impl BenchmarkReport {
         for case in self.cases() {
             for target in targets {
                 let name = target.name.as_str();
-                let Some(speed) = self.figures(case, name, |r| Some(r.per_second)) else {
+                let Some(speed) = self.metric_summary(case, name, |r| Some(r.per_second)) else {
                     continue;
                 };
                 let figure = |pick: fn(&RunResult) -> Option<f64>| {
-                    self.figures(case, name, pick).map(|spread| spread.median)
+                    self.metric_summary(case, name, pick).map(|spread| spread.median)
                 };
                 let to = |base: Option<&str>, pick: fn(&RunResult) -> Option<f64>| {
                     let base = base.filter(|base| *base != name);
-                    base.and_then(|base| self.ratios(case, name, base, pick))
-                        .map_or("–".to_owned(), |spread| spread.show(2))
+                    base.and_then(|base| self.per_round_ratios(case, name, base, pick))
+                        .map_or("–".to_owned(), |spread| spread.format(2))
                 };
                 let _ = writeln!(
                     text,
                     "| {case} | {name} | {} | {} | {} | {} | {} | {} | {} |",
-                    speed.show(0),
+                    speed.format(0),
                     to(Some(first), |r| Some(r.per_second)),
                     to(peer, |r| Some(r.per_second)),
                     figure(|r| r.cpu_micros).map_or("–".to_owned(), |f| format!("{f:.1}")),
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_of_rounds() {
+    fn ratios_are_computed_per_round() {
         let target =
             |name: &str| BenchmarkTarget { name: name.into(), url: String::new(), pid: None };
         let run = |per_second| RunResult {

@@ -61,7 +61,7 @@ pub(crate) fn run(
         StreamingMode::CopyIn => copy_text(rows),
         StreamingMode::Select | StreamingMode::CopyOut => String::new(),
     };
-    let before = target.pid.map(cpu::micros).transpose()?;
+    let before = target.pid.map(cpu::process_time_micros).transpose()?;
     let started = Instant::now();
     let mut child = Command::new(bin_dir.join("psql"))
         .args(["-X", "-q", "-A", "-t", "-c", &kind.sql(rows), &target.url])
@@ -81,7 +81,7 @@ pub(crate) fn run(
     }
     ensure!(child.wait()?.success(), "psql failed");
     let seconds = started.elapsed().as_secs_f64();
-    let after = target.pid.map(cpu::micros).transpose()?;
+    let after = target.pid.map(cpu::process_time_micros).transpose()?;
     let megabytes = bytes as f64 / 1e6;
     let cpu_micros = before.zip(after).map(|(before, after)| (after - before) as f64 / megabytes);
     Ok(RunResult {

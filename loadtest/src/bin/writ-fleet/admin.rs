@@ -54,7 +54,7 @@ impl FleetAdminClient {
     }
 
     /// Issues a token with which a service logs in at the edges.
-    pub(crate) async fn token(&mut self, principal: String) -> Result<String> {
+    pub(crate) async fn issue_edge_token(&mut self, principal: String) -> Result<String> {
         let audience = "edge/prod".to_owned();
         let request = self.request(v1::IssueTokenRequest { principal, valid_ms: 0, audience });
         Ok(self.client.issue_token(request).await?.into_inner().token)
@@ -69,7 +69,7 @@ impl FleetAdminClient {
 
     /// Returns the number of edges that the control plane reports as disconnected or behind the
     /// newest epoch.
-    pub(crate) async fn behind(&mut self) -> Result<usize> {
+    pub(crate) async fn count_lagging_edges(&mut self) -> Result<usize> {
         let request = self.request(v1::Empty {});
         let v1::ListEdgesReply { edges, epoch } =
             self.client.list_edges(request).await?.into_inner();

@@ -31,7 +31,7 @@ pub(crate) struct EdgeCounters {
     /// Connection attempts.
     pub(crate) attempts: AtomicU64,
     /// Connections that delivered a configuration.
-    pub(crate) served: AtomicU64,
+    pub(crate) configured_connections: AtomicU64,
     /// Full snapshots received.
     pub(crate) snapshots: AtomicU64,
     /// Configurations acknowledged.
@@ -55,12 +55,12 @@ struct SinglePartSnapshot {
 pub(crate) struct SimulatedEdge {
     number: usize,
     dialer: SubscriptionConnector,
-    held: Option<v1::SignedEpoch>,
+    signed_epoch: Option<v1::SignedEpoch>,
     epoch: u64,
     counts: Arc<EdgeCounters>,
 }
 
-fn name(number: usize) -> String {
+fn edge_name(number: usize) -> String {
     format!("simulated-{number}")
 }
 
@@ -73,35 +73,36 @@ impl SimulatedEdge {
     ) -> Result<Self> {
         let config = NodeConfig {
             kind: v1::NodeKind::Edge,
-            name: name(number),
+            name: edge_name(number),
             environment: Some("prod".parse()?),
             host_names: vec!["localhost".to_owned()],
             control_plane: admin.url.clone(),
             ca_file: admin.ca.clone(),
             join_token: Some(admin.join_token().await?),
-            data_dir: root.join(name(number)),
+            data_dir: root.join(edge_name(number)),
         };
         let dialer =
             SubscriptionConnector::new(&config.control_plane, &enroll_or_load(&config).await?)?;
-        Ok(Self { number, dialer, held: None, epoch: 0, counts })
+        Ok(Self { number, dialer, signed_epoch: None, epoch: 0, counts })
     }
 
     /// Follows the configuration forever. `first` limits how many edges fetch their initial
     /// configuration at once, because all share one machine's memory.
-    pub(crate) async fn follow(mut self, first: Arc<Semaphore>) {
+    pub(crate) async fn follow_config(mut self, first: Arc<Semaphore>) {
         let mut backoff = Backoff::CONTROL_PLANE;
         loop {
-            if self.connected(&first).await.is_ok() {
+            if self.run_subscription(&first).await.is_ok() {
                 backoff.reset();
             }
             backoff.wait().await;
         }
     }
 
-    async fn connected(&mut self, first: &Semaphore) -> Result<()> {
-        let mut turn = if self.held.is_none() { Some(first.acquire().await?) } else { None };
+    async fn run_subscription(&mut self, first: &Semaphore) -> Result<()> {
+        let mut turn =
+            if self.signed_epoch.is_none() { Some(first.acquire().await?) } else { None };
         self.counts.attempts.fetch_add(1, Ordering::Relaxed);
-        let (epoch, held) = (self.epoch, self.held.clone());
+        let (epoch, held) = (self.epoch, self.signed_epoch.clone());
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.dialer.subscribe(hello).await?;
         let people =
@@ -112,26 +113,26 @@ impl SimulatedEdge {
         let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT), false);
         loop {
             let message = tokio::select! {
-                message = line.hear() => message?,
+                message = line.next_message() => message?,
                 _ = beat.tick() => {
-                    line.say(Said::Heartbeat(heartbeat.clone()))?;
+                    line.queue_message(Said::Heartbeat(heartbeat.clone()))?;
                     continue;
                 }
             };
             let Some(message) = message else { return Ok(()) };
-            let Some(signed) = self.signed(message)? else { continue };
+            let Some(signed) = self.extract_signed_epoch(message)? else { continue };
             self.epoch = v1::EpochStatement::decode(&*signed.statement)?.epoch;
-            self.held = Some(signed);
-            line.say(Said::Ack(v1::EpochAck { epoch: self.epoch }))?;
+            self.signed_epoch = Some(signed);
+            line.queue_message(Said::Ack(v1::EpochAck { epoch: self.epoch }))?;
             self.counts.acknowledged.fetch_add(1, Ordering::Relaxed);
-            self.counts.served.fetch_add(u64::from(!is_served), Ordering::Relaxed);
+            self.counts.configured_connections.fetch_add(u64::from(!is_served), Ordering::Relaxed);
             is_served = true;
             drop(turn.take());
         }
     }
 
     /// Returns the signature of the configuration in `message`, if it has one.
-    fn signed(&self, message: v1::ControlToEdge) -> Result<Option<v1::SignedEpoch>> {
+    fn extract_signed_epoch(&self, message: v1::ControlToEdge) -> Result<Option<v1::SignedEpoch>> {
         let signed = match message.message {
             Some(Told::Delta(delta)) => return Ok(delta.signed),
             Some(Told::Snapshot(snapshot)) => snapshot.signed,

@@ -60,7 +60,7 @@ struct Args {
     restart: String,
 }
 
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
+async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
     let begun = Instant::now();
     while !is_so().await {
         ensure!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
@@ -71,9 +71,16 @@ async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
 
 /// Waits until `count` reaches `goal` and the control plane reports all edges as current. The
 /// control plane is polled last, because polling adds load.
-async fn all_follow(admin: &mut FleetAdminClient, count: &AtomicU64, goal: u64) -> Result<()> {
-    until("the simulated edges", async || count.load(Ordering::Relaxed) >= goal).await?;
-    until("all edges", async || admin.behind().await.is_ok_and(|behind| behind == 0)).await
+async fn wait_for_all_edges(
+    admin: &mut FleetAdminClient,
+    count: &AtomicU64,
+    goal: u64,
+) -> Result<()> {
+    wait_until("the simulated edges", async || count.load(Ordering::Relaxed) >= goal).await?;
+    wait_until("all edges", async || {
+        admin.count_lagging_edges().await.is_ok_and(|behind| behind == 0)
+    })
+    .await
 }
 
 fn resident_bytes(pid: u32) -> Result<f64> {
@@ -91,7 +98,7 @@ fn print_row(what: &str, mut times: Vec<Duration>) {
 
 /// Runs statements at a real edge, reconnecting whenever the session ends, until a login is
 /// refused. Returns the time at which the last session ended.
-async fn work(port: u16, service: String, token: String) -> Result<Instant> {
+async fn query_until_refused(port: u16, service: String, token: String) -> Result<Instant> {
     let mut config = tokio_postgres::Config::new();
     config.host("127.0.0.1").port(port).dbname("shop").user(&service).password(token);
     let mut ended = None;
@@ -111,19 +118,25 @@ async fn work(port: u16, service: String, token: String) -> Result<Instant> {
 }
 
 /// Disables one active service after another, and prints how long that takes to have effect.
-async fn revoke(args: &Args, admin: &mut FleetAdminClient, counts: &EdgeCounters) -> Result<()> {
+async fn measure_revocation(
+    args: &Args,
+    admin: &mut FleetAdminClient,
+    counts: &EdgeCounters,
+) -> Result<()> {
     let (mut changes, mut revocations) = (Vec::new(), Vec::new());
     let mut ports = args.ports.iter().cycle();
     for round in 0..args.rounds {
         let service = format!("service:s{round}");
-        let token = admin.token(service.clone()).await?;
-        let begin = |port: &u16| tokio::spawn(work(*port, format!("s{round}"), token.clone()));
+        let token = admin.issue_edge_token(service.clone()).await?;
+        let begin = |port: &u16| {
+            tokio::spawn(query_until_refused(*port, format!("s{round}"), token.clone()))
+        };
         let sessions: Vec<_> = ports.by_ref().take(SESSIONS).map(begin).collect();
         tokio::time::sleep(WORKS_FOR).await;
         let goal = counts.acknowledged.load(Ordering::Relaxed) + args.simulated as u64;
         let begun = Instant::now();
         admin.disable(service).await?;
-        all_follow(admin, &counts.acknowledged, goal).await?;
+        wait_for_all_edges(admin, &counts.acknowledged, goal).await?;
         changes.push(begun.elapsed());
         for ended in try_join_all(sessions).await? {
             revocations.push(ended?.checked_duration_since(begun).context("it ended before")?);
@@ -157,20 +170,20 @@ async fn main() -> Result<()> {
     let edges: Vec<SimulatedEdge> = edges.try_collect().await?;
     let (before, begun) = (resident_bytes(args.pid)?, Instant::now());
     let first = Arc::new(Semaphore::new(AT_ONCE));
-    edges.into_iter().for_each(|edge| drop(tokio::spawn(edge.follow(Arc::clone(&first)))));
-    all_follow(&mut admin, &counts.served, simulated).await?;
+    edges.into_iter().for_each(|edge| drop(tokio::spawn(edge.follow_config(Arc::clone(&first)))));
+    wait_for_all_edges(&mut admin, &counts.configured_connections, simulated).await?;
     let real = args.ports.len();
     println!("{simulated} simulated edges and {real} real ones; {} people.", args.people);
     println!("All have their first configuration after {:.1?}.", begun.elapsed());
-    revoke(&args, &mut admin, &counts).await?;
+    measure_revocation(&args, &mut admin, &counts).await?;
     let each = (resident_bytes(args.pid)? - before) / simulated as f64;
     println!("\nMemory of the node for each connected edge: {:.1} KB.", each / 1_000.0);
-    let goal = counts.served.load(Ordering::Relaxed) + simulated;
+    let goal = counts.configured_connections.load(Ordering::Relaxed) + simulated;
     let (snapshots, begun) = (counts.snapshots.load(Ordering::Relaxed), Instant::now());
     let attempts = counts.attempts.load(Ordering::Relaxed);
     let restart = move || Command::new("sh").args(["-c", &args.restart]).status();
     ensure!(tokio::task::spawn_blocking(restart).await??.success(), "it was not started again");
-    all_follow(&mut admin, &counts.served, goal).await?;
+    wait_for_all_edges(&mut admin, &counts.configured_connections, goal).await?;
     let resent = counts.snapshots.load(Ordering::Relaxed) - snapshots;
     let attempts = counts.attempts.load(Ordering::Relaxed) - attempts;
     println!(

@@ -32,7 +32,7 @@ const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The control plane's address and the TLS identity that an edge connects with.
 pub(crate) struct SubscriptionConnector {
-    subscribe: Uri,
+    subscribe_uri: Uri,
     tls: TlsConnector,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct RawSubscription {
     received: BytesMut,
 }
 
-fn frame(said: v1::edge_to_control::Message) -> Bytes {
+fn encode_grpc_frame(said: v1::edge_to_control::Message) -> Bytes {
     let message = v1::EdgeToControl { message: Some(said) }.encode_to_vec();
     let mut frame = vec![0];
     frame.put_uint(message.len() as u64, HEADER_BYTES - 1);
@@ -61,13 +61,13 @@ impl SubscriptionConnector {
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
         let subscribe = format!("{url}/writ.v1.EdgeService/Subscribe").parse()?;
-        Ok(Self { subscribe, tls: Arc::new(config).into() })
+        Ok(Self { subscribe_uri: subscribe, tls: Arc::new(config).into() })
     }
 
     pub(crate) async fn subscribe(&self, hello: v1::EdgeHello) -> Result<RawSubscription> {
-        let host = self.subscribe.host().context("no host")?;
+        let host = self.subscribe_uri.host().context("no host")?;
         let socket =
-            TcpStream::connect((host, self.subscribe.port_u16().context("no port")?)).await?;
+            TcpStream::connect((host, self.subscribe_uri.port_u16().context("no port")?)).await?;
         socket.set_nodelay(true)?;
         let handshake = self.tls.connect(ServerName::try_from(host.to_owned())?, socket);
         let socket = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await??;
@@ -75,9 +75,9 @@ impl SubscriptionConnector {
         http.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (mut client, mut connection) = http.handshake(socket).await?;
         let request =
-            Request::post(&self.subscribe).header(header::CONTENT_TYPE, "application/grpc");
+            Request::post(&self.subscribe_uri).header(header::CONTENT_TYPE, "application/grpc");
         let (answer, mut send) = client.send_request(request.body(())?, false)?;
-        send.send_data(frame(v1::edge_to_control::Message::Hello(hello)), false)?;
+        send.send_data(encode_grpc_frame(v1::edge_to_control::Message::Hello(hello)), false)?;
         let receive = tokio::select! {
             answer = answer => answer?.into_body(),
             ended = &mut connection => bail!("no answer: {ended:?}"),
@@ -87,14 +87,14 @@ impl SubscriptionConnector {
 }
 
 impl RawSubscription {
-    /// Queues a message. It is sent while `hear` waits for the next one.
-    pub(crate) fn say(&mut self, said: v1::edge_to_control::Message) -> Result<()> {
-        Ok(self.send.send_data(frame(said), false)?)
+    /// Queues a message. It is sent while `next_message` waits for the next one.
+    pub(crate) fn queue_message(&mut self, said: v1::edge_to_control::Message) -> Result<()> {
+        Ok(self.send.send_data(encode_grpc_frame(said), false)?)
     }
 
     /// Returns the next message, or `None` if the control plane ended the subscription. This method
     /// is cancel safe.
-    pub(crate) async fn hear(&mut self) -> Result<Option<v1::ControlToEdge>> {
+    pub(crate) async fn next_message(&mut self) -> Result<Option<v1::ControlToEdge>> {
         loop {
             let length = self.received.get(1..HEADER_BYTES).map(|mut its| its.get_u32() as usize);
             if let Some(end) =
