@@ -23,8 +23,8 @@ pub use writ_lake_store::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use writ_lake_store::retention::RetentionConfig;
 use writ_model::PrincipalId;
 use writ_node::{
-    Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, follow,
-    metrics_port, private_directory,
+    Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load,
+    ensure_private_directory, metrics_port, start_follower,
 };
 use writ_proto::v1;
 
@@ -114,7 +114,7 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     config.workers.urls()?;
-    private_directory(&config.data_dir)
+    ensure_private_directory(&config.data_dir)
         .map_err(|source| StoreError::File { path: config.data_dir.clone(), source })?;
     let ingest_listener = listen::bind(config.ingest_listen, "ingest_listen").await?;
     let sql_listener = listen::bind(config.sql_listen, "sql_listen").await?;
@@ -133,7 +133,7 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let ends = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
     let begun = recorder.record_startup().await;
-    let followed = follow(node, identity, follow_ports(&ports.clock))?;
+    let followed = start_follower(node, identity, follow_ports(&ports.clock))?;
     let engine = lake.engine();
     let shared = lake.shared();
     let mut running = RunningLake {

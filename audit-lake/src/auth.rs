@@ -27,7 +27,7 @@ pub(crate) struct TokenAuthenticator {
 impl TokenAuthenticator {
     /// Creates an authenticator that uses the followed configuration.
     pub(crate) fn from_follower(followed: &FollowerHandle) -> Self {
-        let FollowerHandle { config, last_heard, removed, .. } = followed;
+        let FollowerHandle { config, last_contact: last_heard, removed, .. } = followed;
         Self { config: config.clone(), last_contact: last_heard.clone(), removed: removed.clone() }
     }
 
@@ -45,7 +45,7 @@ impl TokenAuthenticator {
                         check its connection to the control plane";
             return Err(AuthError::NotAllowed(text.to_owned()));
         }
-        let age = now.since(self.last_contact.borrow().by(now));
+        let age = now.since(self.last_contact.borrow().effective_time(now));
         if age > CONFIGURATION_AGE_MAX {
             let text = format!(
                 "the lake has not heard from its control plane for {} minutes and cannot check access; check its connection to the control plane",
@@ -89,7 +89,7 @@ impl Authenticator for TokenAuthenticator {
         let AuditorIdentity { token, scope: begun_with } = identity;
         // C6: reading stops when the token is revoked or expires, or when the reader leaves the
         // group.
-        token.holds(&*config, now).map_err(to_auth_error)?;
+        token.check_still_valid(&*config, now).map_err(to_auth_error)?;
         let actor =
             config.actor(token.principal()).map_err(TokenError::Actor).map_err(to_auth_error)?;
         if read_scope(&actor, &config)?.covers(begun_with) {
@@ -181,7 +181,7 @@ mod tests {
             let pkcs8 = pair.to_pkcs8().expect("pkcs8");
             let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
             let (config, config_seen) = watch::channel(Arc::new(config));
-            let (heard, last_heard) = watch::channel(LastContact::at(NOW));
+            let (heard, last_heard) = watch::channel(LastContact::just_now(NOW));
             let (removed, removed_seen) = watch::channel(None);
             let authenticator = TokenAuthenticator {
                 config: config_seen,
@@ -206,7 +206,7 @@ mod tests {
         let session = log_in().expect("an auditor");
         let reads = || world.authenticator.check_read_access(&session, seconds_later(600));
         assert_eq!(reads(), Ok(()));
-        world.last_contact.send_replace(LastContact::at(seconds_later(7_000)));
+        world.last_contact.send_replace(LastContact::just_now(seconds_later(7_000)));
         let at = |seconds| world.authenticator.check_read_access(&session, seconds_later(seconds));
         assert_eq!(at(7_199), Ok(()));
         assert!(matches!(at(7_800), Err(AuthError::BadToken(_))), "it ends with its token's time");
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(reads(seconds_later(3_600)), Ok(()));
         let refused = reads(seconds_later(3_660)).expect_err("too long").to_string();
         assert!(refused.contains("for 61 minutes"), "{refused}");
-        world.last_contact.send_replace(LastContact::at(seconds_later(3_650)));
+        world.last_contact.send_replace(LastContact::just_now(seconds_later(3_650)));
         assert_eq!(reads(seconds_later(3_660)), Ok(()));
     }
 }

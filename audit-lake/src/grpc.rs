@@ -65,7 +65,7 @@ pub(crate) fn peer_identity<T>(request: &Request<T>) -> Result<(PeerIdentity, [u
         Status::unauthenticated("no client certificate; connect with the one from enrolment")
     })?;
     let unknown = |error: PeerError| Status::permission_denied(error.to_string());
-    Ok((PeerIdentity::of(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
+    Ok((PeerIdentity::from_certificate(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
 }
 
 /// An authenticated client that ships records.
@@ -265,7 +265,7 @@ pub(crate) fn incoming_connections(
 
 fn is_control_plane(stream: &TlsStream<TcpStream>) -> bool {
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let peer = leaf.and_then(|leaf| PeerIdentity::of(leaf).ok());
+    let peer = leaf.and_then(|leaf| PeerIdentity::from_certificate(leaf).ok());
     peer.is_some_and(|peer| peer.role == PeerRole::ControlPlane)
 }
 
@@ -288,7 +288,7 @@ async fn accept_connections(
             stop.cancelled().await;
             tokio::time::sleep(GOODBYE_MAX).await;
         };
-        let handshake = handshakes.begin(acceptor.accept(socket));
+        let handshake = handshakes.run_handshake(acceptor.accept(socket));
         // Ends by itself within the handshake's limit.
         tokio::spawn(async move {
             match handshake.await {
@@ -303,7 +303,7 @@ async fn accept_connections(
                         }
                     };
                     // A server that stopped needs no more connections.
-                    let stream = PrefaceTimeout::new(stream, PREFACE_MAX).until(end);
+                    let stream = PrefaceTimeout::new(stream, PREFACE_MAX).with_shutdown(end);
                     let _stopped = accepted.send(Ok(stream)).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),

@@ -101,7 +101,7 @@ pub(crate) async fn connect_anonymous(
 async fn open_channel(settings: &ClientSettings) -> Result<RetryingChannel> {
     let list = known_nodes::urls(settings)?;
     let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
-    for url in endpoints::urls(&list) {
+    for url in endpoints::split_urls(&list) {
         reached = connect_endpoint(url, &build_endpoint(settings, url, &list)?).await;
         if reached.is_ok() {
             break;
@@ -109,13 +109,13 @@ async fn open_channel(settings: &ClientSettings) -> Result<RetryingChannel> {
     }
     let channel = reached?;
     known_nodes::refresh(settings, &channel).await;
-    let [first, _, ..] = endpoints::urls(&list).collect::<Vec<_>>()[..] else {
+    let [first, _, ..] = endpoints::split_urls(&list).collect::<Vec<_>>()[..] else {
         return Ok(channel.into());
     };
     let endpoint = build_endpoint(settings, first, &list)?;
     let places = KnownEndpoints::default();
     Ok(RetryingChannel::new(channel, move || {
-        places.ask_another();
+        places.prefer_next();
         Some(endpoints::connect_lazily(&endpoint, &list, &places))
     }))
 }
@@ -127,8 +127,9 @@ fn build_endpoint(settings: &ClientSettings, url: &str, list: &str) -> Result<En
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
     // C6: the peer receives our token, so it must prove that it is the control plane.
-    let expected = ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(list));
-    let endpoint = peer::tls(endpoint, &ca, expected, None)
+    let expected =
+        ExpectedPeer::from(PeerRole::ControlPlane).with_hosts_from(endpoints::split_urls(list));
+    let endpoint = peer::configure_tls(endpoint, &ca, expected, None)
         .map_err(|error| Failure::usage(format!("{}: {}", ca_path.display(), chain(&error))))?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)

@@ -28,9 +28,9 @@ pub(crate) fn urls(settings: &ClientSettings) -> Result<String> {
         && let Some((_, nodes)) =
             read_saved_urls().split_once('\n').filter(|(key, _)| *key == configured)
     {
-        known.learn(endpoints::urls(nodes).map(str::to_owned).collect());
+        known.set_learned_urls(endpoints::split_urls(nodes).map(str::to_owned).collect());
     }
-    Ok(known.beside(configured))
+    Ok(known.merge_with_configured(configured))
 }
 
 /// Asks the verified server on `channel` for the current nodes. A failure keeps the earlier list.

@@ -50,7 +50,7 @@ impl LoginKey {
         let principal = principal.map_err(|error| Failure::usage(error.to_string()))?;
         let pkcs8 = self.pair.to_pkcs8().map_err(|_| damaged_key_error())?;
         let now = Timestamp(now_micros());
-        key_proof::make(ProofPurpose::Login, &principal, now, KEY_ID, pkcs8.as_ref())
+        key_proof::sign(ProofPurpose::Login, &principal, now, KEY_ID, pkcs8.as_ref())
             .map_err(|error| Failure::other(error.to_string()))
     }
 }
@@ -68,7 +68,7 @@ pub(crate) async fn redeem_invitation(
     key: &LoginKey,
 ) -> Result<v1::LogInReply> {
     let request = v1::UseInvitationRequest {
-        invitation: writ_node::secret_of(invitation).to_owned(),
+        invitation: writ_node::token_secret(invitation).to_owned(),
         public_key: key.pair.public_key().as_ref().to_vec(),
     };
     Ok(client::connect_anonymous(settings).await?.use_invitation(request).await?.into_inner())

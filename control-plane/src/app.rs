@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use writ_model::EventSeq;
-use writ_node::{Clock, metrics_port, private_directory};
+use writ_node::{Clock, ensure_private_directory, metrics_port};
 
 use crate::approval_expiry::expire_when_due;
 use crate::auth::Authenticator;
@@ -135,7 +135,7 @@ pub async fn start(
     if backup::is_unfinished(&dir) {
         return Err(StartError::Unrestored(dir));
     }
-    private_directory(&dir).map_err(|source| StartError::File { path: dir, source })?;
+    ensure_private_directory(&dir).map_err(|source| StartError::File { path: dir, source })?;
     // Bind the port first, so that a second control plane fails before it modifies anything.
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;

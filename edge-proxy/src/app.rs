@@ -17,7 +17,8 @@ use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
 use writ_node::usage::process_name;
 use writ_node::{
-    Clock, FollowPorts, NodeConfig, NodeIdentity, enroll_or_load, follow, metrics_port, peer,
+    Clock, FollowPorts, NodeConfig, NodeIdentity, enroll_or_load, metrics_port, peer,
+    start_follower,
 };
 use writ_proto::v1;
 
@@ -269,7 +270,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         config.watching.clone(),
     );
     let (status, mut status_seen) = watch::channel(ShipStatus::default());
-    let followed = follow(
+    let followed = start_follower(
         node,
         identity,
         build_follower_ports(
@@ -283,7 +284,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         ),
     )?;
     let config_seen = followed.config.clone();
-    databases.record_contact(*followed.last_heard.borrow());
+    databases.record_contact(*followed.last_contact.borrow());
     // Apply a known removal before any client is accepted. A later removal takes the same path.
     if let Some(removal) = *followed.removed.borrow() {
         drain.handle_removal(removal);

@@ -114,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    fn names(directory: &Path) -> Vec<String> {
+    fn file_names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).expect("a directory").flatten();
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(mode(&path), mode(&ordinary.path().join("file")));
         write(&path, b"new", FileAccess::Private).expect("written");
         assert_eq!((fs::read(&path).expect("a file"), mode(&path)), (b"new".to_vec(), 0o600));
-        assert_eq!(names(directory.path()), ["key"]);
+        assert_eq!(file_names(directory.path()), ["key"]);
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
         create(b"first").expect("created");
         assert_eq!(create(b"other").expect_err("it exists").kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read(&path).expect("a file"), b"first");
-        assert_eq!(names(directory.path()), ["commit"]);
+        assert_eq!(file_names(directory.path()), ["commit"]);
     }
 
     #[test]
@@ -153,8 +153,8 @@ mod tests {
         write(&directory.path().join("state"), b"", FileAccess::Private).expect("written");
         let _unfinished =
             PendingFile::create(directory.path(), FileAccess::Private).expect("a file");
-        assert_eq!(names(directory.path()).len(), 2);
+        assert_eq!(file_names(directory.path()).len(), 2);
         remove_temporary_files(directory.path());
-        assert_eq!(names(directory.path()), ["state"]);
+        assert_eq!(file_names(directory.path()), ["state"]);
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// the current limit and the limit. The limit doubles after each attempt.
 #[derive(Debug, Clone)]
 pub struct Backoff {
-    first: Duration,
-    longest: Duration,
+    initial_limit: Duration,
+    max_limit: Duration,
     limit: Duration,
 }
 
@@ -21,19 +21,19 @@ impl Backoff {
     /// Creates a backoff whose limit starts at `first` and grows up to `longest`.
     #[must_use]
     pub const fn new(first: Duration, longest: Duration) -> Self {
-        Self { first, longest, limit: first }
+        Self { initial_limit: first, max_limit: longest, limit: first }
     }
 
     /// Returns to the first limit. Call this after an attempt that made progress.
     pub fn reset(&mut self) {
-        self.limit = self.first;
+        self.limit = self.initial_limit;
     }
 
     /// Returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
         let fraction = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;
         let delay = self.limit.mul_f64((1.0 + fraction) / 2.0);
-        self.limit = self.limit.saturating_mul(2).min(self.longest);
+        self.limit = self.limit.saturating_mul(2).min(self.max_limit);
         delay
     }
 
@@ -50,7 +50,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn nodes_come_back_one_after_the_other() {
+    fn retry_jitter_is_uniformly_distributed() {
         let mut tenths = [0; 10];
         for _ in 0..10_000 {
             let jitter = Backoff::new(2 * SECOND, 2 * SECOND).next_delay() - SECOND;

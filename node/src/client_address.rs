@@ -14,7 +14,7 @@ tokio::task_local! {
 
 /// Returns the client of the HTTP request that this task is answering, if any.
 #[must_use]
-pub fn of_http_request() -> Option<IpAddr> {
+pub fn current_http_client() -> Option<IpAddr> {
     HTTP_CLIENT.try_with(|it| *it).ok()
 }
 
@@ -60,7 +60,7 @@ impl ProxyNetworks {
 }
 
 /// Replaces a proxy's address with that of its client.
-pub(crate) async fn resolve(
+pub(crate) async fn resolve_client_address(
     State(proxies): State<ProxyNetworks>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     mut request: Request,
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_proxy_can_state_an_address() {
+    fn x_forwarded_for_is_trusted_only_from_configured_proxies() {
         let proxies = ProxyNetworks::parse("", &["10.0.0.0/8".to_owned()]).expect("valid");
         for (peer, lines, expected) in [
             ("10.0.0.1:9", &["1.1.1.1, 2.2.2.2, 10.0.0.2"][..], "2.2.2.2:0"),

@@ -18,7 +18,7 @@ use writ_proto::chunking::ChunkAssembler;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
-use super::identity::{chain, learn, renew};
+use super::identity::{format_error_chain, renew_certificate, save_endpoints};
 use super::last_contact::LastContactFile;
 use super::{Backoff, Clock, LastContact, NodeConfig, NodeError, NodeIdentity, NodeRemoval, files};
 use crate::config_store::{ConfigStore, StoreError};
@@ -82,21 +82,21 @@ pub struct CommandReplies(mpsc::Sender<ToControl>);
 
 impl CommandReplies {
     /// Sends the list of open sessions.
-    pub fn sessions(&self, sessions: v1::LiveSessions) {
-        self.give(ToControl::LiveSessions(sessions));
+    pub fn send_sessions(&self, sessions: v1::LiveSessions) {
+        self.queue_reply(ToControl::LiveSessions(sessions));
     }
 
     /// Reports whether the session to end existed.
-    pub fn ended(&self, ended: v1::SessionEnded) {
-        self.give(ToControl::SessionEnded(ended));
+    pub fn send_session_ended(&self, ended: v1::SessionEnded) {
+        self.queue_reply(ToControl::SessionEnded(ended));
     }
 
     /// Sends the budget usage that this node counted.
-    pub fn usage(&self, report: v1::UsageReport) {
-        self.give(ToControl::Usage(report));
+    pub fn send_usage(&self, report: v1::UsageReport) {
+        self.queue_reply(ToControl::Usage(report));
     }
 
-    fn give(&self, answer: ToControl) {
+    fn queue_reply(&self, answer: ToControl) {
         if self.0.try_send(answer).is_err() {
             tracing::warn!("dropped a reply to the control plane: the queue is full");
         }
@@ -111,14 +111,14 @@ pub struct FollowerHandle {
     /// The current certificate.
     pub identity: watch::Receiver<Arc<NodeIdentity>>,
     /// The last time that the control plane confirmed that this node's configuration is current.
-    pub last_heard: watch::Receiver<LastContact>,
+    pub last_contact: watch::Receiver<LastContact>,
     /// Set when the node is removed from the fleet. It then serves no clients until it restarts
     /// with a new join token.
     pub removed: watch::Receiver<Option<NodeRemoval>>,
     /// Commands, each to be executed once.
     pub commands: mpsc::Receiver<NodeCommand>,
     /// The sender for replies to commands.
-    pub answers: CommandReplies,
+    pub replies: CommandReplies,
     task: JoinHandle<()>,
 }
 
@@ -134,25 +134,25 @@ struct ConfigFollower {
     store: ConfigStore,
     last_known_good: PathBuf,
     /// The epoch that is applied but not yet on disk. It is acknowledged once it has been written.
-    unkept: Option<u64>,
+    unsaved_epoch: Option<u64>,
     /// True if this node has sent its configuration to the control plane on the current connection.
-    said_all: bool,
-    heard: LastContactFile,
+    has_sent_config: bool,
+    contact_file: LastContactFile,
     config: watch::Sender<Arc<EdgeConfig>>,
     identity: watch::Sender<Arc<NodeIdentity>>,
-    last_heard: watch::Sender<LastContact>,
+    last_contact: watch::Sender<LastContact>,
     removed: watch::Sender<Option<NodeRemoval>>,
     commands: mpsc::Sender<NodeCommand>,
-    answers: mpsc::Receiver<ToControl>,
+    replies: mpsc::Receiver<ToControl>,
     renew_at: Timestamp,
 }
 
 /// Starts the follower. If a last known good configuration is on disk, it is applied before this
 /// returns.
 ///
-/// Staleness counts from `last_heard`. It starts at the value saved before the node stopped, or at
+/// Staleness counts from `last_contact`. It starts at the value saved before the node stopped, or at
 /// the time that the configuration was signed.
-pub fn follow(
+pub fn start_follower(
     node: NodeConfig,
     identity: NodeIdentity,
     ports: FollowPorts,
@@ -173,15 +173,15 @@ pub fn follow(
         ports,
         store,
         last_known_good,
-        unkept: None,
-        said_all: false,
-        heard,
+        unsaved_epoch: None,
+        has_sent_config: false,
+        contact_file: heard,
         config,
         identity,
-        last_heard,
+        last_contact: last_heard,
         removed,
         commands,
-        answers,
+        replies: answers,
         renew_at,
     };
     follower.start_from_disk()?;
@@ -189,10 +189,10 @@ pub fn follow(
     Ok(FollowerHandle {
         config: config_seen,
         identity: identity_seen,
-        last_heard: last_heard_seen,
+        last_contact: last_heard_seen,
         removed: removed_seen,
         commands: commands_seen,
-        answers: CommandReplies(give),
+        replies: CommandReplies(give),
         task,
     })
 }
@@ -200,11 +200,11 @@ pub fn follow(
 impl ConfigFollower {
     fn start_from_disk(&mut self) -> Result<(), NodeError> {
         match NodeRemoval::load(&self.node.data_dir)? {
-            Some(removal) if self.is_certain(removal) => {
-                self.announce(removal);
+            Some(removal) if self.is_removal_current(removal) => {
+                self.announce_removal(removal);
                 return Ok(());
             }
-            Some(_) => NodeRemoval::forget(&self.node.data_dir)?,
+            Some(_) => NodeRemoval::delete_saved(&self.node.data_dir)?,
             None => {}
         }
         let Some(bytes) = files::read(&self.last_known_good)? else { return Ok(()) };
@@ -212,13 +212,13 @@ impl ConfigFollower {
             .map_err(|e| StoreError::Decode(e.to_string()).to_string())
             .and_then(|snapshot| {
                 let issued_at = issued_at(&snapshot);
-                self.take(|store| store.accept_snapshot(snapshot)).map(|()| issued_at)
+                self.verify_and_apply(|store| store.accept_snapshot(snapshot)).map(|()| issued_at)
             });
         match loaded {
             Ok(issued_at) => {
                 let now = (self.ports.clock)();
-                let heard = self.heard.since(self.store.epoch(), issued_at, now);
-                self.last_heard.send_replace(heard);
+                let heard = self.contact_file.load_for_epoch(self.store.epoch(), issued_at, now);
+                self.last_contact.send_replace(heard);
                 tracing::info!(epoch = %self.store.epoch(), "started from the last known good configuration");
             }
             // Treat a damaged or forged file as missing: fail closed until the control plane
@@ -232,21 +232,21 @@ impl ConfigFollower {
 
     /// Returns true if the removal is newer than this node's certificate, so the node was not
     /// readmitted since.
-    fn is_certain(&self, removal: NodeRemoval) -> bool {
+    fn is_removal_current(&self, removal: NodeRemoval) -> bool {
         removal.event > self.identity.borrow().event
     }
 
     /// Handles the removal notice in `status`, if it has one.
-    fn hear_refusal(&self, status: &tonic::Status) {
-        if let Some(removal) = NodeRemoval::told_by(status) {
-            self.leave(removal);
+    fn handle_removal_status(&self, status: &tonic::Status) {
+        if let Some(removal) = NodeRemoval::from_status(status) {
+            self.apply_removal(removal);
         }
     }
 
     /// Takes the node out of service. The removal is persisted before it is announced, so that it
     /// survives a restart.
-    fn leave(&self, removal: NodeRemoval) {
-        if !self.is_certain(removal) {
+    fn apply_removal(&self, removal: NodeRemoval) {
+        if !self.is_removal_current(removal) {
             let event = removal.event;
             tracing::warn!(
                 event,
@@ -254,35 +254,35 @@ impl ConfigFollower {
             );
             return;
         }
-        let kept = removal.keep(&self.node.data_dir);
+        let kept = removal.save(&self.node.data_dir);
         for result in [kept, files::remove(&self.last_known_good)] {
             if let Err(error) = result {
                 tracing::error!(%error, "could not persist this node's removal; a restart may forget it");
             }
         }
-        self.announce(removal);
+        self.announce_removal(removal);
     }
 
-    fn announce(&self, removal: NodeRemoval) {
+    fn announce_removal(&self, removal: NodeRemoval) {
         let (name, event, next_step) =
-            (&self.node.name, removal.event, removal.next_step(&self.node));
+            (&self.node.name, removal.event, removal.readmit_instructions(&self.node));
         tracing::error!(%name, event, "this node has stopped serving clients: {removal}; {next_step}");
         self.config.send_replace(Arc::default());
         self.removed.send_replace(Some(removal));
     }
 
-    fn is_out(&self) -> bool {
+    fn is_removed(&self) -> bool {
         self.removed.borrow().is_some()
     }
 
     async fn run(&mut self) {
         let mut backoff = Backoff::CONTROL_PLANE;
-        while !self.is_out() {
-            match self.connected().await {
+        while !self.is_removed() {
+            match self.run_connection().await {
                 Ok(()) => backoff.reset(),
-                Err(_) if self.is_out() => break,
+                Err(_) if self.is_removed() => break,
                 Err(reason) => {
-                    self.identity.borrow().places.ask_another();
+                    self.identity.borrow().endpoints.prefer_next();
                     tracing::warn!(%reason, "not connected to the control plane; continuing with the current configuration");
                 }
             }
@@ -294,9 +294,9 @@ impl ConfigFollower {
     }
 
     /// Runs one connection until it ends. Returns `Ok` if it ended normally.
-    async fn connected(&mut self) -> Result<(), String> {
+    async fn run_connection(&mut self) -> Result<(), String> {
         self.renew_if_due().await;
-        if self.is_out() {
+        if self.is_removed() {
             return Ok(());
         }
         let channel =
@@ -307,44 +307,44 @@ impl ConfigFollower {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: self.store.epoch().0,
             held: self.store.signed().cloned(),
-            says_all: self.store.bytes() <= SAID_BYTES_MAX,
+            says_all: self.store.size_bytes() <= SAID_BYTES_MAX,
             key_version: self.identity.borrow().key_version,
         };
-        tell(&send, ToControl::Hello(hello)).await?;
+        send_to_control(&send, ToControl::Hello(hello)).await?;
         let mut incoming = EdgeServiceClient::new(channel)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .subscribe(ReceiverStream::new(outgoing))
             .await
-            .inspect_err(|status| self.hear_refusal(status))
-            .map_err(|status| chain(&status))?
+            .inspect_err(|status| self.handle_removal_status(status))
+            .map_err(|status| format_error_chain(&status))?
             .into_inner();
-        self.said_all = false;
+        self.has_sent_config = false;
         let mut beat = tokio::time::interval(HEARTBEAT);
         let mut joined = ChunkAssembler::default();
         // Discard replies to requests from the previous connection.
-        while self.answers.try_recv().is_ok() {}
+        while self.replies.try_recv().is_ok() {}
         loop {
             tokio::select! {
                 message = incoming.next() => match message {
                     None => return Ok(()),
                     Some(Err(status)) => {
-                        self.hear_refusal(&status);
-                        return Err(chain(&status));
+                        self.handle_removal_status(&status);
+                        return Err(format_error_chain(&status));
                     }
                     Some(Ok(v1::ControlToEdge { message: Some(FromControl::Part(part)) })) => {
                         if let Some(whole) = joined.add(&part)? {
-                            self.receive(whole.message, &send).await?;
+                            self.handle_message(whole.message, &send).await?;
                         }
                     }
-                    Some(Ok(v1::ControlToEdge { message })) => self.receive(message, &send).await?,
+                    Some(Ok(v1::ControlToEdge { message })) => self.handle_message(message, &send).await?,
                 },
-                Some(answer) = self.answers.recv() => tell(&send, answer).await?,
+                Some(answer) = self.replies.recv() => send_to_control(&send, answer).await?,
                 _ = beat.tick() => {
                     let now_micros = (self.ports.clock)().0;
                     let heartbeat = v1::EdgeHeartbeat { now_micros, ..(self.ports.heartbeat)() };
-                    tell(&send, ToControl::Heartbeat(heartbeat)).await?;
-                    self.keep(&send).await?;
-                    if self.renew_if_due().await || self.is_out() {
+                    send_to_control(&send, ToControl::Heartbeat(heartbeat)).await?;
+                    self.persist_and_ack(&send).await?;
+                    if self.renew_if_due().await || self.is_removed() {
                         return Ok(()); // connects again with the new certificate
                     }
                 }
@@ -352,24 +352,24 @@ impl ConfigFollower {
         }
     }
 
-    async fn receive(
+    async fn handle_message(
         &mut self,
         message: Option<FromControl>,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
-        self.expect_key(message.as_ref())?;
+        self.check_signing_key(message.as_ref())?;
         let mut is_newest = false;
         let answer = match message {
             Some(FromControl::Snapshot(snapshot)) => {
                 let offered = snapshot.signed.as_ref().map_or(0, offered_epoch);
-                Some((offered, self.take(|store| store.accept_snapshot(snapshot))))
+                Some((offered, self.verify_and_apply(|store| store.accept_snapshot(snapshot))))
             }
             Some(FromControl::Delta(delta)) => {
                 let offered = delta.signed.as_ref().map_or(0, offered_epoch);
-                Some((offered, self.take_delta(delta)))
+                Some((offered, self.apply_delta(delta)))
             }
             Some(FromControl::Alive(alive)) => {
-                is_newest = self.hear(alive, send).await?;
+                is_newest = self.handle_keepalive(alive, send).await?;
                 None
             }
             Some(FromControl::EndSessions(v1::EndSessions { principal })) => {
@@ -378,7 +378,7 @@ impl ConfigFollower {
                 None
             }
             Some(FromControl::Revocation(revocation)) => {
-                self.revoke(revocation).await;
+                self.forward_revocation(revocation).await;
                 None
             }
             Some(FromControl::ListSessions(ask)) => {
@@ -407,11 +407,11 @@ impl ConfigFollower {
                 );
             }
         };
-        self.confirm(answer, is_newest, send).await
+        self.ack_or_reject_epoch(answer, is_newest, send).await
     }
 
     /// Ends the connection if a configuration has a new signing key. The renewal before the next connection brings that key.
-    fn expect_key(&mut self, message: Option<&FromControl>) -> Result<(), String> {
+    fn check_signing_key(&mut self, message: Option<&FromControl>) -> Result<(), String> {
         let signed = match message {
             Some(FromControl::Snapshot(snapshot)) => &snapshot.signed,
             Some(FromControl::Delta(delta)) => &delta.signed,
@@ -426,7 +426,7 @@ impl ConfigFollower {
 
     /// Passes a revocation to the node, unless the configuration that contains it has already
     /// arrived.
-    async fn revoke(&self, revocation: v1::Revocation) {
+    async fn forward_revocation(&self, revocation: v1::Revocation) {
         if revocation.epoch > self.store.epoch().0 {
             let _ = self.commands.send(NodeCommand::Revoke(revocation)).await;
             // That configuration arrives next and occupies this thread, so let the revocation run
@@ -437,7 +437,7 @@ impl ConfigFollower {
 
     /// Acknowledges or rejects an offered epoch. `is_newest` is true if the control plane reported
     /// that this node has the latest epoch.
-    async fn confirm(
+    async fn ack_or_reject_epoch(
         &mut self,
         answer: Option<(u64, Result<(), String>)>,
         is_newest: bool,
@@ -446,69 +446,69 @@ impl ConfigFollower {
         // E5: contact only counts if the node has the current configuration. A rejected or missing
         // update must not keep old permissions in effect beyond the environment's staleness limit.
         if is_newest || matches!(answer, Some((_, Ok(())))) {
-            let heard = LastContact::at((self.ports.clock)());
-            self.last_heard.send_replace(heard);
-            self.heard.keep(self.store.epoch(), heard);
+            let heard = LastContact::just_now((self.ports.clock)());
+            self.last_contact.send_replace(heard);
+            self.contact_file.save_if_due(self.store.epoch(), heard);
         }
         match answer {
             None => Ok(()),
             Some((epoch, Ok(()))) => {
-                self.unkept = Some(epoch);
-                self.keep(send).await
+                self.unsaved_epoch = Some(epoch);
+                self.persist_and_ack(send).await
             }
             Some((epoch, Err(reason))) => {
                 tracing::warn!(epoch, %reason, "rejected a configuration");
-                tell(send, ToControl::Reject(v1::EpochReject { epoch, reason })).await
+                send_to_control(send, ToControl::Reject(v1::EpochReject { epoch, reason })).await
             }
         }
     }
 
     /// Handles a keepalive, and records the control plane's addresses. Returns true if this node
     /// has the latest epoch.
-    async fn hear(
+    async fn handle_keepalive(
         &mut self,
         v1::Alive { epoch, nodes, key_version }: v1::Alive,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<bool, String> {
-        learn(&self.node, &self.identity.borrow(), nodes);
+        save_endpoints(&self.node, &self.identity.borrow(), nodes);
         if key_version > self.identity.borrow().key_version {
             // The keys were rotated. A renewal brings a certificate from the current CA, and the
             // CAs to trust.
             self.renew_at = Timestamp::default();
         }
         let is_newest = epoch == self.store.epoch().0;
-        self.say_known(epoch, send).await?;
+        self.send_newer_config(epoch, send).await?;
         Ok(is_newest)
     }
 
     /// Sends this node's configuration to a control plane that has an older epoch. That control
     /// plane was restored from a backup, and the restore must not give anyone more permissions.
-    async fn say_known(
+    async fn send_newer_config(
         &mut self,
         epoch: u64,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
-        let is_ahead = epoch < self.store.epoch().0 && self.store.bytes() <= SAID_BYTES_MAX;
+        let is_ahead = epoch < self.store.epoch().0 && self.store.size_bytes() <= SAID_BYTES_MAX;
         if is_ahead
-            && !std::mem::replace(&mut self.said_all, true)
+            && !std::mem::replace(&mut self.has_sent_config, true)
             && let Some(known) = self.store.to_snapshot()
         {
-            return tell(send, ToControl::Known(known)).await;
+            return send_to_control(send, ToControl::Known(known)).await;
         }
         Ok(())
     }
 
     /// Applies a delta. A node that reconnects with the latest epoch receives only a new signature.
-    fn take_delta(&mut self, delta: v1::Delta) -> Result<(), String> {
-        if self.store.renew(&delta) {
+    fn apply_delta(&mut self, delta: v1::Delta) -> Result<(), String> {
+        if self.store.accept_new_signature(&delta) {
             return Ok(());
         }
-        self.take(|store| store.accept_delta(delta))
+        self.verify_and_apply(|store| store.accept_delta(delta))
     }
 
     /// Verifies an update on a copy of the store and applies it. The store is replaced only if both
     /// succeed.
-    fn take(
+    fn verify_and_apply(
         &mut self,
         accept: impl FnOnce(&mut ConfigStore) -> Result<EdgeConfig, StoreError>,
     ) -> Result<(), String> {
@@ -522,16 +522,19 @@ impl ConfigFollower {
 
     /// Persists the current configuration, then acknowledges it. If the write fails, as on a full
     /// disk, the connection stays open and each heartbeat retries it.
-    async fn keep(&mut self, send: &mpsc::Sender<v1::EdgeToControl>) -> Result<(), String> {
-        let Some(epoch) = self.unkept else { return Ok(()) };
+    async fn persist_and_ack(
+        &mut self,
+        send: &mpsc::Sender<v1::EdgeToControl>,
+    ) -> Result<(), String> {
+        let Some(epoch) = self.unsaved_epoch else { return Ok(()) };
         if let Some(snapshot) = self.store.to_snapshot()
             && let Err(error) = files::write(&self.last_known_good, &snapshot.encode_to_vec())
         {
             tracing::warn!(epoch, %error, "the configuration is in effect but could not be saved; a restart would load an older one");
             return Ok(());
         }
-        self.unkept = None;
-        tell(send, ToControl::Ack(v1::EpochAck { epoch })).await
+        self.unsaved_epoch = None;
+        send_to_control(send, ToControl::Ack(v1::EpochAck { epoch })).await
     }
 
     /// Renews the certificate if that is due. Returns true if there is a new certificate.
@@ -541,15 +544,15 @@ impl ConfigFollower {
             return false;
         }
         let identity = Arc::clone(&self.identity.borrow());
-        match renew(&self.node, &identity, now).await {
+        match renew_certificate(&self.node, &identity, now).await {
             Ok(fresh) => {
                 // A clock that is weeks ahead must not cause a renewal on every heartbeat.
                 self.renew_at = fresh.renew_at().max(now.plus(RENEW_AGAIN_AFTER));
-                self.store.trust(&fresh.config_key_id, &fresh.config_key);
+                self.store.set_trusted_key(&fresh.config_key_id, &fresh.config_key);
                 self.identity.send_replace(Arc::new(fresh));
                 return true;
             }
-            Err(NodeError::Removed(removal)) => self.leave(removal),
+            Err(NodeError::Removed(removal)) => self.apply_removal(removal),
             Err(error) => {
                 tracing::warn!(%error, "the certificate could not be renewed; will try again");
                 let expired = now >= identity.expires_at;
@@ -573,7 +576,10 @@ fn issued_at(snapshot: &v1::Snapshot) -> Timestamp {
     Timestamp(statement.map_or(0, |s| s.issued_at_micros))
 }
 
-async fn tell(send: &mpsc::Sender<v1::EdgeToControl>, message: ToControl) -> Result<(), String> {
+async fn send_to_control(
+    send: &mpsc::Sender<v1::EdgeToControl>,
+    message: ToControl,
+) -> Result<(), String> {
     send.send(v1::EdgeToControl { message: Some(message) })
         .await
         .map_err(|_| "the connection to the control plane ended".to_owned())

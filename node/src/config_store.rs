@@ -67,13 +67,17 @@ pub enum StoreError {
 /// Returns the root hash of a resource set: the SHA-256 of each length-prefixed key and its
 /// resource's hash, in key order.
 #[must_use]
-pub fn root(resources: &BTreeMap<String, Vec<u8>>) -> [u8; 32] {
-    summary(resources.iter().map(|(key, bytes)| (key.as_str(), Sha256::digest(bytes).into())))
+pub fn root_hash(resources: &BTreeMap<String, Vec<u8>>) -> [u8; 32] {
+    root_hash_from_digests(
+        resources.iter().map(|(key, bytes)| (key.as_str(), Sha256::digest(bytes).into())),
+    )
 }
 
 /// Returns the same root hash from precomputed resource hashes.
 #[must_use]
-pub fn summary<'a>(resources: impl Iterator<Item = (&'a str, [u8; 32])>) -> [u8; 32] {
+pub fn root_hash_from_digests<'a>(
+    resources: impl Iterator<Item = (&'a str, [u8; 32])>,
+) -> [u8; 32] {
     let mut hash = Sha256::new();
     for (key, digest) in resources {
         hash.update((key.len() as u64).to_be_bytes());
@@ -85,7 +89,7 @@ pub fn summary<'a>(resources: impl Iterator<Item = (&'a str, [u8; 32])>) -> [u8;
 
 /// Signs `resources` as `environment`'s set at `epoch`; for the control plane.
 #[must_use]
-pub fn sign(
+pub fn sign_resources(
     environment: &str,
     epoch: Epoch,
     issued_at_micros: i64,
@@ -96,7 +100,7 @@ pub fn sign(
     let statement = v1::EpochStatement {
         environment: environment.to_owned(),
         epoch: epoch.0,
-        root: root(resources).to_vec(),
+        root: root_hash(resources).to_vec(),
         issued_at_micros,
         names_lakes: true,
         ..v1::EpochStatement::default()
@@ -117,7 +121,7 @@ pub fn sign_statement(
 }
 
 /// Verifies `signed` with a 32-byte Ed25519 public key, and decodes its statement.
-fn statement(
+fn verify_statement(
     signed: &v1::SignedEpoch,
     key_id: &str,
     key: &[u8],
@@ -137,7 +141,7 @@ fn statement(
 pub struct VerifiedEpoch {
     /// The epoch.
     pub epoch: Epoch,
-    /// The [`root`] of the resource set.
+    /// The [`root_hash`] of the resource set.
     pub root: [u8; 32],
     /// The last log event that the configuration reflects, and its hash. `None` if an earlier
     /// control plane version signed it.
@@ -148,13 +152,13 @@ pub struct VerifiedEpoch {
 
 /// Verifies `signed` and returns the version that it proves. The control plane uses this to check
 /// its own signatures.
-pub fn proven(
+pub fn verify_epoch(
     signed: &v1::SignedEpoch,
     key_id: &str,
     key: &[u8],
 ) -> Result<VerifiedEpoch, StoreError> {
     let v1::EpochStatement { epoch, root, event, event_hash, issued_at_micros, .. } =
-        statement(signed, key_id, key)?;
+        verify_statement(signed, key_id, key)?;
     let hash = |bytes: Vec<u8>| {
         bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
     };
@@ -180,7 +184,7 @@ struct HashedResource {
 
 type ResourceMap = BTreeMap<Arc<str>, Arc<HashedResource>>;
 
-fn hashed(
+fn hash_resource(
     v1::KeyedResource { key, resource }: v1::KeyedResource,
 ) -> (Arc<str>, Arc<HashedResource>) {
     (
@@ -217,7 +221,7 @@ impl ConfigStore {
     }
 
     /// Replaces the trusted key after a rotation. The stored configuration stays.
-    pub fn trust(&mut self, key_id: &str, key: &[u8]) {
+    pub fn set_trusted_key(&mut self, key_id: &str, key: &[u8]) {
         (self.key_id, self.key) = (key_id.to_owned(), key.to_vec());
     }
 
@@ -235,7 +239,7 @@ impl ConfigStore {
 
     /// Returns the size of the stored configuration, in bytes.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.resources.iter().map(|(key, resource)| key.len() + resource.bytes.len()).sum()
     }
 
@@ -258,7 +262,7 @@ impl ConfigStore {
     /// Accepts a full snapshot, from the network or from disk. On error, the store is unchanged.
     pub fn accept_snapshot(&mut self, snapshot: v1::Snapshot) -> Result<EdgeConfig, StoreError> {
         let v1::Snapshot { signed, resources } = snapshot;
-        self.accept(signed, resources.into_iter().map(hashed).collect())
+        self.verify_and_store(signed, resources.into_iter().map(hash_resource).collect())
     }
 
     /// Accepts a delta. On error, the store is unchanged.
@@ -271,39 +275,42 @@ impl ConfigStore {
         for key in &removes {
             resources.remove(key.as_str());
         }
-        resources.extend(upserts.into_iter().map(hashed));
-        self.accept(signed, resources)
+        resources.extend(upserts.into_iter().map(hash_resource));
+        self.verify_and_store(signed, resources)
     }
 
     /// Accepts a delta that only re-signs the current configuration. For any other delta, returns
     /// false and changes nothing.
-    pub fn renew(&mut self, delta: &v1::Delta) -> bool {
+    pub fn accept_new_signature(&mut self, delta: &v1::Delta) -> bool {
         let v1::Delta { from_epoch, signed: Some(signed), upserts, removes } = delta else {
             return false;
         };
         let same = *from_epoch == self.epoch.0 && upserts.is_empty() && removes.is_empty();
-        let held = self.signed.as_ref().and_then(|held| self.verify(held).ok());
+        let held = self.signed.as_ref().and_then(|held| self.verify_for_environment(held).ok());
         let set = |s: v1::EpochStatement| (s.epoch, s.root, s.names_lakes);
-        let is_held = held
-            .is_some_and(|held| same && self.verify(signed).is_ok_and(|new| set(new) == set(held)));
+        let is_held = held.is_some_and(|held| {
+            same && self.verify_for_environment(signed).is_ok_and(|new| set(new) == set(held))
+        });
         if is_held {
             self.signed = Some(signed.clone());
         }
         is_held
     }
 
-    fn accept(
+    fn verify_and_store(
         &mut self,
         signed: Option<v1::SignedEpoch>,
         resources: ResourceMap,
     ) -> Result<EdgeConfig, StoreError> {
         let signed = signed.ok_or_else(|| StoreError::Signature("none".to_owned()))?;
-        let statement = self.verify(&signed)?;
+        let statement = self.verify_for_environment(&signed)?;
         // E5: an edge never goes back to an older epoch.
         if statement.epoch < self.epoch.0 {
             return Err(StoreError::Older { found: statement.epoch, held: self.epoch.0 });
         }
-        if statement.root != summary(resources.iter().map(|(key, its)| (&**key, its.digest))) {
+        if statement.root
+            != root_hash_from_digests(resources.iter().map(|(key, its)| (&**key, its.digest)))
+        {
             return Err(StoreError::Root(statement.epoch));
         }
         let mut config = to_config(Epoch(statement.epoch), &resources)?;
@@ -314,8 +321,11 @@ impl ConfigStore {
         Ok(config)
     }
 
-    fn verify(&self, signed: &v1::SignedEpoch) -> Result<v1::EpochStatement, StoreError> {
-        let statement = statement(signed, &self.key_id, &self.key)?;
+    fn verify_for_environment(
+        &self,
+        signed: &v1::SignedEpoch,
+    ) -> Result<v1::EpochStatement, StoreError> {
+        let statement = verify_statement(signed, &self.key_id, &self.key)?;
         if statement.environment != self.environment {
             return Err(StoreError::Environment {
                 found: statement.environment,
@@ -331,13 +341,13 @@ fn to_config(epoch: Epoch, resources: &ResourceMap) -> Result<EdgeConfig, StoreE
     for (key, resource) in resources {
         let resource = v1::Resource::decode(resource.bytes.as_slice())
             .map_err(|e| StoreError::Decode(format!("{key}: {e}")))?;
-        add(&mut config, resource)
+        add_resource(&mut config, resource)
             .map_err(|source| StoreError::Resource { key: key.to_string(), source })?;
     }
     Ok(config)
 }
 
-fn add(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertError> {
+fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertError> {
     use v1::resource::Kind;
     // A kind from a newer control plane decodes as `None`. Fail closed instead of skipping it.
     match resource.kind.ok_or(ConvertError::Missing("resource.kind"))? {
@@ -381,19 +391,19 @@ fn add(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertErr
         Kind::Node(v1::EnrolledNode { name, key, environment, departed }) => {
             let id = |field| move |source| ConvertError::Id { field, source };
             let name = name.parse().map_err(id("node.name"))?;
-            if let Some(key) = node_key(&departed)? {
+            if let Some(key) = parse_node_key(&departed)? {
                 config.departed.insert((name, key));
                 return Ok(());
             }
             let environment = (!environment.is_empty()).then(|| environment.parse()).transpose();
             let environment = environment.map_err(id("node.environment"))?;
-            config.nodes.insert(name, EnrolledNode { key: node_key(&key)?, environment });
+            config.nodes.insert(name, EnrolledNode { key: parse_node_key(&key)?, environment });
         }
     }
     Ok(())
 }
 
-fn node_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, ConvertError> {
+fn parse_node_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, ConvertError> {
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -427,7 +437,7 @@ mod tests {
 
     fn snapshot(epoch: u64, names: &[&str]) -> v1::Snapshot {
         let resources = resources(names);
-        let signed = sign("prod", Epoch(epoch), 0, &resources, "k1", &key());
+        let signed = sign_resources("prod", Epoch(epoch), 0, &resources, "k1", &key());
         let resources =
             resources.into_iter().map(|(key, resource)| v1::KeyedResource { key, resource });
         v1::Snapshot { signed: Some(signed), resources: resources.collect() }
@@ -439,13 +449,13 @@ mod tests {
     }
 
     #[test]
-    fn a_delta_ends_in_the_signed_set() {
+    fn applying_a_delta_yields_the_signed_resource_set() {
         let mut store = store();
         store.accept_snapshot(snapshot(1, &["a", "b"])).expect("accepted");
         let after = resources(&["b", "c"]);
         let delta = v1::Delta {
             from_epoch: 1,
-            signed: Some(sign("prod", Epoch(2), 0, &after, "k1", &key())),
+            signed: Some(sign_resources("prod", Epoch(2), 0, &after, "k1", &key())),
             upserts: vec![v1::KeyedResource {
                 key: "group/c".into(),
                 resource: after["group/c"].clone(),
@@ -461,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_signed_is_refused_and_changes_nothing() {
+    fn forged_or_older_snapshots_are_rejected_and_leave_the_store_unchanged() {
         let mut store = store();
         store.accept_snapshot(snapshot(5, &["a"])).expect("accepted");
         let mut forged = snapshot(6, &["a"]);
@@ -480,16 +490,18 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_is_proven_by_its_signature_alone() {
+    fn a_signed_epoch_verifies_without_its_resources_and_not_when_altered() {
         let mut store = store();
         assert!(store.signed().is_none());
         store.accept_snapshot(snapshot(26, &["a"])).expect("accepted");
         let key = key();
-        let proven =
-            |signed: &v1::SignedEpoch| self::proven(signed, "k1", key.public_key().as_ref()).ok();
+        let proven = |signed: &v1::SignedEpoch| {
+            self::verify_epoch(signed, "k1", key.public_key().as_ref()).ok()
+        };
         let held = store.signed().expect("held");
         let statement = v1::EpochStatement::decode(held.statement.as_slice()).expect("a statement");
-        let (root, signed_at) = (root(&resources(&["a"])), Timestamp(statement.issued_at_micros));
+        let (root, signed_at) =
+            (root_hash(&resources(&["a"])), Timestamp(statement.issued_at_micros));
         let set = VerifiedEpoch { epoch: Epoch(26), root, event: None, signed_at };
         assert_eq!(proven(held), Some(set));
         let mut higher = held.clone();
@@ -499,18 +511,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_may_be_signed_anew() {
+    fn a_new_signature_is_accepted_only_for_the_current_epoch_and_resources() {
         let mut store = store();
         store.accept_snapshot(snapshot(5, &["a"])).expect("accepted");
         let delta = |epoch, at, names: &[&str]| v1::Delta {
             from_epoch: 5,
-            signed: Some(sign("prod", Epoch(epoch), at, &resources(names), "k1", &key())),
+            signed: Some(sign_resources("prod", Epoch(epoch), at, &resources(names), "k1", &key())),
             ..v1::Delta::default()
         };
-        assert!(store.renew(&delta(5, 7, &["a"])));
+        assert!(store.accept_new_signature(&delta(5, 7, &["a"])));
         assert_eq!(store.signed(), delta(5, 7, &["a"]).signed.as_ref());
         for other in [delta(6, 8, &["a"]), delta(5, 8, &["b"]), v1::Delta::default()] {
-            assert!(!store.renew(&other), "{other:?}");
+            assert!(!store.accept_new_signature(&other), "{other:?}");
         }
         assert_eq!(store.signed(), delta(5, 7, &["a"]).signed.as_ref());
     }

@@ -8,7 +8,7 @@ use crate::platform;
 
 /// Creates a directory that only its owner can access, or restricts an existing one. This also
 /// protects its contents, whatever their own modes.
-pub fn private_directory(path: &Path) -> io::Result<()> {
+pub fn ensure_private_directory(path: &Path) -> io::Result<()> {
     platform::create_private_directory(path)?;
     let (true, Some(private)) = (platform::is_open_to_others(path)?, platform::permissions(0o700))
     else {
@@ -38,15 +38,15 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_is_closed_to_others() {
+    fn new_and_existing_data_directories_get_mode_0700() {
         let parent = std::env::temp_dir().join(format!("writ-directory-{}", std::process::id()));
         let path = parent.join("data");
-        private_directory(&path).expect("made");
+        ensure_private_directory(&path).expect("made");
         assert_eq!(mode(&path), 0o700);
         // One from before.
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("opened");
         fs::write(path.join("kept"), "x").expect("a file");
-        private_directory(&path).expect("closed");
+        ensure_private_directory(&path).expect("closed");
         assert_eq!(mode(&path), 0o700);
         assert_eq!(fs::read_to_string(path.join("kept")).expect("read"), "x");
         fs::remove_dir_all(&parent).expect("gone");

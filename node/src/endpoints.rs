@@ -19,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 const TRY_NEXT_AFTER: Duration = Duration::from_secs(1);
 
 /// Splits a comma-separated list of URLs, such as `https://cp-1:7443,https://cp-2:7443`.
-pub fn urls(list: &str) -> impl Iterator<Item = &str> {
+pub fn split_urls(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|url| !url.is_empty())
 }
 
@@ -27,7 +27,7 @@ pub fn urls(list: &str) -> impl Iterator<Item = &str> {
 /// learned at run time.
 #[derive(Debug, Clone, Default)]
 pub struct KnownEndpoints {
-    first: Arc<AtomicUsize>,
+    preferred_index: Arc<AtomicUsize>,
     learned: Arc<Mutex<Vec<String>>>,
 }
 
@@ -42,12 +42,12 @@ impl Eq for KnownEndpoints {}
 
 impl KnownEndpoints {
     /// Prefers the next node, after the current one failed.
-    pub fn ask_another(&self) {
-        self.first.fetch_add(1, Ordering::Relaxed);
+    pub fn prefer_next(&self) {
+        self.preferred_index.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records the URLs of all nodes. Returns true if they changed.
-    pub fn learn(&self, urls: Vec<String>) -> bool {
+    pub fn set_learned_urls(&self, urls: Vec<String>) -> bool {
         let mut learned = self.learned.lock();
         let is_news = *learned != urls;
         *learned = urls;
@@ -56,9 +56,9 @@ impl KnownEndpoints {
 
     /// Returns the configured URLs followed by the other learned ones, separated by commas.
     #[must_use]
-    pub fn beside(&self, configured: &str) -> String {
+    pub fn merge_with_configured(&self, configured: &str) -> String {
         let learned = self.learned.lock();
-        let others = learned.iter().filter(|url| urls(configured).all(|known| known != *url));
+        let others = learned.iter().filter(|url| split_urls(configured).all(|known| known != *url));
         std::iter::once(configured).chain(others.map(String::as_str)).collect::<Vec<_>>().join(",")
     }
 }
@@ -66,18 +66,18 @@ impl KnownEndpoints {
 /// Returns a channel to `endpoint`, or to any of `urls` if there are several.
 #[must_use]
 pub fn connect_lazily(endpoint: &Endpoint, urls: &str, preferred: &KnownEndpoints) -> Channel {
-    let places: Vec<String> = self::urls(urls).filter_map(authority).collect();
+    let places: Vec<String> = self::split_urls(urls).filter_map(host_and_port).collect();
     match places.len() {
         0 | 1 => endpoint.connect_lazy(),
         _ => endpoint.connect_with_connector_lazy(FailoverConnector {
-            places: places.into(),
+            addresses: places.into(),
             preferred: preferred.clone(),
         }),
     }
 }
 
 /// Returns the `host:port` of a URL.
-fn authority(url: &str) -> Option<String> {
+fn host_and_port(url: &str) -> Option<String> {
     let uri: http::Uri = url.parse().ok()?;
     Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(443)))
 }
@@ -85,21 +85,21 @@ fn authority(url: &str) -> Option<String> {
 /// A connector that tries each address in turn until one accepts.
 #[derive(Debug, Clone)]
 struct FailoverConnector {
-    places: Arc<[String]>,
+    addresses: Arc<[String]>,
     preferred: KnownEndpoints,
 }
 
 impl FailoverConnector {
-    async fn connect(self) -> io::Result<TokioIo<TcpStream>> {
-        let first = self.preferred.first.load(Ordering::Relaxed);
+    async fn connect_first_reachable(self) -> io::Result<TokioIo<TcpStream>> {
+        let first = self.preferred.preferred_index.load(Ordering::Relaxed);
         let mut failure = io::Error::from(io::ErrorKind::NotFound);
-        for number in 0..self.places.len() {
+        for number in 0..self.addresses.len() {
             let number = first.wrapping_add(number);
-            let Some(place) = self.places.get(number % self.places.len()) else { break };
+            let Some(place) = self.addresses.get(number % self.addresses.len()) else { break };
             match tokio::time::timeout(TRY_NEXT_AFTER, TcpStream::connect(place)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true)?;
-                    self.preferred.first.store(number, Ordering::Relaxed);
+                    self.preferred.preferred_index.store(number, Ordering::Relaxed);
                     return Ok(TokioIo::new(stream));
                 }
                 Ok(Err(error)) => failure = error,
@@ -120,7 +120,7 @@ impl Service<http::Uri> for FailoverConnector {
     }
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
-        Box::pin(self.clone().connect())
+        Box::pin(self.clone().connect_first_reachable())
     }
 }
 
@@ -131,33 +131,39 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_that_is_gone_is_passed_over_and_asked_last() {
+    async fn failover_skips_unreachable_nodes_and_keeps_using_the_working_one() {
         let listen = async || TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let (gone, first, second) = (listen().await, listen().await, listen().await);
         let port = |listener: &TcpListener| listener.local_addr().expect("bound").port();
         let ports = [&gone, &first, &second].map(port);
         drop(gone);
         let list = ports.map(|port| format!("https://127.0.0.1:{port}")).join(" , ");
-        let places: Vec<String> = urls(&list).filter_map(authority).collect();
+        let places: Vec<String> = split_urls(&list).filter_map(host_and_port).collect();
         assert_eq!(places.len(), 3);
-        let any = FailoverConnector { places: places.into(), preferred: KnownEndpoints::default() };
+        let any =
+            FailoverConnector { addresses: places.into(), preferred: KnownEndpoints::default() };
         let reached = async || {
-            let stream = any.clone().connect().await.expect("somebody is there").into_inner();
+            let stream = any
+                .clone()
+                .connect_first_reachable()
+                .await
+                .expect("somebody is there")
+                .into_inner();
             stream.peer_addr().expect("connected").port()
         };
         assert_eq!([reached().await, reached().await], [ports[1]; 2]);
-        any.preferred.ask_another();
+        any.preferred.prefer_next();
         assert_eq!(reached().await, ports[2]);
         drop((first, second));
-        any.clone().connect().await.expect_err("nobody is there");
+        any.clone().connect_first_reachable().await.expect_err("nobody is there");
     }
 
     #[test]
-    fn what_is_learned_comes_after_what_is_configured() {
+    fn learned_urls_follow_configured_urls_without_duplicates() {
         let places = KnownEndpoints::default();
-        assert_eq!(places.beside("https://a:1"), "https://a:1");
+        assert_eq!(places.merge_with_configured("https://a:1"), "https://a:1");
         let all = ["https://b:2", "https://a:1"].map(str::to_owned).to_vec();
-        assert!(places.learn(all.clone()) && !places.learn(all));
-        assert_eq!(places.beside("https://a:1"), "https://a:1,https://b:2");
+        assert!(places.set_learned_urls(all.clone()) && !places.set_learned_urls(all));
+        assert_eq!(places.merge_with_configured("https://a:1"), "https://a:1,https://b:2");
     }
 }

@@ -18,13 +18,13 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// The handshakes in progress on one port, oldest first.
 #[derive(Debug)]
 pub struct HandshakeLimiter {
-    under_way: VecDeque<Weak<Notify>>,
-    room: usize,
+    in_progress: VecDeque<Weak<Notify>>,
+    capacity: usize,
 }
 
 impl Default for HandshakeLimiter {
     fn default() -> Self {
-        Self::with_room(HANDSHAKES_MAX)
+        Self::with_capacity(HANDSHAKES_MAX)
     }
 }
 
@@ -32,26 +32,26 @@ impl HandshakeLimiter {
     /// Allows `room` concurrent handshakes, but at least [`HANDSHAKES_MAX`]. For ports that a whole
     /// fleet connects to at once, where legitimate clients must not evict each other.
     #[must_use]
-    pub fn with_room(room: usize) -> Self {
-        Self { under_way: VecDeque::new(), room: room.max(HANDSHAKES_MAX) }
+    pub fn with_capacity(room: usize) -> Self {
+        Self { in_progress: VecDeque::new(), capacity: room.max(HANDSHAKES_MAX) }
     }
 
     /// Runs a client's handshake. Returns `None` if it timed out or was evicted.
-    pub fn begin<F: Future>(
+    pub fn run_handshake<F: Future>(
         &mut self,
         handshake: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
         let give_way = Arc::new(Notify::new());
-        if self.under_way.len() >= self.room {
+        if self.in_progress.len() >= self.capacity {
             // Most have ended by now.
-            self.under_way.retain(|known| known.strong_count() > 0);
+            self.in_progress.retain(|known| known.strong_count() > 0);
         }
-        if self.under_way.len() >= self.room
-            && let Some(oldest) = self.under_way.pop_front().and_then(|oldest| oldest.upgrade())
+        if self.in_progress.len() >= self.capacity
+            && let Some(oldest) = self.in_progress.pop_front().and_then(|oldest| oldest.upgrade())
         {
             oldest.notify_one();
         }
-        self.under_way.push_back(Arc::downgrade(&give_way));
+        self.in_progress.push_back(Arc::downgrade(&give_way));
         async move {
             let done = tokio::select! {
                 done = tokio::time::timeout(HANDSHAKE_MAX, handshake) => done.ok(),
@@ -70,12 +70,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_says_nothing_keeps_nobody_out() {
+    async fn the_oldest_stalled_handshake_is_evicted_to_admit_a_new_client() {
         let mut handshakes = HandshakeLimiter::default();
-        let silent: Vec<_> =
-            (0..HANDSHAKES_MAX).map(|_| tokio::spawn(handshakes.begin(pending::<()>()))).collect();
+        let silent: Vec<_> = (0..HANDSHAKES_MAX)
+            .map(|_| tokio::spawn(handshakes.run_handshake(pending::<()>())))
+            .collect();
         for _ in 0..3 {
-            assert_eq!(handshakes.begin(ready(7)).await, Some(7), "an honest one");
+            assert_eq!(handshakes.run_handshake(ready(7)).await, Some(7), "an honest one");
         }
         let mut silent = silent.into_iter();
         let gave_way = silent.next().expect("one").await.expect("no panic");
@@ -86,11 +87,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_ended_takes_no_place() {
+    async fn finished_handshakes_do_not_count_against_the_limit() {
         let mut handshakes = HandshakeLimiter::default();
-        let first = tokio::spawn(handshakes.begin(pending::<()>()));
+        let first = tokio::spawn(handshakes.run_handshake(pending::<()>()));
         for _ in 0..3 * HANDSHAKES_MAX {
-            assert_eq!(handshakes.begin(ready(())).await, Some(()));
+            assert_eq!(handshakes.run_handshake(ready(())).await, Some(()));
         }
         assert!(!first.is_finished());
         first.abort();

@@ -29,7 +29,7 @@ pub fn builder(url: &str, ca_pem: Option<&[u8]>, proxy: ProxyUse) -> Result<Clie
         ProxyUse::ForHttps | ProxyUse::Never => builder.no_proxy(),
     };
     let Some(pem) = ca_pem else { return Ok(builder) };
-    let roots = Certificate::from_pem_bundle(pem).map_err(describe)?;
+    let roots = Certificate::from_pem_bundle(pem).map_err(describe_error)?;
     if roots.is_empty() {
         return Err("the CA file has no PEM certificate".to_owned());
     }
@@ -39,7 +39,7 @@ pub fn builder(url: &str, ca_pem: Option<&[u8]>, proxy: ProxyUse) -> Result<Clie
 /// Reads the body of `response`. Fails if it has more than `bytes_max` bytes.
 pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+    while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
         if body.len() + chunk.len() > bytes_max {
             return Err(format!("the response is larger than {} KiB", bytes_max / 1024));
         }
@@ -50,7 +50,7 @@ pub async fn read_body(mut response: Response, bytes_max: usize) -> Result<Vec<u
 
 /// Formats an error with its causes. It omits the URL, which may contain a secret.
 #[must_use]
-pub fn describe(error: reqwest::Error) -> String {
+pub fn describe_error(error: reqwest::Error) -> String {
     error_chain(&error.without_url())
 }
 

@@ -89,7 +89,7 @@ impl HttpListener {
     ) {
         let routes = routes.layer(axum::middleware::from_fn_with_state(
             self.proxies.clone(),
-            client_address::resolve,
+            client_address::resolve_client_address,
         ));
         // `tap_io` makes the peer's address available.
         let serving = axum::serve(
@@ -120,14 +120,14 @@ impl RenewedCertificate {
     fn load(files: &(PathBuf, PathBuf)) -> Result<Self, TlsFileError> {
         Ok(Self {
             files: files.clone(),
-            acceptor: acceptor(files)?,
+            acceptor: load_tls_acceptor(files)?,
             read_at: Instant::now(),
             has_failed: false,
         })
     }
 
     /// Returns the newest usable pair. The files may be half written, or only one of them may be new.
-    fn current(&mut self) -> &TlsAcceptor {
+    fn current_acceptor(&mut self) -> &TlsAcceptor {
         if self.read_at.elapsed() >= RELOAD_AFTER {
             self.read_at = Instant::now();
             match Self::load(&self.files) {
@@ -142,7 +142,9 @@ impl RenewedCertificate {
     }
 }
 
-fn acceptor((chain_file, key_file): &(PathBuf, PathBuf)) -> Result<TlsAcceptor, TlsFileError> {
+fn load_tls_acceptor(
+    (chain_file, key_file): &(PathBuf, PathBuf),
+) -> Result<TlsAcceptor, TlsFileError> {
     let failed = |path: &PathBuf, error: &dyn std::fmt::Display| TlsFileError {
         path: path.clone(),
         source: io::Error::other(error.to_string()),
@@ -172,9 +174,9 @@ impl axum::serve::Listener for HttpListener {
                 continue;
             };
             let _ = stream.set_nodelay(true);
-            let stream = self.connections.enter(stream, address);
+            let stream = self.connections.register(stream, address);
             let Some(tls) = &mut self.tls else { return (Either::Left(stream), address) };
-            let handshake = tls.current().accept(stream);
+            let handshake = tls.current_acceptor().accept(stream);
             self.handshakes.spawn(async move { Ok((Either::Right(handshake.await?), address)) });
         }
     }

@@ -35,13 +35,13 @@ pub struct RetryingChannel {
     /// The channel to the node that responded last, so that a partitioned node is not always tried
     /// first.
     channel: Arc<Mutex<Channel>>,
-    others: Option<ChannelFactory>,
+    channel_factory: Option<ChannelFactory>,
 }
 
 impl std::fmt::Debug for RetryingChannel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RetryingChannel")
-            .field("has_others", &self.others.is_some())
+            .field("has_others", &self.channel_factory.is_some())
             .finish_non_exhaustive()
     }
 }
@@ -50,7 +50,7 @@ impl From<Channel> for RetryingChannel {
     /// Wraps a channel to a single node, without retries. If a request gets no response, the caller
     /// must check its outcome.
     fn from(channel: Channel) -> Self {
-        Self { channel: Arc::new(Mutex::new(channel)), others: None }
+        Self { channel: Arc::new(Mutex::new(channel)), channel_factory: None }
     }
 }
 
@@ -60,29 +60,33 @@ impl RetryingChannel {
         channel: Channel,
         others: impl Fn() -> Option<Channel> + Send + Sync + 'static,
     ) -> Self {
-        Self { others: Some(Arc::new(others)), ..channel.into() }
+        Self { channel_factory: Some(Arc::new(others)), ..channel.into() }
     }
 
-    async fn send(self, request: http::Request<Body>) -> Result<http::Response<Body>, StdError> {
-        let Self { channel: preferred, others } = self;
+    async fn send_with_retries(
+        self,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, StdError> {
+        let Self { channel: preferred, channel_factory: others } = self;
         let mut channel = preferred.lock().clone();
-        let Some(others) = others else { return ask(&mut channel, request).await };
+        let Some(others) = others else { return send_once(&mut channel, request).await };
         let (mut parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        parts.headers.insert(REQUEST_HEADER, http::HeaderValue::from_str(&id()?)?);
+        parts.headers.insert(REQUEST_HEADER, http::HeaderValue::from_str(&random_request_id()?)?);
         let give_up = Instant::now() + AGAIN_WITHIN;
         let mut fate = RetryOutcome::default();
         loop {
             let body = Body::new(Full::new(body.clone()));
-            let answer = ask(&mut channel, http::Request::from_parts(parts.clone(), body)).await;
-            let answer = answer.unwrap_or_else(|error| no_answer(&*error).into_http());
-            if !is_lost(&answer) {
+            let answer =
+                send_once(&mut channel, http::Request::from_parts(parts.clone(), body)).await;
+            let answer = answer.unwrap_or_else(|error| transport_error_status(&*error).into_http());
+            if !is_retryable(&answer) {
                 *preferred.lock() = channel;
                 return Ok(answer);
             }
-            fate.note(&answer);
+            fate.record_failure(&answer);
             if Instant::now() >= give_up {
-                return Ok(fate.tell(answer));
+                return Ok(fate.final_response(answer));
             }
             tokio::time::sleep(AGAIN_AFTER).await;
             channel = others().unwrap_or(channel);
@@ -99,7 +103,7 @@ pub struct RetryOutcome {
 
 impl RetryOutcome {
     /// Records a failed attempt.
-    pub fn note(&mut self, answer: &http::Response<Body>) {
+    pub fn record_failure(&mut self, answer: &http::Response<Body>) {
         let status = Status::from_header_map(answer.headers());
         self.is_unknown |= status.is_some_and(|status| status.code() == Code::Unknown);
     }
@@ -107,14 +111,14 @@ impl RetryOutcome {
     /// Returns the final response after all attempts failed: `Unknown` if any may have taken
     /// effect, otherwise `last`.
     #[must_use]
-    pub fn tell(&self, last: http::Response<Body>) -> http::Response<Body> {
-        if self.is_unknown { unknown().into_http() } else { last }
+    pub fn final_response(&self, last: http::Response<Body>) -> http::Response<Body> {
+        if self.is_unknown { unknown_outcome_status().into_http() } else { last }
     }
 }
 
 /// Returns the status for a request whose node failed before it responded.
 #[must_use]
-pub fn unknown() -> Status {
+pub fn unknown_outcome_status() -> Status {
     Status::unknown(
         "outcome unknown: the connection to the control plane node was lost; check whether the command was applied before retrying",
     )
@@ -122,7 +126,7 @@ pub fn unknown() -> Status {
 
 /// Converts a transport error to a status: `Unavailable` if nothing was sent, otherwise `Unknown`.
 #[must_use]
-pub fn no_answer(error: &(dyn std::error::Error + 'static)) -> Status {
+pub fn transport_error_status(error: &(dyn std::error::Error + 'static)) -> Status {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if error.is::<tonic::ConnectError>() {
@@ -130,10 +134,10 @@ pub fn no_answer(error: &(dyn std::error::Error + 'static)) -> Status {
         }
         cause = error.source();
     }
-    unknown()
+    unknown_outcome_status()
 }
 
-async fn ask(
+async fn send_once(
     channel: &mut Channel,
     request: http::Request<Body>,
 ) -> Result<http::Response<Body>, StdError> {
@@ -141,7 +145,7 @@ async fn ask(
     Ok(channel.call(request).await?)
 }
 
-fn id() -> Result<String, StdError> {
+fn random_request_id() -> Result<String, StdError> {
     let mut bytes = [0; 16];
     aws_lc_rs::rand::fill(&mut bytes)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
@@ -149,7 +153,7 @@ fn id() -> Result<String, StdError> {
 
 /// Returns true if the request should be retried on another node.
 #[must_use]
-pub fn is_lost(response: &http::Response<Body>) -> bool {
+pub fn is_retryable(response: &http::Response<Body>) -> bool {
     let status = Status::from_header_map(response.headers());
     status.is_some_and(|status| matches!(status.code(), Code::Unavailable | Code::Unknown))
 }
@@ -164,6 +168,6 @@ impl Service<http::Request<Body>> for RetryingChannel {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        Box::pin(self.clone().send(request))
+        Box::pin(self.clone().send_with_retries(request))
     }
 }

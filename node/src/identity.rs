@@ -46,7 +46,7 @@ pub struct NodeIdentity {
     /// The step of key rotation at which the certificate and the CA were issued.
     pub key_version: u64,
     /// The known addresses of the control plane's nodes.
-    pub places: KnownEndpoints,
+    pub endpoints: KnownEndpoints,
 }
 
 impl std::fmt::Debug for NodeIdentity {
@@ -57,7 +57,7 @@ impl std::fmt::Debug for NodeIdentity {
 
 /// Returns the path of the identity file. It contains the certificate message, the key, and the
 /// digest of the join token configured at the time, each length-delimited.
-fn path(config: &NodeConfig) -> PathBuf {
+fn identity_path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join(FILE)
 }
 
@@ -68,15 +68,15 @@ pub fn is_enrolled(data_dir: &Path) -> bool {
 }
 
 /// Returns the path of the file with the control plane's last reported addresses.
-fn nodes_path(config: &NodeConfig) -> PathBuf {
+fn endpoints_path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("control-plane.json")
 }
 
 /// Records the control plane's current addresses, and saves them for the next start.
-pub(super) fn learn(config: &NodeConfig, identity: &NodeIdentity, urls: Vec<String>) {
+pub(super) fn save_endpoints(config: &NodeConfig, identity: &NodeIdentity, urls: Vec<String>) {
     let text = serde_json::to_vec(&urls).unwrap_or_default();
-    if identity.places.learn(urls)
-        && let Err(error) = files::write(&nodes_path(config), &text)
+    if identity.endpoints.set_learned_urls(urls)
+        && let Err(error) = files::write(&endpoints_path(config), &text)
     {
         tracing::warn!(%error, "could not save the control plane's addresses; they will be lost on restart");
     }
@@ -109,7 +109,7 @@ impl NodeIdentity {
             config_key,
             event,
             key_version,
-            places: KnownEndpoints::default(),
+            endpoints: KnownEndpoints::default(),
         }
     }
 
@@ -131,7 +131,7 @@ impl NodeIdentity {
     }
 
     /// Saves a newly issued certificate.
-    fn keep(
+    fn save_certificate(
         config: &NodeConfig,
         certificate: v1::Certificate,
         key_pem: String,
@@ -139,7 +139,7 @@ impl NodeIdentity {
         let mut bytes = certificate.encode_length_delimited_to_vec();
         bytes.extend(key_pem.encode_length_delimited_to_vec());
         bytes.extend(token_digest(config).encode_length_delimited_to_vec());
-        files::write(&path(config), &bytes)?;
+        files::write(&identity_path(config), &bytes)?;
         Ok(Self::new(certificate, key_pem))
     }
 
@@ -149,33 +149,38 @@ impl NodeIdentity {
         url: &str,
         expected: impl Into<ExpectedPeer>,
     ) -> Result<Channel, NodeError> {
-        let (expected, places) = (expected.into(), &self.places);
+        let (expected, places) = (expected.into(), &self.endpoints);
         let urls = match expected.role() {
-            PeerRole::ControlPlane => places.beside(url),
+            PeerRole::ControlPlane => places.merge_with_configured(url),
             _ => url.to_owned(),
         };
-        connect((&urls, places), self.ca_pem.as_bytes(), expected, Some(self.own()))
+        lazy_tls_channel(
+            (&urls, places),
+            self.ca_pem.as_bytes(),
+            expected,
+            Some(self.tls_identity()),
+        )
     }
 
     /// Like `channel`, but retries requests on another node if one fails.
-    pub fn channel_again(
+    pub fn retrying_channel(
         self: &Arc<Self>,
         urls: &str,
         expected: impl Into<ExpectedPeer>,
     ) -> Result<RetryingChannel, NodeError> {
         let expected = expected.into();
         let channel = self.channel(urls, expected.clone())?;
-        if endpoints::urls(&self.places.beside(urls)).nth(1).is_none() {
+        if endpoints::split_urls(&self.endpoints.merge_with_configured(urls)).nth(1).is_none() {
             return Ok(channel.into());
         }
         let (identity, urls) = (Arc::clone(self), urls.to_owned());
         Ok(RetryingChannel::new(channel, move || {
-            identity.places.ask_another();
+            identity.endpoints.prefer_next();
             identity.channel(&urls, expected.clone()).ok()
         }))
     }
 
-    fn own(&self) -> Identity {
+    fn tls_identity(&self) -> Identity {
         Identity::from_pem(&self.certificate_pem, &self.key_pem)
     }
 
@@ -192,27 +197,32 @@ impl NodeIdentity {
 }
 
 /// Returns a lazily connecting channel to one URL, or to any URL in a comma-separated list.
-fn connect(
+fn lazy_tls_channel(
     (list, places): (&str, &KnownEndpoints),
     ca_pem: &[u8],
     expected: impl Into<ExpectedPeer>,
     own: Option<Identity>,
 ) -> Result<Channel, NodeError> {
     let unreachable = |reason: String| NodeError::Unreachable { url: list.to_owned(), reason };
-    let first = endpoints::urls(list).next().unwrap_or_default().to_owned();
+    let first = endpoints::split_urls(list).next().unwrap_or_default().to_owned();
     let endpoint = Endpoint::from_shared(first).map_err(|e| unreachable(e.to_string()))?;
-    let failed = |error: PeerTlsError| NodeError::Certificate(chain(&error));
-    let endpoint = peer::tls(endpoint, ca_pem, expected.into().at(endpoints::urls(list)), own)
-        .map_err(failed)?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_while_idle(true);
+    let failed = |error: PeerTlsError| NodeError::Certificate(format_error_chain(&error));
+    let endpoint = peer::configure_tls(
+        endpoint,
+        ca_pem,
+        expected.into().with_hosts_from(endpoints::split_urls(list)),
+        own,
+    )
+    .map_err(failed)?
+    .connect_timeout(CONNECT_TIMEOUT)
+    .tcp_nodelay(true)
+    .http2_keep_alive_interval(KEEP_ALIVE)
+    .keep_alive_while_idle(true);
     Ok(endpoints::connect_lazily(&endpoint, list, places))
 }
 
 /// Formats an error and its causes on one line. A transport error alone has no useful detail.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
+pub(super) fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -229,13 +239,13 @@ fn signing_request(config: &NodeConfig, key: &KeyPair) -> Result<String, NodeErr
     request.map_err(|e| NodeError::Certificate(e.to_string()))
 }
 
-fn refused(config: &NodeConfig, status: &tonic::Status) -> NodeError {
-    if let Some(removal) = NodeRemoval::told_by(status) {
+fn error_from_status(config: &NodeConfig, status: &tonic::Status) -> NodeError {
+    if let Some(removal) = NodeRemoval::from_status(status) {
         return NodeError::Removed(removal);
     }
     if status.code() == tonic::Code::Unavailable {
-        let reason =
-            std::error::Error::source(status).map_or_else(|| status.message().to_owned(), chain);
+        let reason = std::error::Error::source(status)
+            .map_or_else(|| status.message().to_owned(), format_error_chain);
         return NodeError::Unreachable { url: config.control_plane.clone(), reason };
     }
     NodeError::Refused(status.message().to_owned())
@@ -246,16 +256,16 @@ fn refused(config: &NodeConfig, status: &tonic::Status) -> NodeError {
 /// If the configured join token has changed, the node enrolls again, because an operator only
 /// supplies a new token when the node needs one.
 pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeError> {
-    let Some((identity, token_then)) = NodeIdentity::load(&path(config))? else {
+    let Some((identity, token_then)) = NodeIdentity::load(&identity_path(config))? else {
         let key = KeyPair::generate().map_err(|e| NodeError::Certificate(e.to_string()))?;
         return enroll(config, &key).await;
     };
-    let learned = files::read(&nodes_path(config))?.unwrap_or_default();
-    identity.places.learn(serde_json::from_slice(&learned).unwrap_or_default());
+    let learned = files::read(&endpoints_path(config))?.unwrap_or_default();
+    identity.endpoints.set_learned_urls(serde_json::from_slice(&learned).unwrap_or_default());
     if config.join_token.is_none() || token_digest(config) == token_then {
         return Ok(identity);
     }
-    let key = key_of(&identity)?;
+    let key = parse_key_pair(&identity)?;
     match enroll(config, &key).await {
         Ok(fresh) => Ok(fresh),
         // The token may be old and already used, and a node must be able to start without its
@@ -267,16 +277,17 @@ pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeErr
     }
 }
 
-fn key_of(identity: &NodeIdentity) -> Result<KeyPair, NodeError> {
+fn parse_key_pair(identity: &NodeIdentity) -> Result<KeyPair, NodeError> {
     KeyPair::from_pem(&identity.key_pem).map_err(|e| NodeError::Certificate(e.to_string()))
 }
 
 async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, NodeError> {
-    let join_token = config.join_token.as_deref().map(|token| crate::secret_of(token).to_owned());
+    let join_token =
+        config.join_token.as_deref().map(|token| crate::token_secret(token).to_owned());
     let join_token = join_token.ok_or_else(|| NodeError::NotEnrolled(config.name.clone()))?;
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
-    let channel = connect(
+    let channel = lazy_tls_channel(
         (&config.control_plane, &KnownEndpoints::default()),
         &ca_pem,
         PeerRole::ControlPlane,
@@ -293,30 +304,30 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
     let certificate = EdgeServiceClient::new(channel)
         .enroll(request)
         .await
-        .map_err(|status| refused(config, &status))?
+        .map_err(|status| error_from_status(config, &status))?
         .into_inner();
-    NodeIdentity::keep(config, certificate, key.serialize_pem())
+    NodeIdentity::save_certificate(config, certificate, key.serialize_pem())
 }
 
 /// Obtains and saves a new certificate for the same key.
-pub(super) async fn renew(
+pub(super) async fn renew_certificate(
     config: &NodeConfig,
     identity: &NodeIdentity,
     now: Timestamp,
 ) -> Result<NodeIdentity, NodeError> {
-    let csr_pem = signing_request(config, &key_of(identity)?)?;
+    let csr_pem = signing_request(config, &parse_key_pair(identity)?)?;
     // TLS rejects an expired certificate. After expiry, the signature on the request is the only
     // authentication.
-    let own = (now < identity.expires_at).then(|| identity.own());
+    let own = (now < identity.expires_at).then(|| identity.tls_identity());
     let ca_pem = identity.ca_pem.as_bytes();
-    let urls = identity.places.beside(&config.control_plane);
-    let place = (urls.as_str(), &identity.places);
-    let channel = connect(place, ca_pem, PeerRole::ControlPlane, own)?;
+    let urls = identity.endpoints.merge_with_configured(&config.control_plane);
+    let place = (urls.as_str(), &identity.endpoints);
+    let channel = lazy_tls_channel(place, ca_pem, PeerRole::ControlPlane, own)?;
     let certificate = EdgeServiceClient::new(channel)
         .renew(v1::RenewRequest { csr_pem, name: config.name.clone() })
         .await
-        .map_err(|status| refused(config, &status))?
+        .map_err(|status| error_from_status(config, &status))?
         .into_inner();
-    let fresh = NodeIdentity::keep(config, certificate, identity.key_pem.clone())?;
-    Ok(NodeIdentity { places: identity.places.clone(), ..fresh })
+    let fresh = NodeIdentity::save_certificate(config, certificate, identity.key_pem.clone())?;
+    Ok(NodeIdentity { endpoints: identity.endpoints.clone(), ..fresh })
 }

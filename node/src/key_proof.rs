@@ -38,7 +38,7 @@ struct ProofClaims {
 }
 
 /// Signs a proof for `principal` with a PKCS#8 Ed25519 key.
-pub fn make(
+pub fn sign(
     purpose: ProofPurpose,
     principal: &PrincipalId,
     now: Timestamp,
@@ -110,12 +110,12 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 
     #[test]
-    fn a_proof_is_for_one_thing_one_person_and_one_minute() {
+    fn a_key_proof_is_bound_to_its_purpose_and_principal_and_expires_in_a_minute() {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[9; 32]).expect("a seed");
         let key = TokenKey { id: "k".into(), ed25519_public: pair.public_key().as_ref().to_vec() };
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let [dana, eve] = ["user:dana", "user:eve"].map(|id| id.parse().expect("an id"));
-        let proof = make(ProofPurpose::Login, &dana, NOW, "k", pkcs8.as_ref()).expect("made");
+        let proof = sign(ProofPurpose::Login, &dana, NOW, "k", pkcs8.as_ref()).expect("made");
         let keys = [key];
         let check = |purpose, who, seconds: i64| {
             verify(&proof, purpose, who, &keys, Timestamp(NOW.0 + seconds * 1_000_000))

@@ -20,34 +20,38 @@ pub struct LastContact {
     pub at: Timestamp,
     /// The monotonic time of the contact. Without it, a wall clock that was briefly ahead would
     /// hide staleness for hours (E5).
-    since: Instant,
+    instant: Instant,
 }
 
 impl LastContact {
     /// Returns the value for no contact yet, which exceeds any staleness limit.
     #[must_use]
     pub fn never() -> Self {
-        Self::at(Timestamp::default())
+        Self::just_now(Timestamp::default())
     }
 
     /// Returns a contact that happened just now, at wall-clock time `at`.
     #[must_use]
-    pub fn at(at: Timestamp) -> Self {
-        Self { at, since: Instant::now() }
+    pub fn just_now(at: Timestamp) -> Self {
+        Self { at, instant: Instant::now() }
     }
 
     /// Returns the contact implied by a stored configuration signed at `issued_at`. A time too far
     /// in the future counts as no contact.
     #[must_use]
-    pub fn signed(issued_at: Timestamp, now: Timestamp) -> Self {
-        if issued_at > now.plus(CLOCK_AHEAD_MAX) { Self::never() } else { Self::at(issued_at) }
+    pub fn from_signing_time(issued_at: Timestamp, now: Timestamp) -> Self {
+        if issued_at > now.plus(CLOCK_AHEAD_MAX) {
+            Self::never()
+        } else {
+            Self::just_now(issued_at)
+        }
     }
 
     /// Returns the time of the contact relative to `now`, using whichever of the two clocks shows
     /// more elapsed time.
     #[must_use]
-    pub fn by(&self, now: Timestamp) -> Timestamp {
-        let micros = i64::try_from(self.since.elapsed().as_micros()).unwrap_or(i64::MAX);
+    pub fn effective_time(&self, now: Timestamp) -> Timestamp {
+        let micros = i64::try_from(self.instant.elapsed().as_micros()).unwrap_or(i64::MAX);
         self.at.min(Timestamp(now.0.saturating_sub(micros)))
     }
 }
@@ -67,19 +71,19 @@ struct StoredContact {
 #[derive(Debug)]
 pub(super) struct LastContactFile {
     path: PathBuf,
-    kept: Option<(Epoch, Instant)>,
+    last_saved: Option<(Epoch, Instant)>,
 }
 
 impl LastContactFile {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, kept: None }
+        Self { path, last_saved: None }
     }
 
     /// Writes the contact to disk, unless this epoch was written recently. A failed write only
     /// makes the configuration appear older after a restart.
-    pub(super) fn keep(&mut self, epoch: Epoch, heard: LastContact) {
+    pub(super) fn save_if_due(&mut self, epoch: Epoch, heard: LastContact) {
         let lately = |(of, at): &(Epoch, Instant)| *of == epoch && at.elapsed() < KEPT_EVERY;
-        if self.kept.as_ref().is_some_and(lately) {
+        if self.last_saved.as_ref().is_some_and(lately) {
             return;
         }
         let row = StoredContact { epoch: epoch.0, at_micros: heard.at.0 };
@@ -87,18 +91,23 @@ impl LastContactFile {
         if let Err(error) = std::fs::write(&self.path, row.encode_to_vec()) {
             tracing::debug!(%error, "could not save the time of the last control plane contact");
         }
-        self.kept = Some((epoch, Instant::now()));
+        self.last_saved = Some((epoch, Instant::now()));
     }
 
     /// Returns the last time that `epoch` was confirmed as the latest. Falls back to `signed`, its
     /// signing time.
-    pub(super) fn since(&self, epoch: Epoch, signed: Timestamp, now: Timestamp) -> LastContact {
-        let signed = LastContact::signed(signed, now);
+    pub(super) fn load_for_epoch(
+        &self,
+        epoch: Epoch,
+        signed: Timestamp,
+        now: Timestamp,
+    ) -> LastContact {
+        let signed = LastContact::from_signing_time(signed, now);
         let row = std::fs::read(&self.path).ok();
         let row = row.and_then(|bytes| StoredContact::decode(bytes.as_slice()).ok());
         match row.filter(|row| row.epoch == epoch.0) {
             Some(row) => {
-                let kept = LastContact::signed(Timestamp(row.at_micros), now);
+                let kept = LastContact::from_signing_time(Timestamp(row.at_micros), now);
                 if kept.at > signed.at { kept } else { signed }
             }
             None => signed,
@@ -114,27 +123,31 @@ mod tests {
     const HOUR: DurationMs = DurationMs::from_seconds(3_600);
 
     #[test]
-    fn a_clock_that_was_ahead_does_not_make_the_configuration_young() {
-        let heard = LastContact::at(NOW.plus(HOUR));
-        assert!(heard.by(NOW) <= NOW, "it was right again afterwards");
-        assert_eq!(LastContact::at(NOW).by(NOW.plus(HOUR)), NOW, "it grows old by the clock too");
+    fn a_wall_clock_that_ran_ahead_does_not_hide_staleness() {
+        let heard = LastContact::just_now(NOW.plus(HOUR));
+        assert!(heard.effective_time(NOW) <= NOW, "it was right again afterwards");
+        assert_eq!(
+            LastContact::just_now(NOW).effective_time(NOW.plus(HOUR)),
+            NOW,
+            "it grows old by the clock too"
+        );
     }
 
     #[test]
-    fn a_configuration_from_the_future_is_as_good_as_none() {
-        assert_eq!(LastContact::signed(NOW.plus(HOUR), NOW).at, Timestamp::default());
+    fn a_signing_time_far_in_the_future_counts_as_no_contact() {
+        assert_eq!(LastContact::from_signing_time(NOW.plus(HOUR), NOW).at, Timestamp::default());
         let ahead = NOW.plus(DurationMs::from_seconds(10));
-        assert_eq!(LastContact::signed(ahead, NOW).at, ahead, "clocks differ a little");
+        assert_eq!(LastContact::from_signing_time(ahead, NOW).at, ahead, "clocks differ a little");
     }
 
     #[test]
-    fn what_was_heard_outlives_the_process() {
+    fn the_last_contact_survives_a_restart_unless_its_file_is_invalid() {
         let dir = tempfile::tempdir().expect("a directory");
         let keeper = || LastContactFile::new(dir.path().join("heard.pb"));
         let (signed, epoch) = (Timestamp(NOW.0 - 48 * 3_600_000_000), Epoch(7));
-        let since = |epoch, now| keeper().since(epoch, signed, now).at;
+        let since = |epoch, now| keeper().load_for_epoch(epoch, signed, now).at;
         assert_eq!(since(epoch, NOW), signed, "control: nothing was kept");
-        keeper().keep(epoch, LastContact::at(NOW));
+        keeper().save_if_due(epoch, LastContact::just_now(NOW));
         assert_eq!(since(epoch, NOW.plus(HOUR)), NOW);
         assert_eq!(since(Epoch(6), NOW), signed, "it was said of another configuration");
         assert_eq!(since(epoch, Timestamp(NOW.0 - 3_600_000_000)), signed, "it is from the future");
@@ -143,15 +156,16 @@ mod tests {
     }
 
     #[test]
-    fn it_is_written_down_now_and_then() {
+    fn last_contact_writes_are_throttled_unless_the_epoch_changes() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut keeper = LastContactFile::new(dir.path().join("heard.pb"));
-        let heard =
-            |keeper: &LastContactFile, epoch| keeper.since(epoch, Timestamp(0), NOW.plus(HOUR)).at;
-        keeper.keep(Epoch(1), LastContact::at(NOW));
-        keeper.keep(Epoch(1), LastContact::at(NOW.plus(HOUR)));
+        let heard = |keeper: &LastContactFile, epoch| {
+            keeper.load_for_epoch(epoch, Timestamp(0), NOW.plus(HOUR)).at
+        };
+        keeper.save_if_due(Epoch(1), LastContact::just_now(NOW));
+        keeper.save_if_due(Epoch(1), LastContact::just_now(NOW.plus(HOUR)));
         assert_eq!(heard(&keeper, Epoch(1)), NOW, "a moment ago");
-        keeper.keep(Epoch(2), LastContact::at(NOW.plus(HOUR)));
+        keeper.save_if_due(Epoch(2), LastContact::just_now(NOW.plus(HOUR)));
         assert_eq!(heard(&keeper, Epoch(2)), NOW.plus(HOUR), "of another one at once");
     }
 }

@@ -33,8 +33,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use backoff::Backoff;
-pub use config_follower::{CommandReplies, FollowPorts, FollowerHandle, NodeCommand, follow};
-pub use directory::private_directory;
+pub use config_follower::{
+    CommandReplies, FollowPorts, FollowerHandle, NodeCommand, start_follower,
+};
+pub use directory::ensure_private_directory;
 pub use files::{read as read_file, remove as remove_file, write as write_file};
 pub use identity::{NodeIdentity, enroll_or_load, is_enrolled};
 pub use last_contact::LastContact;
@@ -63,7 +65,7 @@ pub fn error_chain(error: &dyn std::error::Error) -> String {
 /// Returns the secret of a join token or an invitation, without the cluster's address that may follow
 /// it.
 #[must_use]
-pub fn secret_of(token: &str) -> &str {
+pub fn token_secret(token: &str) -> &str {
     token.trim().split('.').next().unwrap_or_default()
 }
 

@@ -23,7 +23,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 struct BoundedListener {
     listener: TcpListener,
-    guests: Arc<UnauthenticatedConnections>,
+    connections: Arc<UnauthenticatedConnections>,
 }
 
 impl Listener for BoundedListener {
@@ -33,7 +33,9 @@ impl Listener for BoundedListener {
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         loop {
             match self.listener.accept().await {
-                Ok((stream, address)) => return (self.guests.enter(stream, address), address),
+                Ok((stream, address)) => {
+                    return (self.connections.register(stream, address), address);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "a connection to the metrics port could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -58,7 +60,7 @@ pub async fn serve(
     };
     let bounded = BoundedListener {
         listener,
-        guests: UnauthenticatedConnections::new(
+        connections: UnauthenticatedConnections::new(
             CONNECTIONS_MAX,
             REQUEST_MAX,
             TimeoutStart::LastAnswer,
@@ -77,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_that_never_end_hold_few_connections_and_nobody_up() {
+    async fn stalled_requests_are_evicted_and_do_not_block_a_metrics_scrape() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let (_stop, stopped) = watch::channel(false);

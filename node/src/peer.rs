@@ -88,7 +88,7 @@ impl PeerIdentity {
     }
 
     /// Returns the identity in a certificate. TLS must already have verified the CA's signature.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PeerError> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, PeerError> {
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|_| PeerError::Unreadable)?;
         let names = parsed.subject_alternative_name().map_err(|_| PeerError::Unreadable)?;
@@ -147,7 +147,7 @@ impl ExpectedPeer {
     /// Requires a peer that is still enrolled, because a certificate can outlive its node's
     /// enrolment.
     #[must_use]
-    pub fn enrolled(role: PeerRole, enrolled: EnrollmentCheck) -> Self {
+    pub fn require_enrolled(role: PeerRole, enrolled: EnrollmentCheck) -> Self {
         Self { role, enrolled: Some(enrolled), hosts: Vec::new() }
     }
 
@@ -157,7 +157,7 @@ impl ExpectedPeer {
 
     /// Also accepts a certificate for the host of any of these URLs.
     #[must_use]
-    pub fn at<'a>(mut self, urls: impl Iterator<Item = &'a str>) -> Self {
+    pub fn with_hosts_from<'a>(mut self, urls: impl Iterator<Item = &'a str>) -> Self {
         let host = |url: &str| {
             let uri: tonic::codegen::http::Uri = url.parse().ok()?;
             let host = uri.host()?.trim_start_matches('[').trim_end_matches(']');
@@ -167,9 +167,9 @@ impl ExpectedPeer {
         self
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), PeerRejection> {
+    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), PeerRejection> {
         let wanted = self.role.as_str();
-        let peer = PeerIdentity::of(certificate)
+        let peer = PeerIdentity::from_certificate(certificate)
             .map_err(|_| PeerRejection::Role { found: "an unknown identity".to_owned(), wanted })?;
         if peer.role != self.role {
             return Err(PeerRejection::Role { found: peer.to_string(), wanted });
@@ -190,7 +190,7 @@ impl fmt::Debug for ExpectedPeer {
 
 /// Configures TLS on `endpoint`. The peer must match `expected` and have a certificate for the
 /// endpoint's host from the CA in `ca_pem`. `own` is the client certificate to present.
-pub fn tls(
+pub fn configure_tls(
     endpoint: Endpoint,
     ca_pem: &[u8],
     expected: impl Into<ExpectedPeer>,
@@ -201,12 +201,12 @@ pub fn tls(
         Some(own) => config.identity(own),
         None => config,
     };
-    Ok(endpoint.tls_config_with_verifier(config, verifier(ca_pem, expected)?)?)
+    Ok(endpoint.tls_config_with_verifier(config, build_verifier(ca_pem, expected)?)?)
 }
 
 /// Returns a verifier that accepts a certificate if the CA in `ca_pem` signed it, it is valid for
 /// the host name, and it matches `expected`.
-pub fn verifier(
+pub fn build_verifier(
     ca_pem: &[u8],
     expected: impl Into<ExpectedPeer>,
 ) -> Result<Arc<dyn ServerCertVerifier>, PeerTlsError> {
@@ -252,7 +252,7 @@ impl ServerCertVerifier for PeerVerifier {
         let verified = verify(server_name);
         let elsewhere = || self.expected.hosts.iter().find_map(|name| verify(name).ok());
         let verified = verified.or_else(|error| elsewhere().ok_or(error))?;
-        match self.expected.check(end_entity) {
+        match self.expected.check_certificate(end_entity) {
             Ok(()) => Ok(verified),
             Err(refused) => Err(OtherError(Arc::new(refused)).into()),
         }
@@ -311,12 +311,12 @@ mod tests {
             params.signed_by(&key, &self.issuer).expect("signed").into()
         }
 
-        fn takes(
+        fn verify_peer(
             &self,
             expected: impl Into<ExpectedPeer>,
             certificate: &CertificateDer<'_>,
         ) -> Result<(), String> {
-            let verifier = verifier(self.pem.as_bytes(), expected).expect("a CA");
+            let verifier = build_verifier(self.pem.as_bytes(), expected).expect("a CA");
             let host = ServerName::try_from("cp.example").expect("a name");
             let checked =
                 verifier.verify_server_cert(certificate, &[], &host, &[], UnixTime::now());
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_serves_for_its_own_role_alone() {
+    fn a_certificate_is_accepted_only_for_its_own_peer_role() {
         let ca = Ca::new();
         let all = [
             (PeerRole::ControlPlane, "writ://control-plane/1"),
@@ -336,38 +336,42 @@ mod tests {
             // TLS compares host names case-insensitively, so this name matches.
             let certificate = ca.sign("CP.example", &[uri]);
             for (wanted, _) in all {
-                let taken = ca.takes(wanted, &certificate);
+                let taken = ca.verify_peer(wanted, &certificate);
                 assert_eq!(taken.is_ok(), wanted == role, "{uri} as {wanted:?}: {taken:?}");
             }
         }
         let edge = ca.sign("cp.example", &["writ://edge/e"]);
-        let refused = ca.takes(PeerRole::ControlPlane, &edge).expect_err("an edge");
+        let refused = ca.verify_peer(PeerRole::ControlPlane, &edge).expect_err("an edge");
         assert!(refused.contains("writ://edge/e"), "{refused}");
     }
 
     #[test]
-    fn a_certificate_of_who_is_out_serves_for_nothing() {
+    fn certificates_of_removed_or_replaced_nodes_are_rejected() {
         let ca = Ca::new();
         let [first, second] = ["a", "b"].map(|_| ca.sign("cp.example", &["writ://lake/l"]));
         let own = key_digest(&first).expect("a key");
         let enrolled: EnrollmentCheck = Arc::new(move |peer, key| peer.name == "l" && *key == own);
-        let lake = ExpectedPeer::enrolled(PeerRole::Lake, enrolled);
-        ca.takes(lake.clone(), &first).expect("control");
-        let refused = ca.takes(lake.clone(), &second).expect_err("its name is another key's now");
+        let lake = ExpectedPeer::require_enrolled(PeerRole::Lake, enrolled);
+        ca.verify_peer(lake.clone(), &first).expect("control");
+        let refused =
+            ca.verify_peer(lake.clone(), &second).expect_err("its name is another key's now");
         assert!(refused.contains("not enrolled"), "{refused}");
-        ca.takes(lake, &ca.sign("cp.example", &["writ://lake/m"])).expect_err("removed");
+        ca.verify_peer(lake, &ca.sign("cp.example", &["writ://lake/m"])).expect_err("removed");
     }
 
     #[test]
-    fn the_usual_checks_stay() {
+    fn certificates_with_a_wrong_host_wrong_ca_or_no_single_identity_are_rejected() {
         let ca = Ca::new();
         let uri = "writ://lake/l";
-        ca.takes(PeerRole::Lake, &ca.sign("cp.example", &[uri])).expect("control");
-        ca.takes(PeerRole::Lake, &ca.sign("other.example", &[uri])).expect_err("another host's");
-        ca.takes(PeerRole::Lake, &Ca::new().sign("cp.example", &[uri])).expect_err("another CA's");
-        ca.takes(PeerRole::Lake, &ca.sign("cp.example", &[])).expect_err("nobody's");
-        ca.takes(PeerRole::Lake, &ca.sign("cp.example", &[uri, "writ://edge/e"])).expect_err("two");
-        assert!(verifier(b"hello", PeerRole::Lake).is_err());
+        ca.verify_peer(PeerRole::Lake, &ca.sign("cp.example", &[uri])).expect("control");
+        ca.verify_peer(PeerRole::Lake, &ca.sign("other.example", &[uri]))
+            .expect_err("another host's");
+        ca.verify_peer(PeerRole::Lake, &Ca::new().sign("cp.example", &[uri]))
+            .expect_err("another CA's");
+        ca.verify_peer(PeerRole::Lake, &ca.sign("cp.example", &[])).expect_err("nobody's");
+        ca.verify_peer(PeerRole::Lake, &ca.sign("cp.example", &[uri, "writ://edge/e"]))
+            .expect_err("two");
+        assert!(build_verifier(b"hello", PeerRole::Lake).is_err());
     }
 
     #[test]

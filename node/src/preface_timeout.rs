@@ -27,22 +27,27 @@ pub struct PrefaceTimeout<S> {
     stream: S,
     /// The deadline and the number of preface bytes still missing, or `None` once the preface is
     /// complete.
-    waiting: Option<(Pin<Box<Sleep>>, usize)>,
+    pending_preface: Option<(Pin<Box<Sleep>>, usize)>,
     /// A signal whose sender is dropped when the server stops waiting for clients, if one was set.
-    served: Option<oneshot::Receiver<Infallible>>,
-    is_cut: bool,
+    shutdown: Option<oneshot::Receiver<Infallible>>,
+    is_shut_down: bool,
 }
 
 impl<S> PrefaceTimeout<S> {
     /// Wraps `stream`, and gives the client `timeout` from now.
     pub fn new(stream: S, timeout: Duration) -> Self {
         let deadline = Box::pin(tokio::time::sleep(timeout));
-        Self { stream, waiting: Some((deadline, PREFACE_BYTES)), served: None, is_cut: false }
+        Self {
+            stream,
+            pending_preface: Some((deadline, PREFACE_BYTES)),
+            shutdown: None,
+            is_shut_down: false,
+        }
     }
 
     /// Also makes the connection fail once `end` completes.
     #[must_use]
-    pub fn until(self, end: impl Future<Output = ()> + Send + 'static) -> Self {
+    pub fn with_shutdown(self, end: impl Future<Output = ()> + Send + 'static) -> Self {
         let (mut serving, served) = oneshot::channel();
         tokio::spawn(async move {
             tokio::select! {
@@ -50,16 +55,16 @@ impl<S> PrefaceTimeout<S> {
                 () = serving.closed() => {}
             }
         });
-        Self { served: Some(served), ..self }
+        Self { shutdown: Some(served), ..self }
     }
 }
 
 impl<S: Unpin> PrefaceTimeout<S> {
     /// Returns the stream, or an error if the server has stopped.
-    fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+    fn stream_unless_stopped(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         let is_over = |served| Future::poll(Pin::new(served), cx).is_ready();
-        self.is_cut = self.is_cut || self.served.as_mut().is_some_and(is_over);
-        if self.is_cut {
+        self.is_shut_down = self.is_shut_down || self.shutdown.as_mut().is_some_and(is_over);
+        if self.is_shut_down {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the server has stopped"));
         }
         Ok(Pin::new(&mut self.stream))
@@ -72,8 +77,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.open(cx)?;
-        let Self { stream, waiting, .. } = &mut *self;
+        self.stream_unless_stopped(cx)?;
+        let Self { stream, pending_preface: waiting, .. } = &mut *self;
         let Some((deadline, missing)) = waiting else {
             return Pin::new(stream).poll_read(cx, buffer);
         };
@@ -99,7 +104,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.open(cx)?.poll_write(cx, bytes)
+        self.stream_unless_stopped(cx)?.poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -107,7 +112,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.open(cx)?.poll_write_vectored(cx, parts)
+        self.stream_unless_stopped(cx)?.poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -115,11 +120,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.open(cx)?.poll_flush(cx)
+        self.stream_unless_stopped(cx)?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.open(cx)?.poll_shutdown(cx)
+        self.stream_unless_stopped(cx)?.poll_shutdown(cx)
     }
 }
 

@@ -41,7 +41,7 @@ impl fmt::Display for NodeRemoval {
 impl NodeRemoval {
     /// Returns the gRPC status that notifies the node.
     #[must_use]
-    pub fn status(self, text: impl Into<String>) -> Status {
+    pub fn to_status(self, text: impl Into<String>) -> Status {
         let mut metadata = MetadataMap::new();
         let value = MetadataValue::from_bytes(&self.to_wire().encode_to_vec());
         metadata.insert_bin(METADATA_KEY, value);
@@ -50,7 +50,7 @@ impl NodeRemoval {
 
     /// Extracts the removal from a control plane's status, if it has one.
     #[must_use]
-    pub fn told_by(status: &Status) -> Option<Self> {
+    pub fn from_status(status: &Status) -> Option<Self> {
         let bytes = status.metadata().get_bin(METADATA_KEY)?.to_bytes().ok()?;
         v1::NodeRemoved::decode(bytes).ok().map(Self::from_wire)
     }
@@ -70,24 +70,24 @@ impl NodeRemoval {
     /// An undecodable file is ignored. The last known good configuration was deleted at removal, so
     /// the node still serves no clients until the control plane responds.
     pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, NodeError> {
-        let bytes = files::read(&path(data_dir))?;
+        let bytes = files::read(&removal_file_path(data_dir))?;
         let read = |bytes: Vec<u8>| v1::NodeRemoved::decode(bytes.as_slice()).ok();
         Ok(bytes.and_then(read).map(Self::from_wire))
     }
 
     /// Saves the removal for the next start.
-    pub(super) fn keep(self, data_dir: &Path) -> Result<(), NodeError> {
-        files::write(&path(data_dir), &self.to_wire().encode_to_vec())
+    pub(super) fn save(self, data_dir: &Path) -> Result<(), NodeError> {
+        files::write(&removal_file_path(data_dir), &self.to_wire().encode_to_vec())
     }
 
     /// Deletes the stored removal, after the node was readmitted.
-    pub(super) fn forget(data_dir: &Path) -> Result<(), NodeError> {
-        files::remove(&path(data_dir))
+    pub(super) fn delete_saved(data_dir: &Path) -> Result<(), NodeError> {
+        files::remove(&removal_file_path(data_dir))
     }
 
     /// Returns instructions for an operator to readmit the node.
     #[must_use]
-    pub fn next_step(self, node: &NodeConfig) -> String {
+    pub fn readmit_instructions(self, node: &NodeConfig) -> String {
         let kind = match &node.environment {
             Some(environment) => format!("edge --environment {environment}"),
             None => "lake".to_owned(),
@@ -102,7 +102,7 @@ impl NodeRemoval {
     }
 }
 
-fn path(data_dir: &Path) -> PathBuf {
+fn removal_file_path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
@@ -111,29 +111,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_event_says_that_a_node_is_out() {
+    fn only_a_status_that_carries_a_removal_event_counts_as_removal() {
         let removal = NodeRemoval { event: 57, replaced: true };
-        let status = removal.status("edge-1 is out");
+        let status = removal.to_status("edge-1 is out");
         assert_eq!((status.code(), status.message()), (Code::PermissionDenied, "edge-1 is out"));
-        assert_eq!(NodeRemoval::told_by(&status), Some(removal));
+        assert_eq!(NodeRemoval::from_status(&status), Some(removal));
         for other in [
             Status::permission_denied("edge-1 was removed from the fleet"),
             Status::unauthenticated("the certificate has expired"),
             Status::unavailable("starting"),
         ] {
-            assert_eq!(NodeRemoval::told_by(&other), None, "{other}");
+            assert_eq!(NodeRemoval::from_status(&other), None, "{other}");
         }
     }
 
     #[test]
-    fn it_is_kept_until_it_is_forgotten() {
+    fn a_saved_removal_loads_until_it_is_deleted() {
         let dir = std::env::temp_dir().join(format!("writ-removal-{}", std::process::id()));
         assert_eq!(NodeRemoval::load(&dir).expect("read"), None);
         let removal = NodeRemoval { event: 3, replaced: false };
-        removal.keep(&dir).expect("kept");
+        removal.save(&dir).expect("kept");
         assert_eq!(NodeRemoval::load(&dir).expect("read"), Some(removal));
-        NodeRemoval::forget(&dir).expect("forgotten");
-        NodeRemoval::forget(&dir).expect("nothing is there any more");
+        NodeRemoval::delete_saved(&dir).expect("forgotten");
+        NodeRemoval::delete_saved(&dir).expect("nothing is there any more");
         assert_eq!(NodeRemoval::load(&dir).expect("read"), None);
         std::fs::remove_dir_all(&dir).expect("gone");
     }

@@ -9,7 +9,7 @@ const SEARCH_TIME_MAX: Duration = Duration::from_millis(50);
 /// Returns the diff of `files`, which maps each name to its text before and after. `from` and `to`
 /// label the two sides.
 #[must_use]
-pub fn unified(
+pub fn unified_diff(
     from: &str,
     to: &str,
     files: BTreeMap<String, (Option<String>, Option<String>)>,

@@ -124,14 +124,18 @@ impl TokenClaims {
             exp: expires_at.seconds(),
             jti: token_id,
             by: by.map(|by| by.principal.id.clone()),
-            generation: generation(actor, by),
+            generation: combined_generation(actor, by),
             authentication: None,
             delegation: None,
         }
     }
 
     /// Returns the token's actor, if the token is valid at `now` and not revoked.
-    fn actor(&self, principals: &dyn PrincipalLookup, now: Timestamp) -> Result<Actor, TokenError> {
+    fn actor_if_valid(
+        &self,
+        principals: &dyn PrincipalLookup,
+        now: Timestamp,
+    ) -> Result<Actor, TokenError> {
         let now = now.seconds();
         if self.exp <= now {
             return Err(TokenError::Expired(now.saturating_sub(self.exp)));
@@ -139,23 +143,25 @@ impl TokenClaims {
         if self.iat > now.saturating_add(CLOCK_SKEW_SECONDS_MAX) {
             return Err(TokenError::NotYet);
         }
-        self.acting(principals)
+        self.actor_if_not_revoked(principals)
     }
 
     /// Returns the token's actor if the token is not revoked. Ignores expiry.
-    fn acting(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
+    fn actor_if_not_revoked(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
         let person = self.delegation.as_ref().and_then(Delegation::acts_for);
         let actor = resolve_delegated(principals, &self.sub, person)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.
-        if self.generation != generation(&actor, by.as_ref()) || principals.is_revoked(&self.jti) {
+        if self.generation != combined_generation(&actor, by.as_ref())
+            || principals.is_revoked(&self.jti)
+        {
             return Err(TokenError::Ended);
         }
         Ok(actor)
     }
 }
 
-fn generation(actor: &Actor, by: Option<&Actor>) -> u64 {
+fn combined_generation(actor: &Actor, by: Option<&Actor>) -> u64 {
     actor.token_generation().saturating_add(by.map_or(0, Actor::token_generation))
 }
 
@@ -211,18 +217,18 @@ impl VerifiedToken {
 
     /// Checks that the token is still unexpired and not revoked. For work that continues after
     /// authentication.
-    pub fn holds(
+    pub fn check_still_valid(
         &self,
         principals: &dyn PrincipalLookup,
         now: Timestamp,
     ) -> Result<(), TokenError> {
-        self.claims.actor(principals, now).map(drop)
+        self.claims.actor_if_valid(principals, now).map(drop)
     }
 
     /// Checks that the token is not revoked, and that its principal and requester may still act.
     /// Ignores expiry, because a session may outlive its token.
-    pub fn stands(&self, principals: &dyn PrincipalLookup) -> Result<(), TokenError> {
-        self.claims.acting(principals).map(drop)
+    pub fn check_not_revoked(&self, principals: &dyn PrincipalLookup) -> Result<(), TokenError> {
+        self.claims.actor_if_not_revoked(principals).map(drop)
     }
 
     /// The token's own id.
@@ -306,22 +312,22 @@ impl TokenVerifier<'_> {
         asked: &Audience,
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
-        self.admit(signed_claims(token, self.keys)?.1, asked, now)
+        self.validate_claims(verify_signature(token, self.keys)?.1, asked, now)
     }
 
     /// Like [`Self::verify`], but skips the signature check for tokens cached in `known`. All other
     /// checks still run.
-    pub fn verify_known(
+    pub fn verify_cached(
         &self,
         token: &str,
         asked: &Audience,
         now: Timestamp,
         known: &SignatureCache,
     ) -> Result<VerifiedToken, TokenError> {
-        self.admit(known.claims(token, self.keys)?, asked, now)
+        self.validate_claims(known.verified_claims(token, self.keys)?, asked, now)
     }
 
-    fn admit(
+    fn validate_claims(
         &self,
         claims: TokenClaims,
         asked: &Audience,
@@ -330,7 +336,7 @@ impl TokenVerifier<'_> {
         if claims.aud != *asked {
             return Err(TokenError::Audience { found: claims.aud, asked: asked.clone() });
         }
-        let actor = claims.actor(self.principals, now)?;
+        let actor = claims.actor_if_valid(self.principals, now)?;
         Ok(VerifiedToken { claims, actor })
     }
 }
@@ -341,14 +347,14 @@ impl TokenVerifier<'_> {
 pub struct SignatureCache(Mutex<HashMap<[u8; 32], (TokenKey, TokenClaims)>>);
 
 impl SignatureCache {
-    fn claims(&self, token: &str, keys: &[TokenKey]) -> Result<TokenClaims, TokenError> {
+    fn verified_claims(&self, token: &str, keys: &[TokenKey]) -> Result<TokenClaims, TokenError> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         // C6: ignore a cached entry if its key is no longer trusted.
         if let Some((_, claims)) = self.0.lock().get(&digest).filter(|(key, _)| keys.contains(key))
         {
             return Ok(claims.clone());
         }
-        let (key, claims) = signed_claims(token, keys)?;
+        let (key, claims) = verify_signature(token, keys)?;
         let mut known = self.0.lock();
         if known.len() >= SIGNATURES_MAX {
             known.clear();
@@ -358,7 +364,7 @@ impl SignatureCache {
     }
 }
 
-fn signed_claims<'k>(
+fn verify_signature<'k>(
     token: &str,
     keys: &'k [TokenKey],
 ) -> Result<(&'k TokenKey, TokenClaims), TokenError> {
@@ -391,14 +397,14 @@ mod tests {
     struct World {
         pkcs8: Vec<u8>,
         config: EdgeConfig,
-        known: SignatureCache,
+        cache: SignatureCache,
     }
 
     fn id(text: &str) -> PrincipalId {
         text.parse().expect("an id")
     }
 
-    fn edge(environment: &str) -> Audience {
+    fn edge_audience(environment: &str) -> Audience {
         Audience::Edge(environment.parse().expect("a name"))
     }
 
@@ -420,23 +426,28 @@ mod tests {
             let principals = people.map(|p| (p.id.clone(), p)).into();
             let config = EdgeConfig { token_keys: vec![key], principals, ..EdgeConfig::default() };
             let pkcs8 = pair.to_pkcs8().expect("pkcs8").as_ref().to_vec();
-            Self { pkcs8, config, known: SignatureCache::default() }
+            Self { pkcs8, config, cache: SignatureCache::default() }
         }
 
-        fn token(&self, who: &str, by: Option<&str>, lasts_seconds: i64) -> String {
+        fn issue_token(&self, who: &str, by: Option<&str>, lasts_seconds: i64) -> String {
             let actor = |who: &str| self.config.actor(&id(who)).expect("an actor");
             let times = (NOW, Timestamp(NOW.0 + lasts_seconds * 1_000_000));
             let by = by.map(actor);
-            let claims =
-                TokenClaims::new(&actor(who), by.as_ref(), edge("prod"), times, "j".into());
+            let claims = TokenClaims::new(
+                &actor(who),
+                by.as_ref(),
+                edge_audience("prod"),
+                times,
+                "j".into(),
+            );
             issue(&claims, "t1", &self.pkcs8).expect("issued")
         }
 
         /// Verifies a token, and asserts that the cached path gives the same result.
         fn verify(&self, token: &str, now: Timestamp) -> Result<VerifiedToken, TokenError> {
-            let (verifier, asked) = (TokenVerifier::from(&self.config), edge("prod"));
+            let (verifier, asked) = (TokenVerifier::from(&self.config), edge_audience("prod"));
             let anew = verifier.verify(token, &asked, now);
-            assert_eq!(verifier.verify_known(token, &asked, now, &self.known), anew);
+            assert_eq!(verifier.verify_cached(token, &asked, now, &self.cache), anew);
             anew
         }
 
@@ -447,9 +458,9 @@ mod tests {
     }
 
     #[test]
-    fn a_token_names_its_principal_until_it_ends() {
+    fn a_token_verifies_only_within_its_validity_period() {
         let world = World::new();
-        let token = world.token("user:dana", None, 60);
+        let token = world.issue_token("user:dana", None, 60);
         let seen = world.verify(&token, NOW).expect("verified");
         assert_eq!(seen.principal().to_string(), "user:dana");
         let later = Timestamp(NOW.0 + 61_000_000);
@@ -459,9 +470,9 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_signed_is_refused() {
+    fn tampered_tokens_and_untrusted_keys_are_rejected_even_when_cached() {
         let mut world = World::new();
-        let token = world.token("user:dana", None, 60);
+        let token = world.issue_token("user:dana", None, 60);
         assert!(world.verify(&token, NOW).is_ok(), "the control, and known from now on");
         let (head, rest) = token.split_once('.').expect("three parts");
         let (body, signature) = rest.split_once('.').expect("three parts");
@@ -475,42 +486,42 @@ mod tests {
     }
 
     #[test]
-    fn a_token_opens_what_it_was_made_for_and_nothing_else() {
+    fn a_token_is_rejected_for_any_other_audience() {
         let world = World::new();
-        let token = world.token("user:dana", None, 60);
+        let token = world.issue_token("user:dana", None, 60);
         let verifier = TokenVerifier::from(&world.config);
-        assert!(verifier.verify(&token, &edge("prod"), NOW).is_ok());
-        for asked in [Audience::ControlPlane, Audience::Lake, edge("staging")] {
+        assert!(verifier.verify(&token, &edge_audience("prod"), NOW).is_ok());
+        for asked in [Audience::ControlPlane, Audience::Lake, edge_audience("staging")] {
             let refused = verifier.verify(&token, &asked, NOW);
-            assert_eq!(refused, Err(TokenError::Audience { found: edge("prod"), asked }));
+            assert_eq!(refused, Err(TokenError::Audience { found: edge_audience("prod"), asked }));
         }
     }
 
     #[test]
-    fn what_was_ended_stays_ended() {
+    fn tokens_stay_revoked_after_their_user_or_issuer_is_re_enabled() {
         let mut world = World::new();
-        let own = world.token("user:dana", None, 60);
-        let agents = world.token("agent:a", Some("user:dana"), 60);
-        let issued = world.token("agent:a", Some("user:ada"), 60);
-        let others = world.token("user:ada", None, 60);
+        let own = world.issue_token("user:dana", None, 60);
+        let agents = world.issue_token("agent:a", Some("user:dana"), 60);
+        let issued = world.issue_token("agent:a", Some("user:ada"), 60);
+        let others = world.issue_token("user:ada", None, 60);
         assert!([&own, &agents, &issued].iter().all(|token| world.verify(token, NOW).is_ok()));
         world.disable_and_enable("user:dana");
         for token in [&own, &agents, &issued] {
             assert_eq!(world.verify(token, NOW), Err(TokenError::Ended));
         }
         assert!(world.verify(&others, NOW).is_ok());
-        let fresh = world.token("agent:a", Some("user:ada"), 60);
+        let fresh = world.issue_token("agent:a", Some("user:ada"), 60);
         assert!(world.verify(&fresh, NOW).is_ok());
         // Who issued it counts too: a thief must not keep what a stolen token brought.
         let opened = world.verify(&fresh, NOW).expect("control");
-        assert_eq!(opened.stands(&world.config.principals), Ok(()));
+        assert_eq!(opened.check_not_revoked(&world.config.principals), Ok(()));
         world.disable_and_enable("user:ada");
         assert_eq!(world.verify(&fresh, NOW), Err(TokenError::Ended));
-        assert_eq!(opened.stands(&world.config.principals), Err(TokenError::Ended));
+        assert_eq!(opened.check_not_revoked(&world.config.principals), Err(TokenError::Ended));
     }
 
     #[test]
-    fn audiences_have_names() {
+    fn audience_names_round_trip_and_invalid_ones_are_rejected() {
         for name in ["control-plane", "edge/prod", "lake"] {
             assert_eq!(name.parse::<Audience>().expect("one").to_string(), name);
         }

@@ -32,79 +32,79 @@ pub enum TimeoutStart {
 #[derive(Debug)]
 pub struct UnauthenticatedConnections {
     max: usize,
-    lasts: Duration,
-    since: TimeoutStart,
-    open: Mutex<ConnectionRegistry>,
+    timeout: Duration,
+    timeout_start: TimeoutStart,
+    registry: Mutex<ConnectionRegistry>,
 }
 
 #[derive(Debug, Default)]
 struct ConnectionRegistry {
-    last: u64,
+    last_id: u64,
     /// The connections, oldest first.
-    guests: BTreeMap<u64, RegisteredConnection>,
+    connections: BTreeMap<u64, RegisteredConnection>,
 }
 
 #[derive(Debug)]
 struct RegisteredConnection {
     address: SocketAddr,
     /// Sending evicts the connection. Dropping the sender lifts its limits.
-    gives_way: oneshot::Sender<()>,
+    evict: oneshot::Sender<()>,
 }
 
 impl UnauthenticatedConnections {
     /// Allows at most `max` connections at a time, each with the timeout `lasts`.
     #[must_use]
     pub fn new(max: usize, lasts: Duration, since: TimeoutStart) -> Arc<Self> {
-        Arc::new(Self { max, lasts, since, open: Mutex::default() })
+        Arc::new(Self { max, timeout: lasts, timeout_start: since, registry: Mutex::default() })
     }
 
     /// Registers a new connection. Evicts the oldest one if the limit is reached.
-    pub fn enter<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> EvictableConnection<S> {
+    pub fn register<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> EvictableConnection<S> {
         let (gives_way, told) = oneshot::channel();
-        let mut open = self.open.lock();
-        if open.guests.len() >= self.max
-            && let Some((_, oldest)) = open.guests.pop_first()
+        let mut open = self.registry.lock();
+        if open.connections.len() >= self.max
+            && let Some((_, oldest)) = open.connections.pop_first()
         {
             // The connection may already be closed.
-            let _ = oldest.gives_way.send(());
+            let _ = oldest.evict.send(());
         }
-        open.last = open.last.wrapping_add(1);
-        let number = open.last;
-        open.guests.insert(number, RegisteredConnection { address, gives_way });
+        open.last_id = open.last_id.wrapping_add(1);
+        let number = open.last_id;
+        open.connections.insert(number, RegisteredConnection { address, evict: gives_way });
         drop(open);
-        let until = Box::pin(tokio::time::sleep(self.lasts));
-        let renewed = (self.since == TimeoutStart::LastAnswer).then_some(self.lasts);
-        let place = RegistrationGuard { guests: Arc::clone(self), number };
+        let until = Box::pin(tokio::time::sleep(self.timeout));
+        let renewed = (self.timeout_start == TimeoutStart::LastAnswer).then_some(self.timeout);
+        let place = RegistrationGuard { connections: Arc::clone(self), id: number };
         EvictableConnection {
             stream,
-            stay: ConnectionDeadline::Until { until, told, renewed },
-            _place: Some(place),
+            deadline: ConnectionDeadline::Until { until, told, renewed },
+            _registration: Some(place),
         }
     }
 
     /// Returns true if the connection from `address` is registered as unauthenticated.
     #[must_use]
-    pub fn has(&self, address: SocketAddr) -> bool {
-        self.open.lock().guests.values().any(|guest| guest.address == address)
+    pub fn contains(&self, address: SocketAddr) -> bool {
+        self.registry.lock().connections.values().any(|guest| guest.address == address)
     }
 
     /// Marks the connection from `address` as authenticated. It no longer times out or counts
     /// against the limit.
-    pub fn knows(&self, address: SocketAddr) {
-        self.open.lock().guests.retain(|_, guest| guest.address != address);
+    pub fn mark_authenticated(&self, address: SocketAddr) {
+        self.registry.lock().connections.retain(|_, guest| guest.address != address);
     }
 }
 
 /// A guard that unregisters a connection when dropped.
 #[derive(Debug)]
 struct RegistrationGuard {
-    guests: Arc<UnauthenticatedConnections>,
-    number: u64,
+    connections: Arc<UnauthenticatedConnections>,
+    id: u64,
 }
 
 impl Drop for RegistrationGuard {
     fn drop(&mut self) {
-        self.guests.open.lock().guests.remove(&self.number);
+        self.connections.registry.lock().connections.remove(&self.id);
     }
 }
 
@@ -122,7 +122,7 @@ enum ConnectionDeadline {
 }
 
 impl ConnectionDeadline {
-    fn poll(&mut self, cx: &mut Context<'_>) {
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) {
         let Self::Until { until, told, .. } = self else { return };
         match Pin::new(told).poll(cx) {
             Poll::Ready(Err(_)) => *self = Self::Always,
@@ -133,8 +133,8 @@ impl ConnectionDeadline {
     }
 
     /// Fails if the connection's time is over. Otherwise, the task is woken when it is.
-    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.poll(cx);
+    fn check_not_expired(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.poll_deadline(cx);
         if matches!(self, Self::Over) {
             let text = "the client did not authenticate in time";
             return Err(io::Error::new(io::ErrorKind::TimedOut, text));
@@ -142,7 +142,7 @@ impl ConnectionDeadline {
         Ok(())
     }
 
-    fn answered(&mut self) {
+    fn extend_after_response(&mut self) {
         if let Self::Until { until, renewed: Some(lasts), .. } = self {
             until.as_mut().reset(Instant::now() + *lasts);
         }
@@ -154,14 +154,14 @@ impl ConnectionDeadline {
 #[derive(Debug)]
 pub struct EvictableConnection<S> {
     stream: S,
-    stay: ConnectionDeadline,
-    _place: Option<RegistrationGuard>,
+    deadline: ConnectionDeadline,
+    _registration: Option<RegistrationGuard>,
 }
 
 impl<S> EvictableConnection<S> {
     /// Wraps a connection that is already authenticated.
-    pub fn known(stream: S) -> Self {
-        Self { stream, stay: ConnectionDeadline::Always, _place: None }
+    pub fn new_authenticated(stream: S) -> Self {
+        Self { stream, deadline: ConnectionDeadline::Always, _registration: None }
     }
 
     /// Polls an output operation. A client that does not read must not hold the connection open.
@@ -175,7 +175,7 @@ impl<S> EvictableConnection<S> {
     {
         let polled = operation(Pin::new(&mut self.stream), cx);
         if polled.is_pending() {
-            self.stay.check(cx)?;
+            self.deadline.check_not_expired(cx)?;
         }
         polled
     }
@@ -187,7 +187,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for EvictableConnection<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.stay.check(cx)?;
+        self.deadline.check_not_expired(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -199,7 +199,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(self.poll_output(cx, |stream, cx| stream.poll_write(cx, bytes)));
-        self.stay.answered();
+        self.deadline.extend_after_response();
         Poll::Ready(written)
     }
 
@@ -210,7 +210,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
     ) -> Poll<io::Result<usize>> {
         let written =
             ready!(self.poll_output(cx, |stream, cx| stream.poll_write_vectored(cx, parts)));
-        self.stay.answered();
+        self.deadline.extend_after_response();
         Poll::Ready(written)
     }
 
@@ -247,22 +247,22 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    fn came(
+    fn connect_client(
         guests: &Arc<UnauthenticatedConnections>,
         port: u16,
     ) -> (EvictableConnection<DuplexStream>, DuplexStream) {
         let (ours, theirs) = duplex(8);
-        (guests.enter(ours, address(port)), theirs)
+        (guests.register(ours, address(port)), theirs)
     }
 
     #[tokio::test]
-    async fn a_guest_goes_when_its_time_is_up_whatever_it_says() {
+    async fn an_unauthenticated_connection_times_out_even_while_sending_data() {
         let begun = Instant::now();
         let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::Arrival);
         let ((mut guest, mut client), (mut friend, mut known)) =
-            (came(&guests, 1), came(&guests, 2));
-        guests.knows(address(2));
-        assert!(guests.has(address(1)) && !guests.has(address(2)));
+            (connect_client(&guests, 1), connect_client(&guests, 2));
+        guests.mark_authenticated(address(2));
+        assert!(guests.contains(address(1)) && !guests.contains(address(2)));
         let over = loop {
             client.write_all(b"x").await.expect("written");
             if let Err(over) = guest.read_u8().await {
@@ -277,9 +277,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_everybody_is_a_guest_each_answer_gives_time_for_another_question() {
+    async fn each_response_extends_the_deadline_in_last_answer_mode() {
         let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::LastAnswer);
-        let (mut guest, mut client) = came(&guests, 1);
+        let (mut guest, mut client) = connect_client(&guests, 1);
         let begun = Instant::now();
         while begun.elapsed() < 2 * LASTS {
             client.write_all(b"?").await.expect("asked");
@@ -294,8 +294,8 @@ mod tests {
     async fn a_client_that_does_not_read_is_closed_unless_it_has_authenticated() {
         let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::LastAnswer);
         let ((mut guest, _silent), (mut known, _also_silent)) =
-            (came(&guests, 1), came(&guests, 2));
-        guests.knows(address(2));
+            (connect_client(&guests, 1), connect_client(&guests, 2));
+        guests.mark_authenticated(address(2));
         let more_than_the_buffer = [0; 64];
         tokio::select! {
             failed = guest.write_all(&more_than_the_buffer) => {
@@ -307,16 +307,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_gives_way_and_who_left_takes_no_place() {
+    async fn the_oldest_connection_is_evicted_at_the_limit_and_closed_ones_do_not_count() {
         let guests =
             UnauthenticatedConnections::new(2, Duration::from_secs(3_600), TimeoutStart::Arrival);
-        let (mut first, _one) = came(&guests, 1);
-        drop(came(&guests, 2));
-        let (mut third, mut three) = came(&guests, 3);
+        let (mut first, _one) = connect_client(&guests, 1);
+        drop(connect_client(&guests, 2));
+        let (mut third, mut three) = connect_client(&guests, 3);
         three.write_all(b"x").await.expect("written");
         assert_eq!(third.read_u8().await.expect("there is room"), b'x');
-        let (_fourth, _four) = came(&guests, 4);
+        let (_fourth, _four) = connect_client(&guests, 4);
         assert!(first.read_u8().await.is_err());
-        assert!(guests.has(address(3)) && guests.has(address(4)) && !guests.has(address(1)));
+        assert!(
+            guests.contains(address(3))
+                && guests.contains(address(4))
+                && !guests.contains(address(1))
+        );
     }
 }

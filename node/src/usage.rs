@@ -35,19 +35,19 @@ type UsageBuckets = BTreeMap<i64, Usage>;
 struct UsageKey {
     process: String,
     principal: PrincipalId,
-    of: UsageCounter,
+    counter: UsageCounter,
     minute: i64,
 }
 
 impl UsageKey {
     /// Returns the quota that this count uses. Rolled-back changes, which are counted without
     /// configuration, have a quota separate from budgets.
-    fn room(&self) -> (bool, &str) {
-        (self.of == UsageCounter::Bits, node_of(&self.process))
+    fn quota_key(&self) -> (bool, &str) {
+        (self.counter == UsageCounter::Bits, node_of(&self.process))
     }
 
-    fn is_over(&self, now: i64) -> bool {
-        self.minute <= now - (self.of.step_count() + 1) * self.of.step_minutes()
+    fn is_expired(&self, now: i64) -> bool {
+        self.minute <= now - (self.counter.step_count() + 1) * self.counter.step_minutes()
     }
 }
 
@@ -59,7 +59,7 @@ pub struct UsageTable {
     /// An index of the counts by that sequence number.
     changes: BTreeMap<u64, UsageKey>,
     /// The number of counts in each node's quotas.
-    of_nodes: BTreeMap<(bool, String), usize>,
+    quota_usage: BTreeMap<(bool, String), usize>,
     last_change: u64,
 }
 
@@ -74,13 +74,13 @@ fn node_of(process: &str) -> &str {
     process.rsplit_once('/').map_or(process, |(node, _)| node)
 }
 
-fn minute(now: Timestamp) -> i64 {
+fn unix_minute(now: Timestamp) -> i64 {
     now.seconds().div_euclid(60)
 }
 
 /// Converts one count to protobuf.
 #[must_use]
-pub fn wire_count(
+pub fn count_to_wire(
     process: &str,
     principal: &PrincipalId,
     of: &UsageCounter,
@@ -113,14 +113,16 @@ fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
     };
     let principal = principal.parse().ok()?;
     let is_count = usage != Usage::default() && process.len() <= PROCESS_BYTES_MAX;
-    is_count.then(|| (UsageKey { process: process.clone(), principal, of, minute: *minute }, usage))
+    is_count.then(|| {
+        (UsageKey { process: process.clone(), principal, counter: of, minute: *minute }, usage)
+    })
 }
 
-fn larger(a: Usage, b: Usage) -> Usage {
+fn max_usage(a: Usage, b: Usage) -> Usage {
     Usage { rows: a.rows.max(b.rows), bytes: a.bytes.max(b.bytes), bits: a.bits.max(b.bits) }
 }
 
-fn plus(a: Usage, b: Usage) -> Usage {
+fn add_usage(a: Usage, b: Usage) -> Usage {
     Usage {
         rows: a.rows.saturating_add(b.rows),
         bytes: a.bytes.saturating_add(b.bytes),
@@ -130,41 +132,41 @@ fn plus(a: Usage, b: Usage) -> Usage {
 
 impl UsageTable {
     /// Merges only the counts in `report` that belong to `node`. Returns true if anything changed.
-    pub fn add_own(&mut self, node: &str, report: v1::UsageReport, now: Timestamp) -> bool {
+    pub fn merge_from_node(&mut self, node: &str, report: v1::UsageReport, now: Timestamp) -> bool {
         let v1::UsageReport { mut counts } = report;
         counts.retain(|count| node_of(&count.process) == node);
-        self.add(&v1::UsageReport { counts }, now)
+        self.merge(&v1::UsageReport { counts }, now)
     }
 
     /// Merges the counts in `report`. Returns true if anything changed.
-    pub fn add(&mut self, report: &v1::UsageReport, now: Timestamp) -> bool {
-        let now = minute(now);
-        self.forget(now);
+    pub fn merge(&mut self, report: &v1::UsageReport, now: Timestamp) -> bool {
+        let now = unix_minute(now);
+        self.drop_expired(now);
         let before = self.last_change;
         for (count, usage) in report.counts.iter().filter_map(from_wire) {
-            if !count.is_over(now) && count.minute <= now + MINUTES_AHEAD_MAX {
-                self.put(count, usage);
+            if !count.is_expired(now) && count.minute <= now + MINUTES_AHEAD_MAX {
+                self.merge_count(count, usage);
             }
         }
         self.last_change != before
     }
 
-    fn put(&mut self, count: UsageKey, usage: Usage) {
+    fn merge_count(&mut self, count: UsageKey, usage: Usage) {
         let known = self.counts.get(&count).copied();
-        let (is_bits, node) = count.room();
+        let (is_bits, node) = count.quota_key();
         match known {
-            Some((before, _)) if larger(before, usage) == before => return,
+            Some((before, _)) if max_usage(before, usage) == before => return,
             Some((_, change)) => {
                 self.changes.remove(&change);
             }
             None => {
                 let all: usize = self
-                    .of_nodes
+                    .quota_usage
                     .iter()
                     .filter(|((kind, _), _)| *kind == is_bits)
                     .map(|(_, n)| n)
                     .sum();
-                let of_node = self.of_nodes.entry((is_bits, node.to_owned())).or_default();
+                let of_node = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
                 if *of_node >= COUNTS_OF_NODE_MAX || all >= COUNTS_MAX {
                     return;
                 }
@@ -174,17 +176,17 @@ impl UsageTable {
         self.last_change += 1;
         self.changes.insert(self.last_change, count.clone());
         let before = known.map(|(usage, _)| usage).unwrap_or_default();
-        self.counts.insert(count, (larger(before, usage), self.last_change));
+        self.counts.insert(count, (max_usage(before, usage), self.last_change));
     }
 
     /// Drops the counts that have left their budget's time window.
-    fn forget(&mut self, now: i64) {
-        let (changes, of_nodes) = (&mut self.changes, &mut self.of_nodes);
+    fn drop_expired(&mut self, now: i64) {
+        let (changes, of_nodes) = (&mut self.changes, &mut self.quota_usage);
         self.counts.retain(|count, (_, change)| {
-            let is_over = count.is_over(now);
+            let is_over = count.is_expired(now);
             if is_over {
                 changes.remove(change);
-                let (is_bits, node) = count.room();
+                let (is_bits, node) = count.quota_key();
                 let of_node = of_nodes.get_mut(&(is_bits, node.to_owned()));
                 of_node.into_iter().for_each(|of_node| *of_node = of_node.saturating_sub(1));
             }
@@ -199,7 +201,11 @@ impl UsageTable {
     /// If `process` is given, only the counts of its node are returned, including those of the
     /// node's earlier processes.
     #[must_use]
-    pub fn changes(&self, after: u64, process: Option<&str>) -> Option<(v1::UsageReport, u64)> {
+    pub fn changes_since(
+        &self,
+        after: u64,
+        process: Option<&str>,
+    ) -> Option<(v1::UsageReport, u64)> {
         let new = self.changes.range(after.saturating_add(1)..);
         let wanted = new.filter(|(_, count)| {
             process.is_none_or(|process| node_of(process) == node_of(&count.process))
@@ -207,9 +213,9 @@ impl UsageTable {
         let mut last = after;
         let counts = wanted.take(COUNTS_TOLD_MAX).filter_map(|(change, count)| {
             last = *change;
-            let UsageKey { process, principal, of, minute } = count;
+            let UsageKey { process, principal, counter: of, minute } = count;
             let (usage, _) = self.counts.get(count)?;
-            Some(wire_count(process, principal, of, (*minute, *usage)))
+            Some(count_to_wire(process, principal, of, (*minute, *usage)))
         });
         let counts: Vec<_> = counts.collect();
         (!counts.is_empty()).then_some((v1::UsageReport { counts }, last))
@@ -223,21 +229,21 @@ impl UsageTable {
 
     /// Returns every count with its principal and its counter.
     pub fn counts(&self) -> impl Iterator<Item = (&PrincipalId, &UsageCounter, Usage)> {
-        self.counts.iter().map(|(key, (usage, _))| (&key.principal, &key.of, *usage))
+        self.counts.iter().map(|(key, (usage, _))| (&key.principal, &key.counter, *usage))
     }
 
     /// Returns all counts, for persistence.
     #[must_use]
-    pub fn all(&self) -> v1::UsageReport {
+    pub fn to_report(&self) -> v1::UsageReport {
         let counts = self.counts.iter().map(|(count, (usage, _))| {
-            wire_count(&count.process, &count.principal, &count.of, (count.minute, *usage))
+            count_to_wire(&count.process, &count.principal, &count.counter, (count.minute, *usage))
         });
         v1::UsageReport { counts: counts.collect() }
     }
 
     /// Returns the summed usage of all processes except `process`.
     #[must_use]
-    pub fn elsewhere(
+    pub fn usage_excluding(
         &self,
         process: &str,
     ) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> {
@@ -245,9 +251,9 @@ impl UsageTable {
         for (count, (usage, _)) in self.counts.iter().filter(|(count, _)| count.process != process)
         {
             let of_principal = all.entry(count.principal.clone()).or_default();
-            let steps = of_principal.entry(count.of.clone()).or_default();
+            let steps = of_principal.entry(count.counter.clone()).or_default();
             let sum = steps.entry(count.minute).or_default();
-            *sum = plus(*sum, *usage);
+            *sum = add_usage(*sum, *usage);
         }
         all
     }
@@ -257,11 +263,11 @@ impl UsageTable {
 mod tests {
     use super::*;
 
-    fn at(minutes: i64) -> Timestamp {
+    fn at_minute(minutes: i64) -> Timestamp {
         Timestamp(minutes * 60_000_000)
     }
 
-    fn report(counts: &[(&str, &str, i64, u64)]) -> v1::UsageReport {
+    fn bits_report(counts: &[(&str, &str, i64, u64)]) -> v1::UsageReport {
         let count = |(process, principal, minute, bits): &(&str, &str, i64, u64)| v1::UsageCount {
             process: (*process).to_owned(),
             principal: (*principal).to_owned(),
@@ -272,7 +278,7 @@ mod tests {
         v1::UsageReport { counts: counts.iter().map(count).collect() }
     }
 
-    fn rows(process: &str, hours: u32, minute: i64, rows: u64) -> v1::UsageReport {
+    fn rows_report(process: &str, hours: u32, minute: i64, rows: u64) -> v1::UsageReport {
         let count = v1::UsageCount {
             process: process.to_owned(),
             principal: "user:x".to_owned(),
@@ -285,8 +291,8 @@ mod tests {
         v1::UsageReport { counts: vec![count] }
     }
 
-    fn elsewhere(table: &UsageTable, process: &str) -> Vec<(String, u64)> {
-        let all = table.elsewhere(process).into_iter();
+    fn totals_excluding(table: &UsageTable, process: &str) -> Vec<(String, u64)> {
+        let all = table.usage_excluding(process).into_iter();
         let sum = |counts: BTreeMap<UsageCounter, UsageBuckets>| {
             counts.values().flat_map(BTreeMap::values).map(|usage| usage.bits + usage.rows).sum()
         };
@@ -294,96 +300,123 @@ mod tests {
     }
 
     #[test]
-    fn counts_of_all_processes_are_one_however_often_they_are_told() {
+    fn merging_reports_is_idempotent_and_sums_usage_across_processes() {
         let mut table = UsageTable::default();
-        let told =
-            report(&[("a", "user:x", 100, 5), ("b", "user:x", 100, 7), ("b", "user:y", 99, 1)]);
-        assert!(table.add(&told, at(100)));
-        assert!(!table.add(&told, at(100)), "told twice, counted once");
+        let told = bits_report(&[
+            ("a", "user:x", 100, 5),
+            ("b", "user:x", 100, 7),
+            ("b", "user:y", 99, 1),
+        ]);
+        assert!(table.merge(&told, at_minute(100)));
+        assert!(!table.merge(&told, at_minute(100)), "told twice, counted once");
         assert!(
-            !table.add(&report(&[("a", "user:x", 100, 3)]), at(100)),
+            !table.merge(&bits_report(&[("a", "user:x", 100, 3)]), at_minute(100)),
             "older than what is known"
         );
-        assert!(table.add(&report(&[("a", "user:x", 100, 6)]), at(100)));
-        assert_eq!(elsewhere(&table, "a"), [("user:x".to_owned(), 7), ("user:y".to_owned(), 1)]);
-        assert_eq!(elsewhere(&table, "c"), [("user:x".to_owned(), 13), ("user:y".to_owned(), 1)]);
+        assert!(table.merge(&bits_report(&[("a", "user:x", 100, 6)]), at_minute(100)));
+        assert_eq!(
+            totals_excluding(&table, "a"),
+            [("user:x".to_owned(), 7), ("user:y".to_owned(), 1)]
+        );
+        assert_eq!(
+            totals_excluding(&table, "c"),
+            [("user:x".to_owned(), 13), ("user:y".to_owned(), 1)]
+        );
         let mut other = UsageTable::default();
-        assert!(other.add(&table.all(), at(100)));
-        assert_eq!(other.all(), table.all(), "who hears it has the same");
+        assert!(other.merge(&table.to_report(), at_minute(100)));
+        assert_eq!(other.to_report(), table.to_report(), "who hears it has the same");
     }
 
     #[test]
-    fn what_changed_is_told_once() {
+    fn only_counts_changed_after_a_sequence_number_are_returned() {
         let mut table = UsageTable::default();
-        table.add(&report(&[("a", "user:x", 100, 5), ("b", "user:x", 100, 7)]), at(100));
-        let (first, last) = table.changes(0, None).expect("counts");
-        assert_eq!((first.counts.len(), table.changes(last, None)), (2, None));
-        assert_eq!(table.changes(0, Some("b")).expect("its own").0.counts.len(), 1);
-        table.add(&report(&[("a", "user:x", 100, 6)]), at(100));
-        let (second, _) = table.changes(last, None).expect("what is new");
-        assert_eq!(second, report(&[("a", "user:x", 100, 6)]));
+        table.merge(
+            &bits_report(&[("a", "user:x", 100, 5), ("b", "user:x", 100, 7)]),
+            at_minute(100),
+        );
+        let (first, last) = table.changes_since(0, None).expect("counts");
+        assert_eq!((first.counts.len(), table.changes_since(last, None)), (2, None));
+        assert_eq!(table.changes_since(0, Some("b")).expect("its own").0.counts.len(), 1);
+        table.merge(&bits_report(&[("a", "user:x", 100, 6)]), at_minute(100));
+        let (second, _) = table.changes_since(last, None).expect("what is new");
+        assert_eq!(second, bits_report(&[("a", "user:x", 100, 6)]));
     }
 
     #[test]
-    fn a_budget_is_kept_for_as_long_as_it_runs() {
+    fn usage_counts_expire_at_the_end_of_their_budget_window() {
         let day = 24 * 60;
         let mut table = UsageTable::default();
-        assert!(table.add(&rows("a", 24, day, 9), at(day + 30)));
-        assert!(table.add(&rows("a", 1, day, 4), at(day + 30)));
-        assert_eq!(elsewhere(&table, "b"), [("user:x".to_owned(), 13)]);
-        assert!(!table.add(&report(&[]), at(day + 65)));
-        assert_eq!(elsewhere(&table, "b"), [("user:x".to_owned(), 9)], "the hour is over");
-        assert!(!table.add(&report(&[]), at(day + 25 * 60 - 1)));
-        assert_eq!(elsewhere(&table, "b"), [("user:x".to_owned(), 9)]);
-        assert!(!table.add(&report(&[]), at(day + 25 * 60)));
-        assert_eq!(elsewhere(&table, "b"), [], "and so is the day");
-        assert!(!table.add(&rows("a", 7, day, 9), at(day)), "no such budget");
+        assert!(table.merge(&rows_report("a", 24, day, 9), at_minute(day + 30)));
+        assert!(table.merge(&rows_report("a", 1, day, 4), at_minute(day + 30)));
+        assert_eq!(totals_excluding(&table, "b"), [("user:x".to_owned(), 13)]);
+        assert!(!table.merge(&bits_report(&[]), at_minute(day + 65)));
+        assert_eq!(totals_excluding(&table, "b"), [("user:x".to_owned(), 9)], "the hour is over");
+        assert!(!table.merge(&bits_report(&[]), at_minute(day + 25 * 60 - 1)));
+        assert_eq!(totals_excluding(&table, "b"), [("user:x".to_owned(), 9)]);
+        assert!(!table.merge(&bits_report(&[]), at_minute(day + 25 * 60)));
+        assert_eq!(totals_excluding(&table, "b"), [], "and so is the day");
+        assert!(!table.merge(&rows_report("a", 7, day, 9), at_minute(day)), "no such budget");
     }
 
     #[test]
-    fn a_node_says_what_it_counted_and_nothing_more() {
+    fn a_node_can_report_only_its_own_counts_and_values_are_capped() {
         let mut table = UsageTable::default();
         let own = process_name("edge/1", "s-1");
         let other = process_name("edge", "1");
-        let told = report(&[(&own, "user:x", 100, 5), (&other, "user:y", 100, 5)]);
-        assert!(table.add_own("edge/1", told.clone(), at(100)));
-        assert_eq!(elsewhere(&table, ""), [("user:x".to_owned(), 5)]);
-        assert!(!table.add_own("lake-1", told, at(100)));
+        let told = bits_report(&[(&own, "user:x", 100, 5), (&other, "user:y", 100, 5)]);
+        assert!(table.merge_from_node("edge/1", told.clone(), at_minute(100)));
+        assert_eq!(totals_excluding(&table, ""), [("user:x".to_owned(), 5)]);
+        assert!(!table.merge_from_node("lake-1", told, at_minute(100)));
         // One count exceeds the cap, and the other is in the future.
-        table.add(&report(&[(&own, "user:z", 100, 1 << 63), (&own, "user:z", 104, 1)]), at(100));
-        assert!(elsewhere(&table, "").contains(&("user:z".to_owned(), BITS_MAX)));
+        table.merge(
+            &bits_report(&[(&own, "user:z", 100, 1 << 63), (&own, "user:z", 104, 1)]),
+            at_minute(100),
+        );
+        assert!(totals_excluding(&table, "").contains(&("user:z".to_owned(), BITS_MAX)));
     }
 
     #[test]
-    fn one_node_leaves_room_for_the_others() {
+    fn a_node_that_fills_its_count_quota_does_not_block_other_nodes() {
         let mut table = UsageTable::default();
         let junk: Vec<String> = (0..=COUNTS_OF_NODE_MAX).map(|n| format!("user:{n}")).collect();
         let junk: Vec<_> = junk.iter().map(|who| ("bad/s-1", who.as_str(), 100, 1)).collect();
-        table.add(&report(&junk), at(100));
+        table.merge(&bits_report(&junk), at_minute(100));
         assert_eq!(table.counts.len(), COUNTS_OF_NODE_MAX);
-        assert!(!table.add(&report(&[("bad/s-2", "user:x", 100, 5)]), at(100)), "its next process");
-        assert!(table.add(&rows("bad/s-2", 1, 100, 5), at(100)), "budgets have room of their own");
-        assert!(table.add(&report(&[("good/s-1", "user:x", 100, 5)]), at(100)));
-        assert!(table.add(&report(&[("bad/s-1", "user:0", 100, 2)]), at(100)), "what is there");
-        assert!(table.add(&report(&[("bad/s-2", "user:x", 161, 5)]), at(161)), "an hour later");
+        assert!(
+            !table.merge(&bits_report(&[("bad/s-2", "user:x", 100, 5)]), at_minute(100)),
+            "its next process"
+        );
+        assert!(
+            table.merge(&rows_report("bad/s-2", 1, 100, 5), at_minute(100)),
+            "budgets have room of their own"
+        );
+        assert!(table.merge(&bits_report(&[("good/s-1", "user:x", 100, 5)]), at_minute(100)));
+        assert!(
+            table.merge(&bits_report(&[("bad/s-1", "user:0", 100, 2)]), at_minute(100)),
+            "what is there"
+        );
+        assert!(
+            table.merge(&bits_report(&[("bad/s-2", "user:x", 161, 5)]), at_minute(161)),
+            "an hour later"
+        );
     }
 
     #[test]
-    fn what_is_old_or_no_count_is_left_out() {
+    fn expired_future_invalid_and_zero_counts_are_ignored() {
         let mut table = UsageTable::default();
-        let told = report(&[
+        let told = bits_report(&[
             ("a", "user:x", 39, 5),
             ("a", "user:x", 102, 5),
             ("a", "nobody", 100, 5),
             ("a", "user:x", 100, 0),
         ]);
-        assert!(!table.add(&told, at(100)));
-        assert_eq!(table.changes(0, None), None);
+        assert!(!table.merge(&told, at_minute(100)));
+        assert_eq!(table.changes_since(0, None), None);
         assert!(
-            table.add(&report(&[("a", "user:x", 40, 5)]), at(100)),
+            table.merge(&bits_report(&[("a", "user:x", 40, 5)]), at_minute(100)),
             "control: the hour's first minute"
         );
-        assert!(!table.add(&report(&[]), at(101)));
-        assert_eq!(table.changes(0, None), None, "an hour later it is forgotten");
+        assert!(!table.merge(&bits_report(&[]), at_minute(101)));
+        assert_eq!(table.changes_since(0, None), None, "an hour later it is forgotten");
     }
 }

@@ -26,7 +26,7 @@ use writ_lake_query::memory::resource_ledger::{
 use writ_lake_query::task_tracker::{GRACE, WORKED_MIN};
 use writ_lake_query::workers::WorkerRoster;
 use writ_lake_store::disk_space::{SHORT_BYTES, has_free};
-use writ_node::directory::private_directory;
+use writ_node::directory::ensure_private_directory;
 
 use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
 
@@ -183,7 +183,7 @@ impl RunnerPool {
             let (socket, listener) = UnlinkedSocket::bind(&self.spill)?;
             let spill = self.spill.join(at.to_string());
             // On a full disk, the runner can still answer queries that fit in memory.
-            let _none = private_directory(&spill);
+            let _none = ensure_private_directory(&spill);
             let account = (LEDGER_VARIABLE, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
             let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());

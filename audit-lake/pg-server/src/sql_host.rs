@@ -20,7 +20,7 @@ use writ_lake_query::memory::resource_ledger::{OF_AUDITORS, ResourceLedger, SESS
 use writ_lake_query::scope::ReadScope;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_query::workers::WorkerRoster;
-use writ_node::directory::private_directory;
+use writ_node::directory::ensure_private_directory;
 
 use crate::launch::{ProcessLauncher, SqlProgram, UnlinkedSocket};
 use crate::session::{QueryExecutor, RunnerLocation, SqlSessions};
@@ -211,7 +211,7 @@ impl ProcessSupervisor {
         // A killed process leaves its spill files behind.
         match std::fs::remove_dir_all(&self.spill) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => private_directory(&self.spill)?,
+            _ => ensure_private_directory(&self.spill)?,
         }
         let account = (SESSIONS_VARIABLE, self.ledger.0.slot_name(self.ledger.1));
         self.launcher

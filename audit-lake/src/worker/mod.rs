@@ -33,7 +33,9 @@ use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::file_error;
 use writ_lake_store::derived;
 use writ_node::peer::PeerRole;
-use writ_node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, follow, private_directory};
+use writ_node::{
+    Clock, FollowerHandle, NodeConfig, enroll_or_load, ensure_private_directory, start_follower,
+};
 
 use self::cancellation::{CancelOnRequestEnd, UntilEnded};
 use self::watchdog::StuckWorkDetector;
@@ -98,16 +100,16 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     if ![table::DIRECTORY, derived::DIRECTORY].iter().all(|below| tables.join(below).is_dir()) {
         return Err(LakeError::NoTables(tables));
     }
-    private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
+    ensure_private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
     // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL);
     let _none = std::fs::remove_dir_all(&spill);
-    private_directory(&spill).map_err(file_error(&spill))?;
+    ensure_private_directory(&spill).map_err(file_error(&spill))?;
     let listener = listen::bind(listen, "listen").await?;
     let address = app::bound_address(&listener, "listen")?;
     let identity = enroll_or_load(&node).await?;
     let configs = tls::build_configs(&identity)?;
-    let followed = follow(node, identity, app::follow_ports(&clock))?;
+    let followed = start_follower(node, identity, app::follow_ports(&clock))?;
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);

@@ -124,7 +124,7 @@ pub(super) async fn column_tag_steps(
 
 pub(super) async fn policy_step(admin: &mut AdminClient, proposed: &[PolicyFile]) -> Result<Step> {
     let in_force = files::fetch_active(admin).await?;
-    let diff = writ_node::text_diff::unified(
+    let diff = writ_node::text_diff::unified_diff(
         "in force",
         "proposed",
         writ_policy::changed_files(&in_force, proposed),

@@ -25,8 +25,8 @@ async fn not_ready_reason(address: SocketAddr, path: &str) -> Option<String> {
     let url = format!("http://{address}{path}");
     let get = async {
         let client = http_client::builder(&url, None, ProxyUse::Never)?.timeout(PROBE_TIMEOUT);
-        let request = client.build().map_err(http_client::describe)?.get(&url);
-        let response = request.send().await.map_err(http_client::describe)?;
+        let request = client.build().map_err(http_client::describe_error)?.get(&url);
+        let response = request.send().await.map_err(http_client::describe_error)?;
         let status = response.status();
         http_client::read_body(response, RESPONSE_BYTES_MAX).await.map(|body| (status, body))
     };

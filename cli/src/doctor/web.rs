@@ -20,8 +20,8 @@ async fn fetch_cert_expiry(url: &str) -> Result<i64, String> {
     let client = http_client::builder(url, None, ProxyUse::ForHttps)?
         .danger_accept_invalid_certs(true)
         .tls_info(true);
-    let client = client.timeout(PROBE_TIMEOUT).build().map_err(http_client::describe)?;
-    let response = client.head(url).send().await.map_err(http_client::describe)?;
+    let client = client.timeout(PROBE_TIMEOUT).build().map_err(http_client::describe_error)?;
+    let response = client.head(url).send().await.map_err(http_client::describe_error)?;
     let der =
         response.extensions().get::<reqwest::tls::TlsInfo>().and_then(|it| it.peer_certificate());
     let parsed = x509_parser::parse_x509_certificate(der.unwrap_or_default());

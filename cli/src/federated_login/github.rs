@@ -55,14 +55,14 @@ impl JobTokenSource {
                 .timeout(TIMEOUT)
                 .build();
             let request = client
-                .map_err(http_client::describe)?
+                .map_err(http_client::describe_error)?
                 .get(self.url.clone())
                 .bearer_auth(self.bearer.expose());
             let reply = request
                 .send()
                 .await
                 .and_then(reqwest::Response::error_for_status)
-                .map_err(http_client::describe)?;
+                .map_err(http_client::describe_error)?;
             let body: Value =
                 serde_json::from_slice(&http_client::read_body(reply, REPLY_BYTES_MAX).await?)
                     .unwrap_or_default();

@@ -43,7 +43,7 @@ fn checksum(secret: &str, details: &[u8]) -> Vec<u8> {
 fn encode(issuer: &ClientSettings, secret: &str, mut details: v1::TokenDetails) -> String {
     // An earlier control plane reports no address.
     let Some(cluster) = &mut details.cluster else { return secret.to_owned() };
-    for url in writ_node::endpoints::urls(issuer.control_plane().unwrap_or_default()) {
+    for url in writ_node::endpoints::split_urls(issuer.control_plane().unwrap_or_default()) {
         if !cluster.urls.iter().any(|known| known == url) {
             cluster.urls.push(url.to_owned());
         }
@@ -356,7 +356,7 @@ mod tests {
         let parsed = ClusterToken::parse(&format!("{text}\n")).expect("complete");
         assert_eq!((parsed.secret.as_str(), parsed.plane), ("writ-join-00ff", Some(Plane::Edge)));
         assert_eq!(parsed.urls(), "https://a:7400,https://lb:7400");
-        assert_eq!(writ_node::secret_of(&text), parsed.secret);
+        assert_eq!(writ_node::token_secret(&text), parsed.secret);
         for length in 0..text.len() {
             assert!(ClusterToken::parse(&text[..length]).is_err(), "{length}");
         }

@@ -86,12 +86,13 @@ impl ClientFactory {
             .connect_timeout(KEEP_ALIVE)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        let expected = ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(&list));
-        let endpoint = peer::tls(endpoint, &std::fs::read(&self.ca)?, expected, None)?;
+        let expected = ExpectedPeer::from(PeerRole::ControlPlane)
+            .with_hosts_from(endpoints::split_urls(&list));
+        let endpoint = peer::configure_tls(endpoint, &std::fs::read(&self.ca)?, expected, None)?;
         let places = KnownEndpoints::default();
         let channel = endpoints::connect_lazily(&endpoint, &list, &places);
         Ok(RetryingChannel::new(channel, move || {
-            places.ask_another();
+            places.prefer_next();
             Some(endpoints::connect_lazily(&endpoint, &list, &places))
         }))
     }

@@ -59,7 +59,7 @@ impl Caller {
     ) -> Result<Self, Status> {
         let text = bearer_token(metadata)?;
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
-        let verify = |asked| verifier.verify_known(text, asked, leader.now(), leader.signatures());
+        let verify = |asked| verifier.verify_cached(text, asked, leader.now(), leader.signatures());
         let own = verify(&Audience::ControlPlane);
         let token = match &own {
             Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
@@ -131,8 +131,11 @@ impl Caller {
         now: Timestamp,
     ) -> Result<(), Status> {
         let is_trusted = state.token_keys.iter().any(|key| key.id == self.key_id);
-        let holds =
-            if is_trusted { self.token.holds(state, now) } else { Err(TokenError::Signature) };
+        let holds = if is_trusted {
+            self.token.check_still_valid(state, now)
+        } else {
+            Err(TokenError::Signature)
+        };
         holds.map_err(|e| Status::unauthenticated(e.to_string()))
     }
 }

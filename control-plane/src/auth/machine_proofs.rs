@@ -49,7 +49,7 @@ fn sign_proof(
     now: Timestamp,
 ) -> Result<String, StartError> {
     let key = load_token_key(&data_dir.join("keys"))?;
-    Ok(key_proof::make(purpose, subject, now, &key.id, key.pkcs8.expose())?)
+    Ok(key_proof::sign(purpose, subject, now, &key.id, key.pkcs8.expose())?)
 }
 
 /// Returns the principal that the request's proof names, if the proof is valid for `purpose`. C6: the previous key

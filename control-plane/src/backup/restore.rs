@@ -11,7 +11,7 @@ use writ_control_core::{
     ActorName, ChainLinks, Command, ControlState, Submission, chain_events, decide, fleet,
 };
 use writ_model::{Epoch, EventSeq, Timestamp};
-use writ_node::private_directory;
+use writ_node::ensure_private_directory;
 
 use super::file_format::PartOpener;
 use super::lake_recovery::{LogEnd, recover_events};
@@ -80,7 +80,7 @@ impl ClaimedDataDir {
 
     /// Claims `dir`, which must be empty or hold an unfinished restore.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
-        private_directory(dir).map_err(io_error_at(dir))?;
+        ensure_private_directory(dir).map_err(io_error_at(dir))?;
         let known = [MARK, LOST_AND_FOUND];
         let is_empty = || -> io::Result<bool> {
             let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
@@ -124,7 +124,7 @@ impl ClaimedDataDir {
 
     pub(crate) fn write_keys(&self, keys: &[KeyFile]) -> Result<(), BackupError> {
         let dir = self.dir.join(KEYS);
-        private_directory(&dir).map_err(io_error_at(&dir))?;
+        ensure_private_directory(&dir).map_err(io_error_at(&dir))?;
         for KeyFile { name, bytes } in keys {
             let mut parts = Path::new(name).components();
             let (Some(Component::Normal(name)), None) = (parts.next(), parts.next()) else {

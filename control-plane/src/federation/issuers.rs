@@ -103,7 +103,7 @@ impl IssuerClient {
         let proxy = if kubernetes.is_some() { ProxyUse::Never } else { ProxyUse::ForHttps };
         let http =
             http_client::builder(&issuer.url, issuer.ca_pem.as_deref().map(str::as_bytes), proxy)
-                .and_then(|builder| builder.build().map_err(http_client::describe))
+                .and_then(|builder| builder.build().map_err(http_client::describe_error))
                 .map_err(|reason| issuer_unavailable(&issuer.url, &reason))?;
         Ok(Self {
             url: issuer.url.clone(),

@@ -168,8 +168,8 @@ impl FleetTracker {
         let mut all = self.usage.lock();
         let table = all.entry(environment.clone()).or_default();
         let before = table.last_change();
-        table.add_own(edge.as_str(), report, now);
-        let (mut changes, _) = table.changes(before, None)?;
+        table.merge_from_node(edge.as_str(), report, now);
+        let (mut changes, _) = table.changes_since(before, None)?;
         changes.counts.retain(|count| DelegationId::is_read_counter(&count.rule));
         (!changes.counts.is_empty()).then_some(changes)
     }
@@ -195,7 +195,7 @@ impl FleetTracker {
         environment: &EnvironmentName,
         after: u64,
     ) -> Option<(v1::UsageReport, u64)> {
-        self.usage.lock().get(environment)?.changes(after, None)
+        self.usage.lock().get(environment)?.changes_since(after, None)
     }
 
     /// Returns the edges whose latest heartbeat reports a session that depends on the credential
@@ -420,7 +420,9 @@ pub(crate) fn not_enrolled_error(state: &ControlState, name: &EdgeId, key: &Even
         "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
     );
     match state.departure(name, key) {
-        Some((event, gone)) => NodeRemoval { event: event.0, replaced: gone.replaced }.status(text),
+        Some((event, gone)) => {
+            NodeRemoval { event: event.0, replaced: gone.replaced }.to_status(text)
+        }
         None => Status::permission_denied(text),
     }
 }

@@ -167,8 +167,9 @@ impl AdminHandler {
                 "somebody has just changed the policy; run the command again",
             ));
         }
-        let diff =
-            move || text_diff::unified("in force", "proposed", changed_files(&in_force, &proposed));
+        let diff = move || {
+            text_diff::unified_diff("in force", "proposed", changed_files(&in_force, &proposed))
+        };
         tokio::task::spawn_blocking(diff).await.map_err(|error| Status::internal(error.to_string()))
     }
 

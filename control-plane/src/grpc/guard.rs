@@ -84,18 +84,18 @@ impl CallGuard {
             request.extensions().get::<OriginalClient>().is_some_and(|it| it.relayed);
         if let Some(client) = peer
             .map(|it| it.ip())
-            .or_else(writ_node::client_address::of_http_request)
+            .or_else(writ_node::client_address::current_http_client)
             .filter(|_| !is_forwarded)
         {
             self.login_limit.admit(operation, client, std::time::Instant::now())?;
         }
-        if let Some(address) = peer.filter(|it| self.unauthenticated.has(*it)) {
+        if let Some(address) = peer.filter(|it| self.unauthenticated.contains(*it)) {
             // Only an authenticated connection may stay open.
             match sender() {
                 Ok(RequestSender::Principal(caller)) if caller.delegation().is_none() => {
-                    self.unauthenticated.knows(address)
+                    self.unauthenticated.mark_authenticated(address)
                 }
-                Ok(RequestSender::Machine(_)) => self.unauthenticated.knows(address),
+                Ok(RequestSender::Machine(_)) => self.unauthenticated.mark_authenticated(address),
                 _ => {}
             }
         }

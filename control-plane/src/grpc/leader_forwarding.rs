@@ -26,7 +26,8 @@ use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_control_core::ControlState;
 use writ_node::idempotent_retry::{
-    REQUEST_BYTES_MAX, REQUEST_HEADER, RetryOutcome, is_lost, no_answer, unknown,
+    REQUEST_BYTES_MAX, REQUEST_HEADER, RetryOutcome, is_retryable, transport_error_status,
+    unknown_outcome_status,
 };
 
 use crate::ids::{IdGenerator, REQUEST, RequestDigest, RequestId};
@@ -305,7 +306,7 @@ impl LeaderForwarder {
         };
         let answer =
             self.try_leaders(&mut service, (&parts, &mut asked, &id), &client, give_up).await;
-        if !is_status || !is_lost(&answer) {
+        if !is_status || !is_retryable(&answer) {
             return Ok(answer);
         }
         parts.extensions.insert(NoLeaderMarker);
@@ -328,7 +329,7 @@ impl LeaderForwarder {
         loop {
             let leader = match self.wait_for_leader(give_up, client.relayed).await {
                 Ok(leader) => leader,
-                Err(status) => return fate.tell(status.into_http()),
+                Err(status) => return fate.final_response(status.into_http()),
             };
             let request = http::Request::from_parts(parts.clone(), asked.body());
             let answer = async {
@@ -339,21 +340,21 @@ impl LeaderForwarder {
             };
             let answer = tokio::select! {
                 answer = answer => answer.unwrap_or_else(Status::into_http),
-                () = self.wait_for_leader_change(leader) => unknown().into_http(),
+                () = self.wait_for_leader_change(leader) => unknown_outcome_status().into_http(),
             };
-            if !is_lost(&answer) {
+            if !is_retryable(&answer) {
                 let (gone, stop) = (self.wait_for_leader_change(leader), self.stop.clone());
                 let ends = async move {
                     tokio::select! { () = gone => {}, () = stop.cancelled() => {} }
                 };
                 return abort_response_when(answer, ends, Arc::default());
             }
-            fate.note(&answer);
+            fate.record_failure(&answer);
             if client.relayed
                 || matches!(asked, ForwardedBody::Stream(_))
                 || Instant::now() >= give_up
             {
-                return fate.tell(answer);
+                return fate.final_response(answer);
             }
             tokio::time::sleep(AGAIN_AFTER).await;
         }
@@ -452,7 +453,7 @@ impl LeaderForwarder {
         let term = self.caught_up_term.load(Ordering::Relaxed);
         let id = RequestId::new(id);
         let Ok(response) = REQUEST.scope(id.clone(), service.call(request)).await;
-        let is_certain = id.has_written() || is_lost(&response);
+        let is_certain = id.has_written() || is_retryable(&response);
         match is_certain || self.confirm_leadership().await == Some(term) {
             true => Ok(response),
             false => {
@@ -474,7 +475,7 @@ impl LeaderForwarder {
                 .map_err(|_| Status::internal("could not build the forwarding header"))?;
         request.headers_mut().insert(CLIENT_HEADER, header);
         request.extensions_mut().clear();
-        let gone = |error: tonic::transport::Error| no_answer(&error);
+        let gone = |error: tonic::transport::Error| transport_error_status(&error);
         std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(gone)?;
         let response = channel.call(request).await.map_err(gone)?;
         Ok(abort_response_when(response, std::future::pending(), place))

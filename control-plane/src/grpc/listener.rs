@@ -103,7 +103,9 @@ fn admit_connection(
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let stream = PrefaceTimeout::new(stream, preface_timeout);
     if keys.get().trusts(&chain) {
-        return Some(EvictableConnection::known(stream.until(keys.wait_until_distrusted(chain))));
+        return Some(EvictableConnection::new_authenticated(
+            stream.with_shutdown(keys.wait_until_distrusted(chain)),
+        ));
     }
     if let Some(CertificateSubject::ControlPlane(id)) =
         chain.first().and_then(CertificateSubject::from_certificate)
@@ -112,7 +114,7 @@ fn admit_connection(
         return None;
     }
     // This includes an edge that missed a rotation. It has time to renew its certificate.
-    Some(strangers.enter(stream, address))
+    Some(strangers.register(stream, address))
 }
 
 /// Accepts connections until `stop`. Only connections that complete the TLS handshake reach the
@@ -127,7 +129,7 @@ pub(crate) fn accept_connections(
     let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let room = (files / FILES_PER_HANDSHAKE).min(FLEET_HANDSHAKES_MAX);
-    let mut handshakes = HandshakeLimiter::with_room(usize::try_from(room).unwrap_or_default());
+    let mut handshakes = HandshakeLimiter::with_capacity(usize::try_from(room).unwrap_or_default());
     tokio::spawn(async move {
         loop {
             let socket = tokio::select! {
@@ -144,7 +146,7 @@ pub(crate) fn accept_connections(
             };
             let (socket, address) = socket;
             let _ = socket.set_nodelay(true);
-            let handshake = handshakes.begin(tls.acceptor().accept(socket));
+            let handshake = handshakes.run_handshake(tls.acceptor().accept(socket));
             let (sender, strangers) = (sender.clone(), Arc::clone(&strangers));
             let keys = Arc::clone(&tls.connector.keys);
             tokio::spawn(async move {

@@ -51,7 +51,7 @@ impl PendingJoin {
     /// one.
     #[must_use]
     pub fn request(&self, join_token: &str, address: String) -> v1::JoinClusterRequest {
-        let join_token = writ_node::secret_of(join_token).to_owned();
+        let join_token = writ_node::token_secret(join_token).to_owned();
         v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().to_hex() }
     }
 

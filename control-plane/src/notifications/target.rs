@@ -143,13 +143,17 @@ async fn post(
         .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
     let request = client
         .build()
-        .map_err(http_client::describe)?
+        .map_err(http_client::describe_error)?
         .post(url)
         .header(CONTENT_TYPE, "application/json");
     let request =
         headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    let response =
-        request.body(body).timeout(ANSWER_TIMEOUT).send().await.map_err(http_client::describe)?;
+    let response = request
+        .body(body)
+        .timeout(ANSWER_TIMEOUT)
+        .send()
+        .await
+        .map_err(http_client::describe_error)?;
     let problem = format!("the target answered {}", response.status());
     let pause = response
         .headers()

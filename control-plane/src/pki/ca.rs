@@ -92,7 +92,7 @@ impl CertificateSubject {
     /// it.
     #[must_use]
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
-        PeerIdentity::of(certificate).ok().as_ref().and_then(Self::from_peer_identity)
+        PeerIdentity::from_certificate(certificate).ok().as_ref().and_then(Self::from_peer_identity)
     }
 }
 

@@ -10,7 +10,7 @@ use writ_control_core::identity::password::ServicePasswords;
 use writ_control_core::{ControlState, EventHash};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
-use writ_node::config_store::{VerifiedEpoch, sign_statement, summary};
+use writ_node::config_store::{VerifiedEpoch, root_hash_from_digests, sign_statement};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;
@@ -107,7 +107,7 @@ impl ConfigSet {
     ) -> Self {
         let resources = encode_resources(keys, environment, &state, before);
         let summaries = resources.iter().map(|(key, resource)| (&**key, resource.digest));
-        let mark = ConfigSetVersion { epoch: state.epoch, root: summary(summaries) };
+        let mark = ConfigSetVersion { epoch: state.epoch, root: root_hash_from_digests(summaries) };
         let steps =
             before.map(|before| before.next_delta_history(&state, &resources)).unwrap_or_default();
         let environment = environment.cloned();

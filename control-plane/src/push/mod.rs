@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use writ_control_core::{Approval, ControlState, DepartedNodes, FleetNode, PersistentMap};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName};
-use writ_node::config_store::{StoreError, VerifiedEpoch, proven};
+use writ_node::config_store::{StoreError, VerifiedEpoch, verify_epoch};
 use writ_proto::v1;
 
 use crate::convert_approvals;
@@ -126,7 +126,7 @@ impl ConfigPublisher {
     ) -> Result<VerifiedEpoch, StoreError> {
         let keys = self.keys.get();
         let signer = keys.config_key(&held.key_id);
-        proven(held, &signer.id, &signer.public_key())
+        verify_epoch(held, &signer.id, &signer.public_key())
     }
 
     /// Subscribes to the feed of `environment`, or to the feed for lakes if it is `None`.

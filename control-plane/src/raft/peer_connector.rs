@@ -68,7 +68,7 @@ impl PeerConnector {
     pub(crate) fn channel(&self, id: u64, address: &str) -> Result<Channel, String> {
         let name = id.to_string();
         let is_it: EnrollmentCheck = Arc::new(move |peer, _| peer.name == name);
-        let expected = ExpectedPeer::enrolled(PeerRole::ControlPlane, is_it);
+        let expected = ExpectedPeer::require_enrolled(PeerRole::ControlPlane, is_it);
         // C6: a node that was removed before a rotation holds the previous CA's key.
         let keys = self.keys.get();
         let endpoint = self.endpoint(self.identity.id, address, expected, keys.current.ca.pem())?;
@@ -110,6 +110,7 @@ impl PeerConnector {
             .map_err(|e| e.to_string())?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true);
-        peer::tls(endpoint, ca_pem.as_bytes(), expected, Some(own)).map_err(|e| e.to_string())
+        peer::configure_tls(endpoint, ca_pem.as_bytes(), expected, Some(own))
+            .map_err(|e| e.to_string())
     }
 }

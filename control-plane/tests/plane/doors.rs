@@ -141,7 +141,7 @@ async fn idle_tcp_connections_do_not_delay_other_clients() {
 /// Opens a TLS connection without a client certificate.
 async fn connect_anonymously(world: &World) -> TlsStream<TcpStream> {
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
-    let verifier = peer::verifier(&ca, PeerRole::ControlPlane).expect("a CA");
+    let verifier = peer::build_verifier(&ca, PeerRole::ControlPlane).expect("a CA");
     let mut tls = rustls::ClientConfig::builder()
         .dangerous()
         .with_custom_certificate_verifier(verifier)

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use writ_model::{DurationMs, Timestamp};
 use writ_node::{
     Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity,
-    enroll_or_load, follow,
+    enroll_or_load, start_follower,
 };
 use writ_proto::chunking::PART_BYTES_MAX;
 use writ_proto::v1;
@@ -186,7 +186,7 @@ async fn edge_receives_a_keepalive_at_least_every_five_seconds() {
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.epoch.0 > 0).await;
-    let heard = &mut edge.followed.last_heard;
+    let heard = &mut edge.followed.last_contact;
     let first = tokio::time::timeout(PATIENCE, heard.wait_for(|heard| heard.at.0 > 0)).await;
     first.expect("in time").expect("alive");
     for _ in 0..2 {
@@ -208,7 +208,7 @@ async fn lake_config_has_identities_but_no_databases() {
         apply: std::sync::Arc::new(|_| Ok(())),
         heartbeat: std::sync::Arc::new(v1::EdgeHeartbeat::default),
     };
-    let mut followed = writ_node::follow(config, identity, ports).expect("following");
+    let mut followed = writ_node::start_follower(config, identity, ports).expect("following");
     let wait = followed.config.wait_for(|c| c.epoch.0 > 0);
     let config = tokio::time::timeout(PATIENCE, wait).await.expect("in time").expect("one").clone();
     assert!(!config.principals.is_empty() && !config.token_keys.is_empty());
@@ -263,13 +263,13 @@ impl Counted {
         };
         let heartbeat = Arc::new(v1::EdgeHeartbeat::default);
         let ports = FollowPorts { clock, apply: Arc::new(apply), heartbeat };
-        Self { followed: follow(config, identity, ports).expect("following"), applied }
+        Self { followed: start_follower(config, identity, ports).expect("following"), applied }
     }
 
     /// Waits until the edge has heard from the control plane `times` times, and returns the number
     /// of configurations applied.
     async fn configs_after_contacts(&mut self, times: usize) -> usize {
-        let heard = &mut self.followed.last_heard;
+        let heard = &mut self.followed.last_contact;
         let told = async {
             for _ in 0..times {
                 heard.changed().await.expect("followed");
@@ -322,7 +322,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
     let hours = DurationMs::from_seconds(16 * 3_600);
     let first = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
     let before = eventually(|| async {
-        let heard = first.followed.last_heard.borrow().at;
+        let heard = first.followed.last_contact.borrow().at;
         let kept = config.data_dir.join("heard.pb").exists();
         (heard > Timestamp(0) && kept).then_some(heard)
     })
@@ -331,7 +331,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
     world.running.shutdown().await;
     let heard = |config: &NodeConfig| {
         let again = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
-        again.followed.last_heard.borrow().at
+        again.followed.last_contact.borrow().at
     };
     assert!(before.since(heard(&config)) < DurationMs(60_000));
     std::fs::remove_file(config.data_dir.join("heard.pb")).expect("kept");

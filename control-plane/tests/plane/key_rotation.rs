@@ -39,8 +39,12 @@ fn impersonate(
     );
     let own = own.map(|own| Identity::from_pem(own.certificate_pem, own.key_pem)).expect("issued");
     let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL");
-    let endpoint =
-        peer::tls(endpoint, read("keys/ca.pem").as_bytes(), PeerRole::ControlPlane, Some(own));
+    let endpoint = peer::configure_tls(
+        endpoint,
+        read("keys/ca.pem").as_bytes(),
+        PeerRole::ControlPlane,
+        Some(own),
+    );
     let member: serde_json::Value = serde_json::from_str(&read("member.json")).expect("JSON");
     let log = member["log"].as_str().expect("the log's id").to_owned();
     let request = v1::EventsHeldRequest { call: Some(v1::NodeCall { log, from: 2, to: 1 }) };

@@ -10,7 +10,7 @@ use writ_control_plane::pki::ca::{
     CertificateAuthority, CertificateSubject, EDGE_CERTIFICATE_VALID, SigningRequest,
 };
 use writ_model::{DurationMs, Timestamp};
-use writ_node::peer::{PeerRole, verifier};
+use writ_node::peer::{PeerRole, build_verifier};
 use writ_node::{Clock, LastContact, NodeCommand, NodeIdentity, NodeRemoval, enroll_or_load};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -91,7 +91,7 @@ async fn a_restart_does_not_postpone_the_renewal_of_a_certificate() {
     let is_renewed = async |identity: &NodeIdentity| {
         let started = (ports().clock)();
         let mut edge = Edge::start(config.clone(), identity.clone());
-        let contact = edge.followed.last_heard.wait_for(|heard| heard.at > started);
+        let contact = edge.followed.last_contact.wait_for(|heard| heard.at > started);
         tokio::time::timeout(PATIENCE, contact).await.expect("in time").expect("connected");
         edge.followed.identity.borrow().expires_at > identity.expires_at
     };
@@ -214,7 +214,9 @@ async fn lake_cannot_make_edge_calls_and_an_edge_reports_only_its_own_usage() {
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.databases.len() == 1).await;
     // A lake knows of no databases, sessions or approvals, whatever it says.
-    lake.followed.answers.usage(usage_report(&[("lake-1/s-1", 0, 900), ("edge-1/s-9", 0, 900)]));
+    lake.followed
+        .replies
+        .send_usage(usage_report(&[("lake-1/s-1", 0, 900), ("edge-1/s-9", 0, 900)]));
     let mut client = lake.client();
     let classification = v1::DatabaseClassification { database: "shop".into(), columns: vec![] };
     let report = v1::ReportClassificationRequest { classification: Some(classification) };
@@ -234,7 +236,7 @@ async fn lake_cannot_make_edge_calls_and_an_edge_reports_only_its_own_usage() {
     }
     // An edge says what it counted, and not what others did, or what is to come.
     let counts = [("edge-1/s-1", 0, 5), ("edge-2/s-1", 0, 900), ("edge-1/s-1", 4, 1 << 63)];
-    edge.followed.answers.usage(usage_report(&counts));
+    edge.followed.replies.send_usage(usage_report(&counts));
     assert_eq!(next_usage_counts(&mut edge).await, [("edge-1/s-1".to_owned(), 5)]);
 }
 
@@ -381,7 +383,7 @@ async fn record_divergence_reported_by_an_edge_is_logged_as_an_event() {
 /// Returns true if the node's server certificate is valid for `localhost` at time `at`.
 fn is_certificate_valid(identity: &NodeIdentity, at: Timestamp) -> bool {
     let certificate = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes());
-    let verifier = verifier(identity.ca_pem.as_bytes(), PeerRole::Edge).expect("a CA");
+    let verifier = build_verifier(identity.ca_pem.as_bytes(), PeerRole::Edge).expect("a CA");
     let host = ServerName::try_from("localhost").expect("a name");
     let at = u64::try_from(at.seconds()).expect("after 1970");
     let at = UnixTime::since_unix_epoch(std::time::Duration::from_secs(at));
@@ -415,7 +417,7 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     );
     let mut edge = Edge::start_at(config, identity, later.clone());
     assert_eq!(*edge.followed.config.borrow().clone(), *before, "it goes on with what it had");
-    let heard = edge.followed.last_heard.borrow().by(later());
+    let heard = edge.followed.last_contact.borrow().effective_time(later());
     let silent = later().since(heard);
     assert!(silent.0.abs_diff(two_days.0) < 60_000, "{silent:?}: that is what its rule goes by");
 
@@ -423,7 +425,8 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     let world = World { dir, running };
     world.run(policies("permit(principal, action, resource);")).await;
     edge.wait_until(|c| c.policies.len() == 1).await;
-    let is_young = |heard: &LastContact| later().since(heard.by(later())) < DurationMs(60_000);
-    let heard = edge.followed.last_heard.wait_for(is_young);
+    let is_young =
+        |heard: &LastContact| later().since(heard.effective_time(later())) < DurationMs(60_000);
+    let heard = edge.followed.last_contact.wait_for(is_young);
     tokio::time::timeout(PATIENCE, heard).await.expect("in time").expect("heard again");
 }

@@ -23,11 +23,11 @@ async fn run_fake_edge(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<
                 let there = session.is_empty() || session == "s-1";
                 let sessions = if there { vec![live_session("s-1")] } else { Vec::new() };
                 let answer = v1::LiveSessions { number, sessions, omitted_sessions: 0 };
-                edge.followed.answers.sessions(answer);
+                edge.followed.replies.send_sessions(answer);
             }
             NodeCommand::EndSession(order) => {
                 let ended = v1::SessionEnded { number: order.number, found: true };
-                edge.followed.answers.ended(ended);
+                edge.followed.replies.send_session_ended(ended);
             }
             // Said at each connection.
             _ => continue,

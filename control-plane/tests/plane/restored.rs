@@ -107,13 +107,13 @@ async fn edge_does_not_refresh_its_last_contact_while_it_rejects_the_config() {
         edges.edges.into_iter().find(|edge| edge.epoch_rejected == refused)
     })
     .await;
-    let heard = &mut edge.followed.last_heard;
+    let heard = &mut edge.followed.last_contact;
     let silent_since: Timestamp = heard.borrow_and_update().at;
     // Longer than the control plane is ever silent.
     let next = tokio::time::timeout(Duration::from_secs(6), heard.changed()).await;
     assert!(next.is_err(), "heard since {silent_since:?}, and not obeyed");
     // It is asked again, and not only at the next change.
     *edge.reject.lock() = None;
-    let heard = edge.followed.last_heard.wait_for(|heard| heard.at > silent_since);
+    let heard = edge.followed.last_contact.wait_for(|heard| heard.at > silent_since);
     tokio::time::timeout(PATIENCE, heard).await.expect("in time").expect("heard again");
 }

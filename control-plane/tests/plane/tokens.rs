@@ -399,7 +399,7 @@ async fn issued_token_can_be_listed_and_revoked_by_its_issuer() {
     }
     let config = edge.wait_until(|c| c.revoked_tokens.len() == 2).await;
     assert_eq!(verify(&config).expect_err("it is over"), TokenError::Ended);
-    assert_eq!(before.stands(&*config), Err(TokenError::Ended), "and what it opened");
+    assert_eq!(before.check_not_revoked(&*config), Err(TokenError::Ended), "and what it opened");
     let refused = world.with_token(&given[1]).who_am_i(v1::Empty {}).await.expect_err("over");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
     assert_eq!(list(&mut dana).await, []);

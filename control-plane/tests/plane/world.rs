@@ -16,7 +16,8 @@ use writ_model::config::{EdgeConfig, PolicyFile};
 use writ_node::key_proof::ProofPurpose;
 use writ_node::peer::PeerRole;
 use writ_node::{
-    Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, follow, key_proof,
+    Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, key_proof,
+    start_follower,
 };
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
@@ -233,7 +234,7 @@ impl Machine {
     pub(crate) fn proof(&self, principal: &str, purpose: ProofPurpose) -> v1::LogInRequest {
         let id = principal.parse().expect("an id");
         let pkcs8 = self.0.to_pkcs8().expect("pkcs8");
-        let proof = key_proof::make(purpose, &id, (ports().clock)(), "login", pkcs8.as_ref());
+        let proof = key_proof::sign(purpose, &id, (ports().clock)(), "login", pkcs8.as_ref());
         v1::LogInRequest { principal: principal.to_owned(), proof: proof.expect("made") }
     }
 }
@@ -285,7 +286,8 @@ impl Edge {
                 ..v1::EdgeHeartbeat::default()
             }),
         };
-        let followed = follow(config.clone(), identity.clone(), follow_ports).expect("following");
+        let followed =
+            start_follower(config.clone(), identity.clone(), follow_ports).expect("following");
         Self { config, identity, followed, reject, diverged }
     }
 

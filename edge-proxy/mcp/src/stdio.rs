@@ -87,7 +87,8 @@ impl ToolRunner for EdgeClient {
 /// at `url`, with `token`.
 pub async fn serve(url: String, token: Secret<String>) -> Result<(), String> {
     let http = http_client::builder(&url, None, ProxyUse::ForHttps)?;
-    let http = http.timeout(CALL_TIME_MAX + OVERTIME).build().map_err(http_client::describe)?;
+    let http =
+        http.timeout(CALL_TIME_MAX + OVERTIME).build().map_err(http_client::describe_error)?;
     let server = ToolServer(Arc::new(EdgeClient { http, url, token }));
     let running = server.serve((tokio::io::stdin(), tokio::io::stdout())).await;
     running

@@ -48,7 +48,7 @@ pub(crate) async fn run_command_loop(
             () = usage.urgent.notified() => tell.reset_immediately(),
             _ = tell.tick() => {
                 if let Some(report) = usage.save_and_report() {
-                    followed.answers.usage(report);
+                    followed.replies.send_usage(report);
                 }
             }
             _ = expiry.tick() => {
@@ -57,9 +57,9 @@ pub(crate) async fn run_command_loop(
                     sessions.broadcast(|| SessionEvent::Recheck);
                 }
             }
-            changed = followed.last_heard.changed() => {
+            changed = followed.last_contact.changed() => {
                 if changed.is_err() { return; }
-                databases.record_contact(*followed.last_heard.borrow_and_update());
+                databases.record_contact(*followed.last_contact.borrow_and_update());
             }
             changed = followed.removed.changed() => {
                 if changed.is_err() { return; }
@@ -80,14 +80,14 @@ pub(crate) async fn run_command_loop(
                 }
                 Some(NodeCommand::ListSessions(ask)) => {
                     // Run in a separate task, so that listing sessions cannot delay a revocation.
-                    let (sessions, answers) = (Arc::clone(&sessions), followed.answers.clone());
-                    asked.spawn(async move { answers.sessions(listing::list_sessions(&sessions, ask).await) });
+                    let (sessions, answers) = (Arc::clone(&sessions), followed.replies.clone());
+                    asked.spawn(async move { answers.send_sessions(listing::list_sessions(&sessions, ask).await) });
                 }
                 Some(NodeCommand::Drain(said)) => drain.apply_directive(said),
                 Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
                 Some(NodeCommand::Changes(changes)) => databases.set_approved_changes(changes),
                 Some(NodeCommand::EndSession(order)) => {
-                    followed.answers.ended(listing::end_session(&sessions, order));
+                    followed.replies.send_session_ended(listing::end_session(&sessions, order));
                 }
                 None => return,
             },

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use writ_enforcement::usage::ledger::UsageLedger;
-use writ_node::usage::{UsageTable, wire_count};
+use writ_node::usage::{UsageTable, count_to_wire};
 use writ_node::{Clock, files};
 use writ_proto::v1;
 
@@ -70,8 +70,8 @@ impl SharedUsage {
     pub(crate) fn merge_report(&self, report: &v1::UsageReport) {
         let now = (self.clock)();
         let mut known = self.sync_state.lock();
-        if known.table.add(report, now) {
-            self.ledger.set_remote_usage(known.table.elsewhere(&self.process), now);
+        if known.table.merge(report, now) {
+            self.ledger.set_remote_usage(known.table.usage_excluding(&self.process), now);
         }
     }
 
@@ -80,19 +80,21 @@ impl SharedUsage {
     pub(crate) fn save_and_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
         let counts = self.ledger.local_usage(now).into_iter().flat_map(|(principal, of, steps)| {
-            let wire = |step| wire_count(&self.process, &principal, &of, step);
+            let wire = |step| count_to_wire(&self.process, &principal, &of, step);
             steps.into_iter().map(wire).collect::<Vec<_>>()
         });
         let own = v1::UsageReport { counts: counts.collect() };
         let mut known = self.sync_state.lock();
-        let is_new = known.table.add(&own, now);
+        let is_new = known.table.merge(&own, now);
         let after = if known.times.is_multiple_of(ALL_EVERY) { 0 } else { known.last_reported };
         known.times = known.times.wrapping_add(1);
-        let report = known.table.changes(after, Some(&self.process)).map(|(report, last)| {
+        let report = known.table.changes_since(after, Some(&self.process)).map(|(report, last)| {
             known.last_reported = last;
             report
         });
-        if is_new && let Err(error) = files::write(&self.path, &known.table.all().encode_to_vec()) {
+        if is_new
+            && let Err(error) = files::write(&self.path, &known.table.to_report().encode_to_vec())
+        {
             tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
         }
         report

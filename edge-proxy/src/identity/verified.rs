@@ -104,7 +104,7 @@ impl VerifiedIdentity {
     /// was disabled since the login fails this check, even if it was enabled again.
     pub(crate) fn are_principals_active(&self, config: &EdgeConfig) -> bool {
         if let PresentedCredential::Token(token) = &self.credential {
-            return token.stands(config).is_ok();
+            return token.check_not_revoked(config).is_ok();
         }
         let now = config.actor(self.principal());
         now.is_ok_and(|now| now.token_generation() == self.actor().token_generation())

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 use tokio::net::{UnixListener, UnixStream};
-use writ_node::private_directory;
+use writ_node::ensure_private_directory;
 
 /// The name of the socket's directory, inside the edge's data directory.
 const DIRECTORY: &str = "control";
@@ -62,8 +62,8 @@ impl PendingControlSocket {
     /// Creates the directory and binds a socket in it, next to that of the serving process.
     pub fn new(data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(DIRECTORY);
-        private_directory(data_dir)?;
-        private_directory(&path)?;
+        ensure_private_directory(data_dir)?;
+        ensure_private_directory(&path)?;
         let directory = ControlSocketDir::open(data_dir)?;
         let name = format!("edge-{}.sock", std::process::id());
         match fs::remove_file(path.join(&name)) {

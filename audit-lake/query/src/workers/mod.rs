@@ -125,7 +125,7 @@ impl WorkerRoster {
     fn open_channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
         let keys = self.keys.clone();
         let enrolled = move |peer: &PeerIdentity, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
-        let expected = ExpectedPeer::enrolled(PeerRole::Lake, Arc::new(enrolled));
+        let expected = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::new(enrolled));
         let own = Identity::from_pem(&self.certificate_pem, &self.key_pem);
         let endpoint = Endpoint::from_shared(url.to_string())?
             .connect_timeout(ANSWERS_WITHIN)
@@ -136,7 +136,8 @@ impl WorkerRoster {
             // A dead machine does not close its connections.
             .http2_keep_alive_interval(ANSWERS_WITHIN)
             .keep_alive_timeout(2 * ANSWERS_WITHIN);
-        Ok(peer::tls(endpoint, self.ca_pem.as_bytes(), expected, Some(own))?.connect_lazy())
+        Ok(peer::configure_tls(endpoint, self.ca_pem.as_bytes(), expected, Some(own))?
+            .connect_lazy())
     }
 }
 

@@ -135,7 +135,8 @@ impl Authority {
             .enumerate()
             .map(|(n, kind)| (format!("r/{n}"), v1::Resource { kind: Some(kind) }.encode_to_vec()))
             .collect();
-        let signed = config_store::sign("", Epoch(3), NOW.0, &resources, "k1", &self.config_key);
+        let signed =
+            config_store::sign_resources("", Epoch(3), NOW.0, &resources, "k1", &self.config_key);
         let resources =
             resources.into_iter().map(|(key, resource)| v1::KeyedResource { key, resource });
         v1::Snapshot { signed: Some(signed), resources: resources.collect() }

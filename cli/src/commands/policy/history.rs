@@ -242,7 +242,7 @@ pub(super) async fn diff(
         Err(_) => Ok((name.to_owned(), files::read(&[name.into()])?)),
     };
     let ((from, before), (to, after)) = (load(&from)?, load(&to)?);
-    let patch = text_diff::unified(&from, &to, changed_files(&before, &after));
+    let patch = text_diff::unified_diff(&from, &to, changed_files(&before, &after));
     let text = if patch.is_empty() {
         format!("{from} and {to} are the same")
     } else {

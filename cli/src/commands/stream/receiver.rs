@@ -111,7 +111,7 @@ impl SiemReceiver {
             name: ServerName::try_from(host).map_err(|_| wrong())?,
             url,
             tls: Arc::new(tls).into(),
-            http: http.map_err(|error| Failure::other(http_client::describe(error)))?,
+            http: http.map_err(|error| Failure::other(http_client::describe_error(error)))?,
             authorization: stream
                 .authorization_file
                 .as_deref()
@@ -143,7 +143,7 @@ impl SiemReceiver {
         let request = self.http.post(self.url.clone()).header(CONTENT_TYPE, "application/x-ndjson");
         let request =
             self.authorization.iter().fold(request, |it, value| it.header(AUTHORIZATION, value));
-        match request.body(lines).send().await.map_err(http_client::describe)?.status() {
+        match request.body(lines).send().await.map_err(http_client::describe_error)?.status() {
             status if status.is_success() => Ok(()),
             status => Err(format!("the receiver responded with {status}").into()),
         }

@@ -120,7 +120,7 @@ impl Authenticator {
         // Without an environment, there is no audience that a token could match.
         let environment = config.environment.as_ref().map(|e| e.name.clone());
         let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
-        TokenVerifier::from(config).verify_known(token, &asked, (self.clock)(), &self.signatures)
+        TokenVerifier::from(config).verify_cached(token, &asked, (self.clock)(), &self.signatures)
     }
 
     /// Runs the authentication exchange. `link` is the channel binding data, which is used only

@@ -25,7 +25,7 @@ pub(crate) fn localhost_tls() -> (ServerTlsProvider, CertificateDer<'static>) {
     let certificate = params.self_signed(&key).expect("a certificate");
     let (_, identity) = watch::channel(Arc::new(NodeIdentity {
         event: 0,
-        places: writ_node::endpoints::KnownEndpoints::default(),
+        endpoints: writ_node::endpoints::KnownEndpoints::default(),
         certificate_pem: certificate.pem(),
         key_pem: key.serialize_pem(),
         ca_pem: certificate.pem(),

@@ -178,7 +178,7 @@ impl ApprovalClient {
 
     fn client(&self) -> Result<EdgeServiceClient<RetryingChannel>, String> {
         let identity = Arc::clone(&self.identity.borrow());
-        let channel = identity.channel_again(&self.control_plane, PeerRole::ControlPlane);
+        let channel = identity.retrying_channel(&self.control_plane, PeerRole::ControlPlane);
         channel.map(EdgeServiceClient::new).map_err(|e| e.to_string())
     }
 

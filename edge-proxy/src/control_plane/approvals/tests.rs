@@ -201,7 +201,7 @@ impl World {
             config_key: Vec::new(),
             event: 0,
             key_version: 0,
-            places: writ_node::endpoints::KnownEndpoints::default(),
+            endpoints: writ_node::endpoints::KnownEndpoints::default(),
         };
         let (_, identity) = watch::channel(Arc::new(identity));
         let url = format!("https://localhost:{port}");

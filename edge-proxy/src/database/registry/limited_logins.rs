@@ -60,7 +60,7 @@ impl DatabaseHandle {
             let Some(state) = self.state.load_full() else { return };
             // The catalog was confirmed on the same clock, at most a few seconds ago.
             let now: Timestamp = self.watch.as_of();
-            let is_current = now.since(self.last_contact.load().by(now)) <= CURRENT_FOR;
+            let is_current = now.since(self.last_contact.load().effective_time(now)) <= CURRENT_FOR;
             let Some(outcome) = keeper.repair_privileges(self.target(), &state, is_current).await
             else {
                 return;

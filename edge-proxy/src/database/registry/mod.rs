@@ -312,7 +312,7 @@ impl DatabaseRegistry {
     /// `now`.
     #[must_use]
     pub fn last_contact(&self, now: Timestamp) -> Timestamp {
-        self.last_contact.load().by(now)
+        self.last_contact.load().effective_time(now)
     }
 }
 
@@ -553,7 +553,7 @@ impl DatabaseStateSource for DatabaseHandle {
     }
 
     fn last_contact_at(&self, now: Timestamp) -> Timestamp {
-        self.last_contact.load().by(now)
+        self.last_contact.load().effective_time(now)
     }
 
     fn catalog_as_of(&self) -> Timestamp {

@@ -21,7 +21,7 @@ use writ_audit::{
     unnumbered_stream_name,
 };
 use writ_node::atomic_file::{self, FileAccess};
-use writ_node::private_directory;
+use writ_node::ensure_private_directory;
 
 use crate::spool::shipper::{LakeRoute, ShipPorts, ShipStatus};
 use crate::spool::{
@@ -42,7 +42,7 @@ const SHIPPED_EVERY: Duration = Duration::from_millis(100);
 /// `None` if another process holds it.
 pub fn try_serving_lock(data_dir: &Path) -> Result<Option<File>, SpoolError> {
     let path = data_dir.join(SERVING_FILE);
-    let opened = private_directory(data_dir).and_then(|()| File::create(&path));
+    let opened = ensure_private_directory(data_dir).and_then(|()| File::create(&path));
     let file = opened.map_err(|source| SpoolError::File { path, source })?;
     Ok(flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok().then_some(file))
 }

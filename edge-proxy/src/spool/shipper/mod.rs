@@ -88,7 +88,7 @@ pub fn lake_route(
     let enrolled: EnrollmentCheck =
         Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
     let connect = move || {
-        let lake = ExpectedPeer::enrolled(PeerRole::Lake, Arc::clone(&enrolled));
+        let lake = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::clone(&enrolled));
         identity.borrow().channel(&lake_url, lake).map_err(|error| error.to_string())
     };
     LakeRoute { connect: Arc::new(connect), config }

@@ -135,7 +135,7 @@ pub(super) fn non_empty_env(name: &str) -> Option<String> {
 
 pub(super) fn build_http_client(url: &str) -> Result<Client, StoreError> {
     http_client::builder(url, None, ProxyUse::ForHttps)
-        .and_then(|it| it.build().map_err(http_client::describe))
+        .and_then(|it| it.build().map_err(http_client::describe_error))
         .map_err(StoreError::Unavailable)
 }
 
@@ -144,7 +144,8 @@ pub(in crate::upstream) async fn fetch_json(
     request: RequestBuilder,
 ) -> Result<(StatusCode, Value), StoreError> {
     let unreachable = |why: String| StoreError::Unavailable(format!("cannot be reached ({why})"));
-    let response = request.send().await.map_err(http_client::describe).map_err(unreachable)?;
+    let response =
+        request.send().await.map_err(http_client::describe_error).map_err(unreachable)?;
     let status = response.status();
     let body = http_client::read_body(response, ANSWER_BYTES_MAX).await.map_err(unreachable)?;
     Ok((status, serde_json::from_slice(&body).unwrap_or_default()))

@@ -95,7 +95,7 @@ impl VaultClient {
             None => None,
         };
         http_client::builder(url, ca_pem.as_deref(), ProxyUse::ForHttps)
-            .and_then(|builder| builder.build().map_err(http_client::describe))
+            .and_then(|builder| builder.build().map_err(http_client::describe_error))
             .map_err(|why| unusable(&why))
     }
 

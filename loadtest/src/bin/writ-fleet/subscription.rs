@@ -53,7 +53,7 @@ fn encode_grpc_frame(said: v1::edge_to_control::Message) -> Bytes {
 
 impl SubscriptionConnector {
     pub(crate) fn new(url: &str, identity: &NodeIdentity) -> Result<Self> {
-        let verifier = peer::verifier(identity.ca_pem.as_bytes(), PeerRole::ControlPlane)?;
+        let verifier = peer::build_verifier(identity.ca_pem.as_bytes(), PeerRole::ControlPlane)?;
         let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes());
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
         let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
