@@ -198,7 +198,7 @@ pub(crate) async fn submit_with_approval(
         Ok(reply) => return Ok(reply.into_inner()),
         Err(status) => wait_for_approval(admin, wait, status).await?,
     };
-    match approval.config().filter(|it| it.applies_on_approval) {
+    match approval.config_change().filter(|it| it.applies_on_approval) {
         Some(made) => Ok(v1::SubmitReply {
             first_event: made.applied_event,
             last_event: made.applied_event,

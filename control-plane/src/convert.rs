@@ -258,8 +258,8 @@ fn parse_set_password(wire: v1::SetPassword, seal: SealPasswordFn<'_>) -> Result
     let v1::SetPassword { id: text, salt, keys, environments } = wire;
     let environments = parse_ids("environments", &environments)?;
     let id = parse_id("id", &text)?;
-    let salt = Salt(passwords::salt("salt", &salt).map_err(invalid)?);
-    let keys = passwords::keys(required("keys", keys)?).map_err(invalid)?;
+    let salt = Salt(passwords::parse_salt("salt", &salt).map_err(invalid)?);
+    let keys = passwords::keys_from_wire(required("keys", keys)?).map_err(invalid)?;
     let keys = seal(&id, salt, &keys)?;
     Ok(Command::Identity(IdentityCommand::SetPassword { id, salt, keys, environments }))
 }

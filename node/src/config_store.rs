@@ -385,7 +385,8 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             config.passwords.insert(principal, passwords);
         }
         Kind::MockSalts(v1::MockSalts { secret }) => {
-            config.mock_salts = Some(writ_proto::passwords::key("mock_salts.secret", &secret)?);
+            config.mock_salts =
+                Some(writ_proto::passwords::parse_key("mock_salts.secret", &secret)?);
         }
         Kind::RevokedTokens(v1::RevokedTokens { ids }) => config.revoked_tokens.extend(ids),
         Kind::Node(v1::EnrolledNode { name, key, environment, departed }) => {

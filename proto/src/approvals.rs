@@ -10,21 +10,21 @@ use writ_model::ids::IdError;
 use writ_model::pre_approval::DigestList;
 use writ_model::{ApprovalStep, DurationMs, Timestamp};
 
-use crate::convert::{ConvertError, id};
+use crate::convert::{ConvertError, parse_id};
 use crate::v1;
 
 /// The metadata key of an error that says that a command needs a second administrator. Its value is the id
 /// of the request. The value is empty if a policy was sent without a plan, so that no request was made.
 pub const APPROVAL_KEY: &str = "writ-approval";
 
-fn ids<T: std::str::FromStr<Err = IdError>, C: FromIterator<T>>(
+fn parse_ids<T: std::str::FromStr<Err = IdError>, C: FromIterator<T>>(
     field: &'static str,
     texts: &[String],
 ) -> Result<C, ConvertError> {
-    texts.iter().map(|text| id(field, text)).collect()
+    texts.iter().map(|text| parse_id(field, text)).collect()
 }
 
-fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
@@ -33,7 +33,8 @@ impl TryFrom<v1::TemporaryMembership> for TemporaryMembership {
 
     fn try_from(wire: v1::TemporaryMembership) -> Result<Self, ConvertError> {
         let v1::TemporaryMembership { request, group, until_micros } = wire;
-        let (request, group) = (id("temporary.request", &request)?, id("temporary.group", &group)?);
+        let (request, group) =
+            (parse_id("temporary.request", &request)?, parse_id("temporary.group", &group)?);
         Ok(Self { request, group, until: Timestamp(until_micros) })
     }
 }
@@ -49,7 +50,7 @@ impl TryFrom<v1::RequestedAccess> for RequestedAccess {
 
     fn try_from(wire: v1::RequestedAccess) -> Result<Self, ConvertError> {
         let v1::RequestedAccess { group, duration_ms, emergency } = wire;
-        Ok(Self { group: id("group", &group)?, duration: DurationMs(duration_ms), emergency })
+        Ok(Self { group: parse_id("group", &group)?, duration: DurationMs(duration_ms), emergency })
     }
 }
 
@@ -64,13 +65,13 @@ impl TryFrom<v1::ApprovalStep> for ApprovalStep {
 
     fn try_from(wire: v1::ApprovalStep) -> Result<Self, ConvertError> {
         let v1::ApprovalStep { approvers, quorum } = wire;
-        Ok(Self { approvers: ids("step.approvers", &approvers)?, quorum })
+        Ok(Self { approvers: parse_ids("step.approvers", &approvers)?, quorum })
     }
 }
 
 impl From<&ApprovalStep> for v1::ApprovalStep {
     fn from(ApprovalStep { approvers, quorum }: &ApprovalStep) -> Self {
-        Self { approvers: texts(approvers), quorum: *quorum }
+        Self { approvers: to_strings(approvers), quorum: *quorum }
     }
 }
 
@@ -99,8 +100,8 @@ impl TryFrom<v1::Template> for Template {
             runs_per_hour,
             search_path,
             lifetime: DurationMs(lifetime_ms),
-            groups: ids("template.groups", &groups)?,
-            principals: ids("template.principals", &principals)?,
+            groups: parse_ids("template.groups", &groups)?,
+            principals: parse_ids("template.principals", &principals)?,
             definitions: definitions.ok_or(ConvertError::Missing("template.definitions"))?,
         })
     }
@@ -128,8 +129,8 @@ impl From<&Template> for v1::Template {
             runs_per_hour,
             search_path,
             lifetime_ms: lifetime.0,
-            groups: texts(groups),
-            principals: texts(principals),
+            groups: to_strings(groups),
+            principals: to_strings(principals),
             definitions_digest: definitions.to_bytes(),
         }
     }
@@ -228,14 +229,14 @@ impl v1::ApprovalRequest {
 impl v1::Approval {
     /// Returns the run of a deployment that has started.
     #[must_use]
-    pub fn run(&self) -> Option<DeploymentRun> {
+    pub fn deployment_run(&self) -> Option<DeploymentRun> {
         serde_json::from_str(&self.run_json).ok()
     }
 
     /// Returns `running`, `succeeded`, `failed` or `interrupted` for a deployment that has started.
     #[must_use]
     pub fn deployment_status(&self) -> Option<&'static str> {
-        Some(match self.run()?.ended_at {
+        Some(match self.deployment_run()?.ended_at {
             None => "running",
             Some(_) if self.ended_reason == COMMAND_SUCCEEDED => "succeeded",
             Some(_) if self.ended_reason.starts_with(COMMAND_FAILED) => "failed",
@@ -259,13 +260,13 @@ impl v1::Approval {
 
     /// Returns the change that the request is for, if it is a change to the configuration.
     #[must_use]
-    pub fn config(&self) -> Option<&v1::ConfigChange> {
+    pub fn config_change(&self) -> Option<&v1::ConfigChange> {
         self.request.as_ref()?.config.as_ref()
     }
 
     /// Returns the access that the request is for, if it is a request for temporary access.
     #[must_use]
-    pub fn access(&self) -> Option<&v1::RequestedAccess> {
+    pub fn requested_access(&self) -> Option<&v1::RequestedAccess> {
         self.request.as_ref()?.access.as_ref()
     }
 
@@ -274,12 +275,13 @@ impl v1::Approval {
     pub fn is_for_observe_mode(&self) -> bool {
         let is_service =
             self.request.as_ref().is_some_and(|it| it.principal.starts_with("service:"));
-        is_service && self.access().is_some_and(|it| it.group == OBSERVE_GROUP)
+        is_service && self.requested_access().is_some_and(|it| it.group == OBSERVE_GROUP)
     }
 
     /// Returns true for emergency access that nobody has reviewed yet. Such a request never expires.
     #[must_use]
     pub fn awaits_review(&self) -> bool {
-        self.status() == v1::ApprovalStatus::Pending && self.access().is_some_and(|it| it.emergency)
+        self.status() == v1::ApprovalStatus::Pending
+            && self.requested_access().is_some_and(|it| it.emergency)
     }
 }

@@ -22,7 +22,7 @@ pub const JOINED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Returns the messages to send: `message` itself, or its chunks in order. Clones of a chunk share
 /// its bytes.
 #[must_use]
-pub fn split(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
+pub fn split_into_chunks(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
     if message.encoded_len() <= WHOLE_BYTES_MAX {
         return vec![message];
     }
@@ -75,15 +75,19 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_any_size_arrives_as_it_was() {
-        assert_eq!(split(snapshot(1_000)), [snapshot(1_000)], "small ones go as they are");
+    fn messages_of_any_size_survive_chunking_and_reassembly() {
+        assert_eq!(
+            split_into_chunks(snapshot(1_000)),
+            [snapshot(1_000)],
+            "small ones go as they are"
+        );
         for bytes in [WHOLE_BYTES_MAX, PART_BYTES_MAX, 3 * PART_BYTES_MAX] {
-            arrives(&snapshot(bytes));
+            assert_round_trip(&snapshot(bytes));
         }
     }
 
-    fn arrives(large: &v1::ControlToEdge) {
-        let parts = split(large.clone());
+    fn assert_round_trip(large: &v1::ControlToEdge) {
+        let parts = split_into_chunks(large.clone());
         assert!(parts.iter().all(|part| part.encoded_len() < PART_BYTES_MAX + 100));
         let mut joined = ChunkAssembler::default();
         let mut whole = Vec::new();
@@ -95,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_not_nested() {
+    fn a_chunk_nested_in_a_chunk_is_rejected() {
         let inner = v1::ControlToEdge { message: Some(Said::Part(v1::Part::default())) };
         let part = v1::Part { bytes: inner.encode_to_vec().into(), is_last: true };
         assert!(ChunkAssembler::default().add(&part).is_err());

@@ -34,7 +34,7 @@ pub enum ConvertError {
     #[error("{0} is missing")]
     Missing(&'static str),
     /// A number or enum value that this version does not know.
-    #[error("{field} {}", unknown_value(*.value))]
+    #[error("{field} {}", describe_unknown_value(*.value))]
     Unknown {
         /// The field's name.
         field: &'static str,
@@ -52,7 +52,7 @@ pub enum ConvertError {
 }
 
 /// An absent field arrives as 0.
-fn unknown_value(value: i64) -> String {
+fn describe_unknown_value(value: i64) -> String {
     match value {
         0 => "is required".to_owned(),
         _ => format!("has the unknown value {value}; the sender may be newer than this process"),
@@ -60,7 +60,7 @@ fn unknown_value(value: i64) -> String {
 }
 
 /// Parses `target_session_attrs`. Older senders leave it empty.
-fn session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
+fn parse_session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
     if text.is_empty() {
         return Ok(SessionAttrs::Any);
     }
@@ -69,18 +69,18 @@ fn session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
 }
 
 /// Parses the session label setting. Older senders leave it empty.
-fn label(text: &str) -> Result<LabelMode, ConvertError> {
+fn parse_label_mode(text: &str) -> Result<LabelMode, ConvertError> {
     if text.is_empty() {
         return Ok(LabelMode::None);
     }
     text.parse().map_err(|reason| ConvertError::Word { field: "database.label", reason })
 }
 
-fn role(text: &str) -> Result<RoleRule, ConvertError> {
+fn parse_role_rule(text: &str) -> Result<RoleRule, ConvertError> {
     text.parse().map_err(|reason| ConvertError::Word { field: "database.roles", reason })
 }
 
-pub(crate) fn id<T: std::str::FromStr<Err = IdError>>(
+pub(crate) fn parse_id<T: std::str::FromStr<Err = IdError>>(
     field: &'static str,
     text: &str,
 ) -> Result<T, ConvertError> {
@@ -100,12 +100,15 @@ impl TryFrom<v1::Principal> for Principal {
             temporary,
         } = wire;
         Ok(Self {
-            id: id("principal.id", &name)?,
+            id: parse_id("principal.id", &name)?,
             display_name,
-            groups: groups.iter().map(|g| id("principal.groups", g)).collect::<Result<_, _>>()?,
+            groups: groups
+                .iter()
+                .map(|g| parse_id("principal.groups", g))
+                .collect::<Result<_, _>>()?,
             on_behalf_of: match on_behalf_of.as_str() {
                 "" => None,
-                behind => Some(id("principal.on_behalf_of", behind)?),
+                behind => Some(parse_id("principal.on_behalf_of", behind)?),
             },
             disabled,
             token_generation,
@@ -137,7 +140,7 @@ impl From<&Principal> for v1::Principal {
     }
 }
 
-fn credential(wire: Option<v1::CredentialRef>) -> Result<CredentialRef, ConvertError> {
+fn credential_from_wire(wire: Option<v1::CredentialRef>) -> Result<CredentialRef, ConvertError> {
     use v1::credential_ref::From;
     match wire.and_then(|w| w.from) {
         Some(From::File(name)) => Ok(CredentialRef::File(name)),
@@ -175,8 +178,11 @@ impl From<&LimitedLogin> for v1::LimitedLogin {
     }
 }
 
-fn limited_login(wire: v1::LimitedLogin) -> Result<Box<LimitedLogin>, ConvertError> {
-    Ok(Box::new(LimitedLogin { username: wire.username, credential: credential(wire.credential)? }))
+fn limited_login_from_wire(wire: v1::LimitedLogin) -> Result<Box<LimitedLogin>, ConvertError> {
+    Ok(Box::new(LimitedLogin {
+        username: wire.username,
+        credential: credential_from_wire(wire.credential)?,
+    }))
 }
 
 impl TryFrom<v1::Database> for Database {
@@ -202,8 +208,8 @@ impl TryFrom<v1::Database> for Database {
             writer,
         } = wire;
         Ok(Self {
-            name: id("database.name", &name)?,
-            environment: id("database.environment", &environment)?,
+            name: parse_id("database.name", &name)?,
+            environment: parse_id("database.environment", &environment)?,
             owner,
             tags: tags.into_iter().collect::<BTreeMap<_, _>>(),
             host,
@@ -213,7 +219,7 @@ impl TryFrom<v1::Database> for Database {
             })?,
             dbname,
             username,
-            credential: credential(credential_ref)?,
+            credential: credential_from_wire(credential_ref)?,
             tls: match v1::UpstreamTls::try_from(tls) {
                 Ok(v1::UpstreamTls::Disable) => UpstreamTls::Disable,
                 Ok(v1::UpstreamTls::Require) => UpstreamTls::Require,
@@ -236,17 +242,17 @@ impl TryFrom<v1::Database> for Database {
                     });
                 }
             },
-            session_attrs: session_attrs(&target_session_attrs)?,
-            label: label(&label_word)?,
+            session_attrs: parse_session_attrs(&target_session_attrs)?,
+            label: parse_label_mode(&label_word)?,
             client_certificate: client_certificate.map(|shown| {
                 let v1::ClientCertificate { certificate_file, key_file } = shown;
                 ClientCertificate { certificate_file, key_file }
             }),
             // E2: ignoring an unparsable rule would leave the principal with the login's role, so
             // fail instead.
-            roles: roles.iter().map(|rule| role(rule)).collect::<Result<_, _>>()?,
-            restricted: restricted.map(limited_login).transpose()?,
-            writer: writer.map(limited_login).transpose()?,
+            roles: roles.iter().map(|rule| parse_role_rule(rule)).collect::<Result<_, _>>()?,
+            restricted: restricted.map(limited_login_from_wire).transpose()?,
+            writer: writer.map(limited_login_from_wire).transpose()?,
         })
     }
 }
@@ -323,7 +329,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             column: ColumnRef { schema, relation, column },
             tag: match tag.as_str() {
                 "" => None,
-                text => Some(id::<Tag>("classification.tag", text)?),
+                text => Some(parse_id::<Tag>("classification.tag", text)?),
             },
             confidence_percent: u8::try_from(confidence_percent).unwrap_or(100).min(100),
             reason,
@@ -367,7 +373,7 @@ impl TryFrom<v1::Environment> for Environment {
         let v1::Environment { name, staleness_max_ms, when_stale, logins, protected } = wire;
         Ok(Self {
             protected,
-            name: id("environment.name", &name)?,
+            name: parse_id("environment.name", &name)?,
             staleness_max: DurationMs(staleness_max_ms),
             logins: logins.unwrap_or_default().try_into()?,
             when_stale: match v1::WhenStale::try_from(when_stale) {

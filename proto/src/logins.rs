@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_that_is_not_known_is_refused() {
+    fn login_options_round_trip_and_unknown_certificate_name_modes_are_rejected() {
         let oauth = OauthIssuer { url: "https://id.example".into(), scope: "openid".into() };
         for names in [CertificateNames::Uri, CertificateNames::UriOrCommonName] {
             let certificates = Some(CertificateLogin { ca_pem: "PEM".into(), names });

@@ -16,8 +16,8 @@ pub fn from_wire(wire: v1::Passwords) -> Result<(PrincipalId, PasswordVerifiers)
         let value = i64::try_from(wire.len()).unwrap_or(i64::MAX);
         return Err(ConvertError::Unknown { field: "passwords.keys", value });
     }
-    let keys = wire.into_iter().map(keys).collect::<Result<_, _>>()?;
-    Ok((id, PasswordVerifiers { salt: salt("passwords.salt", &bytes)?, keys }))
+    let keys = wire.into_iter().map(keys_from_wire).collect::<Result<_, _>>()?;
+    Ok((id, PasswordVerifiers { salt: parse_salt("passwords.salt", &bytes)?, keys }))
 }
 
 /// Converts a service's password verifiers to protobuf.
@@ -32,25 +32,28 @@ pub fn to_wire(principal: &PrincipalId, passwords: &PasswordVerifiers) -> v1::Pa
 }
 
 /// Converts the keys of one password.
-pub fn keys(wire: v1::PasswordKeys) -> Result<PasswordKeys, ConvertError> {
+pub fn keys_from_wire(wire: v1::PasswordKeys) -> Result<PasswordKeys, ConvertError> {
     let v1::PasswordKeys { stored_key, server_key } = wire;
     Ok(PasswordKeys {
-        stored_key: key("password.stored_key", &stored_key)?,
-        server_key: key("password.server_key", &server_key)?,
+        stored_key: parse_key("password.stored_key", &stored_key)?,
+        server_key: parse_key("password.server_key", &server_key)?,
     })
 }
 
 /// Converts a salt, checking its length.
-pub fn salt(field: &'static str, bytes: &[u8]) -> Result<[u8; SALT_BYTES], ConvertError> {
-    bytes.try_into().map_err(|_| length(field, bytes, SALT_BYTES))
+pub fn parse_salt(field: &'static str, bytes: &[u8]) -> Result<[u8; SALT_BYTES], ConvertError> {
+    bytes.try_into().map_err(|_| wrong_length_error(field, bytes, SALT_BYTES))
 }
 
 /// Converts a key, checking its length.
-pub fn key(field: &'static str, bytes: &[u8]) -> Result<Secret<[u8; KEY_BYTES]>, ConvertError> {
-    bytes.try_into().map(Secret::new).map_err(|_| length(field, bytes, KEY_BYTES))
+pub fn parse_key(
+    field: &'static str,
+    bytes: &[u8],
+) -> Result<Secret<[u8; KEY_BYTES]>, ConvertError> {
+    bytes.try_into().map(Secret::new).map_err(|_| wrong_length_error(field, bytes, KEY_BYTES))
 }
 
-fn length(field: &'static str, bytes: &[u8], expected: usize) -> ConvertError {
+fn wrong_length_error(field: &'static str, bytes: &[u8], expected: usize) -> ConvertError {
     let reason = format!("got {} bytes, expected {expected}", bytes.len());
     ConvertError::Word { field, reason }
 }
@@ -71,23 +74,23 @@ impl std::fmt::Debug for v1::MockSalts {
 mod tests {
     use super::*;
 
-    fn wire(salt: usize, key: usize, count: usize) -> v1::Passwords {
+    fn wire_passwords(salt: usize, key: usize, count: usize) -> v1::Passwords {
         let keys = v1::PasswordKeys { stored_key: vec![1; key], server_key: vec![2; key] };
         let principal = "service:batch".to_owned();
         v1::Passwords { principal, salt: vec![3; salt], keys: vec![keys; count] }
     }
 
     #[test]
-    fn only_what_an_edge_can_hold_is_taken() {
-        let good = wire(SALT_BYTES, KEY_BYTES, PASSWORDS_MAX);
+    fn password_verifiers_round_trip_and_wrong_lengths_or_counts_are_rejected() {
+        let good = wire_passwords(SALT_BYTES, KEY_BYTES, PASSWORDS_MAX);
         let (id, passwords) = from_wire(good.clone()).expect("converted");
         assert_eq!(to_wire(&id, &passwords), good);
         let printed = format!("{good:?} {passwords:?}");
         assert!(!printed.contains("1, 1") && !printed.contains("2, 2"), "{printed}");
         for bad in [
-            wire(SALT_BYTES - 1, KEY_BYTES, 1),
-            wire(SALT_BYTES, KEY_BYTES + 1, 1),
-            wire(SALT_BYTES, KEY_BYTES, PASSWORDS_MAX + 1),
+            wire_passwords(SALT_BYTES - 1, KEY_BYTES, 1),
+            wire_passwords(SALT_BYTES, KEY_BYTES + 1, 1),
+            wire_passwords(SALT_BYTES, KEY_BYTES, PASSWORDS_MAX + 1),
             v1::Passwords { principal: "batch".into(), ..good },
         ] {
             from_wire(bad.clone()).expect_err(&bad.principal);

@@ -15,7 +15,7 @@ const KNOWN_OF_DATABASES: [&str; 6] =
 
 /// Returns the payload of a [`DATABASE_SET`] event without hosts, ports and credential sources.
 #[must_use]
-pub fn without_place(payload: &str) -> String {
+pub fn redact_connection_details(payload: &str) -> String {
     let mut payload: Value = serde_json::from_str(payload).unwrap_or_default();
     if let Some(database) = payload.get_mut("database").and_then(Value::as_object_mut) {
         database.retain(|name, _| KNOWN_OF_DATABASES.contains(&name.as_str()));

@@ -9,14 +9,14 @@ pub const GROUNDS_MAX: usize = 4_096;
 /// Returns the FNV-1a hash of a principal or token id. A collision only causes an unnecessary
 /// message.
 #[must_use]
-pub fn digest(ground: &str) -> u32 {
+pub fn fnv1a_hash(ground: &str) -> u32 {
     let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     ground.bytes().fold(0x811c_9dc5, step)
 }
 
 /// Sorts and deduplicates `digests`, and truncates them to [`GROUNDS_MAX`].
 #[must_use]
-pub fn bounded(mut digests: Vec<u32>) -> Vec<u32> {
+pub fn sort_dedup_truncate(mut digests: Vec<u32>) -> Vec<u32> {
     digests.sort_unstable();
     digests.dedup();
     digests.truncate(GROUNDS_MAX);
@@ -30,9 +30,9 @@ mod tests {
 
     /// Edges and control planes of different versions have to agree.
     #[test]
-    fn the_digest_is_the_published_one() {
+    fn digest_matches_the_fnv_1a_test_vectors() {
         assert_eq!(
-            [digest(""), digest("a"), digest("foobar")],
+            [fnv1a_hash(""), fnv1a_hash("a"), fnv1a_hash("foobar")],
             [0x811c_9dc5, 0xe40c_292c, 0xbf9c_f968]
         );
     }

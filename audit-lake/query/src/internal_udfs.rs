@@ -56,7 +56,7 @@ pub(crate) fn redact_location_udf() -> ScalarUDF {
         };
         let payloads = as_string_array(payloads)?.iter();
         let shown: StringArray =
-            payloads.map(|payload| payload.map(redaction::without_place)).collect();
+            payloads.map(|payload| payload.map(redaction::redact_connection_details)).collect();
         Ok(ColumnarValue::Array(Arc::new(shown)))
     };
     let text = DataType::Utf8;

@@ -384,7 +384,7 @@ impl NodeReporter<'_> {
     pub(crate) fn record_heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
         heartbeat.diverged = truncate_reason(&heartbeat.diverged);
         heartbeat.mcp_url = truncate_reason(&heartbeat.mcp_url);
-        heartbeat.grounds = session_credentials::bounded(heartbeat.grounds);
+        heartbeat.grounds = session_credentials::sort_dedup_truncate(heartbeat.grounds);
         for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
             names.truncate(UNREACHED_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));

@@ -93,7 +93,7 @@ impl DatabaseVisibility {
 pub(crate) fn redacted_payload(envelope: &EventEnvelope) -> String {
     let stored = envelope.payload_json();
     match envelope.event {
-        Event::DatabaseSet { .. } => redaction::without_place(stored),
+        Event::DatabaseSet { .. } => redaction::redact_connection_details(stored),
         _ => stored.to_owned(),
     }
 }

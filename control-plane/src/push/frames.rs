@@ -32,7 +32,10 @@ pub(crate) fn encode(message: ToEdge) -> Vec<Bytes> {
         let _ = part.encode(&mut frame);
         Bytes::from(frame)
     };
-    chunking::split(v1::ControlToEdge { message: Some(message) }).into_iter().map(frame).collect()
+    chunking::split_into_chunks(v1::ControlToEdge { message: Some(message) })
+        .into_iter()
+        .map(frame)
+        .collect()
 }
 
 /// Returns a response that streams `frames` until an error or the end of the channel.

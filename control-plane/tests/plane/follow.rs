@@ -146,7 +146,7 @@ async fn revocation_is_sent_only_to_edges_with_affected_sessions() {
         let identity = writ_node::enroll_or_load(&config).await.expect("enrolled");
         let channel =
             identity.channel(&config.control_plane, writ_node::peer::PeerRole::ControlPlane);
-        let grounds = vec![writ_proto::session_credentials::digest(who)];
+        let grounds = vec![writ_proto::session_credentials::fnv1a_hash(who)];
         let said = [
             Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
             Said::Hello(v1::EdgeHello::default()),

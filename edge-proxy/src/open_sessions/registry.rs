@@ -280,8 +280,8 @@ impl SessionRegistry {
     pub fn credential_digests(&self) -> Vec<u32> {
         let all = self.snapshot();
         let all = all.iter().flat_map(|(proven, _)| proven.revocation_ids());
-        session_credentials::bounded(
-            all.map(|ground| session_credentials::digest(&ground)).collect(),
+        session_credentials::sort_dedup_truncate(
+            all.map(|ground| session_credentials::fnv1a_hash(&ground)).collect(),
         )
     }
 
@@ -550,7 +550,9 @@ mod tests {
         };
         let (_ada, mut of_ada) = register_session(&sessions, "user:ada", "a");
         let (_dana, mut of_dana) = register_session(&sessions, "user:dana", "d");
-        assert!(sessions.credential_digests().contains(&session_credentials::digest("user:dana")));
+        assert!(
+            sessions.credential_digests().contains(&session_credentials::fnv1a_hash("user:dana"))
+        );
         let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
         sessions.apply_early_revocation(revocation.clone(), &|| at(8));
         assert!(

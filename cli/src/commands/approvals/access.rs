@@ -44,7 +44,7 @@ pub(crate) async fn run(
             let is_open = |it: &&v1::Approval| {
                 it.status() == ApprovalStatus::Pending || it.access_ends_at_micros != 0
             };
-            let of_access = reply.approvals.iter().filter(|it| it.access().is_some());
+            let of_access = reply.approvals.iter().filter(|it| it.requested_access().is_some());
             let list: Vec<Value> =
                 of_access.filter(|it| all || is_open(it)).map(access_row).collect();
             let columns = [
@@ -62,7 +62,7 @@ pub(crate) async fn run(
         }
         AccessCommand::Revoke { id, reason } => {
             let show = v1::ShowApprovalRequest { id: id.clone() };
-            if admin.show_approval(show.clone()).await?.get_ref().access().is_none() {
+            if admin.show_approval(show.clone()).await?.get_ref().requested_access().is_none() {
                 return Err(Failure::other(format!(
                     "{id} is not a request for access; see `writ access list`"
                 )));
@@ -92,7 +92,7 @@ fn access_status_label(approval: &v1::Approval) -> &'static str {
 /// Describes the state of a request for access in one sentence.
 pub(super) fn describe_access_state(approval: &v1::Approval) -> String {
     let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
-    let (who, group) = (&request.principal, approval.access().map_or("", |it| &it.group));
+    let (who, group) = (&request.principal, approval.requested_access().map_or("", |it| &it.group));
     let approvers = writ_model::ApprovalStep::describe_all(&request.steps());
     let state = match access_status_label(approval) {
         "pending" => format!("waits for approval by {approvers}: writ approvals approve {id}"),

@@ -16,7 +16,8 @@ const STATEMENTS_MAX: usize = 200;
 
 /// Returns the request and the run of a deployment as JSON.
 pub(super) fn deployment_json(approval: &v1::Approval) -> Option<Value> {
-    let (it, run) = (approval.request.as_ref()?.deployment()?, approval.run().unwrap_or_default());
+    let (it, run) =
+        (approval.request.as_ref()?.deployment()?, approval.deployment_run().unwrap_or_default());
     Some(json!({
         "seconds": it.duration.0 / 1_000, "may_drop": it.allowance.may_drop, "may_grant": it.allowance.may_grant,
         "command": it.command, "commit": it.commit, "plan": it.plan,
@@ -42,7 +43,7 @@ pub(super) async fn detail_lines(
         ("Claimed commit", super::collapse_whitespace(&deployment.commit)),
         ("Claimed plan", super::collapse_whitespace(&deployment.plan)),
     ]);
-    let Some(run) = approval.run() else { return lines };
+    let Some(run) = approval.deployment_run() else { return lines };
     lines.push(("Statements", fetch_statement_list(settings, lake, approval).await));
     match (run.ended_at, run.report) {
         (None, _) => lines.push(("Runs until", format!("{}; to end it now: writ approvals revoke {} --reason …", format_time(run.until.0), approval.id))),

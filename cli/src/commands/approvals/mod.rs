@@ -326,7 +326,9 @@ fn describe_status(approval: &v1::Approval) -> String {
     let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
     let covered = approval.votes.last().map_or(0, |vote| vote.sessions);
     match status {
-        _ if approval.access().is_some() => text = access::describe_access_state(approval),
+        _ if approval.requested_access().is_some() => {
+            text = access::describe_access_state(approval)
+        }
         v1::ApprovalStatus::Pending if approval.confirmed_at_micros > 0 && votes == 0 => {
             text = format!("{} is confirmed, and now waits for approval", approval.id);
         }
@@ -341,10 +343,10 @@ fn describe_status(approval: &v1::Approval) -> String {
                 text.push_str(&format!("; it now waits for {}", approval.waits_for.join(" or ")));
             }
         }
-        v1::ApprovalStatus::Used if approval.config().is_some() => {
+        v1::ApprovalStatus::Used if approval.config_change().is_some() => {
             text = format!("{} is approved, and the change was made", approval.id)
         }
-        v1::ApprovalStatus::Granted if approval.config().is_some() => {
+        v1::ApprovalStatus::Granted if approval.config_change().is_some() => {
             text.push_str("; its author can now run the command again to get the secret")
         }
         v1::ApprovalStatus::Granted if covered > 1 => {

@@ -99,8 +99,8 @@ impl OwnRequest {
         let ended = async {
             loop {
                 let approval = self.renew_or_end("").await.ok().and_then(|it| it.approval);
-                if let Some(ended) =
-                    approval.filter(|it| it.run().is_some_and(|run| run.ended_at.is_some()))
+                if let Some(ended) = approval
+                    .filter(|it| it.deployment_run().is_some_and(|run| run.ended_at.is_some()))
                 {
                     return ended.ended_reason;
                 }
@@ -114,7 +114,9 @@ impl OwnRequest {
 
     async fn wait_for_report(&mut self) -> Option<DeploymentReport> {
         loop {
-            if let Some(report) = self.renew_or_end("").await.ok()?.approval?.run()?.report {
+            if let Some(report) =
+                self.renew_or_end("").await.ok()?.approval?.deployment_run()?.report
+            {
                 return Some(report);
             }
             tokio::time::sleep(POLL_EVERY).await;

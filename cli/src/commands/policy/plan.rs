@@ -207,7 +207,7 @@ async fn fetch_proposed_files(settings: &ClientSettings, id: String) -> Result<V
         .show_approval(v1::ShowApprovalRequest { id })
         .await?
         .into_inner();
-    let set = approval.config().and_then(|it| it.policies.clone()).ok_or(missing)?;
+    let set = approval.config_change().and_then(|it| it.policies.clone()).ok_or(missing)?;
     Ok(set.files.into_iter().map(Into::into).collect())
 }
 

@@ -53,7 +53,7 @@ pub(super) fn status_summary<'a>(
     approval: &'a v1::Approval,
 ) -> Option<(Tone, &'static str, &'a str)> {
     approval.request.as_ref()?.deployment()?;
-    Some(match (approval.status(), approval.run().map(|run| run.ended_at)) {
+    Some(match (approval.status(), approval.deployment_run().map(|run| run.ended_at)) {
         (ApprovalStatus::Used, Some(None)) => {
             (Tone::Warning, "Running.", "The command has the owner's access.")
         }
@@ -83,7 +83,7 @@ pub(super) fn render_run(
     approval: &v1::Approval,
     statements: Option<PageResult<Vec<LakeRow>>>,
 ) -> Markup {
-    let Some(run) = approval.run() else { return html! {} };
+    let Some(run) = approval.deployment_run() else { return html! {} };
     html! {
         @if run.ended_at.is_none() {
             form.decision method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.danger { "End the deployment" } }

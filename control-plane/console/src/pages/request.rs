@@ -113,7 +113,7 @@ async fn render_page(
     let approval = load_approval(user, id).await?;
     let request = approval.request.clone().unwrap_or_default();
     let view = view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
-    let run = approval.run();
+    let run = approval.deployment_run();
     let runs = if approval.sessions_executed > 0 || run.is_some() {
         load_executed_statements(user, &approval).await
     } else {
@@ -353,7 +353,7 @@ async fn load_executed_statements(
     // The task outlives the wait, so that the next update finds an open connection.
     let user = user.clone();
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
-    let is_reported = approval.run().is_some_and(|run| run.report.is_some());
+    let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
     tokio::time::timeout(if is_reported { STATEMENTS_WAIT } else { OUTCOME_WAIT }, task)
         .await
         .ok()?
@@ -367,7 +367,7 @@ fn status_summary<'a>(
 ) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
     if let Some(verdict) = approval
-        .config()
+        .config_change()
         .and_then(|_| config_status_summary(user, approval))
         .or(deployment::status_summary(user, approval))
     {
@@ -380,7 +380,7 @@ fn status_summary<'a>(
             "Another person must review this emergency access.",
         ),
         ApprovalStatus::Pending
-            if approval.access().is_some() && is_own_request(approval, user) =>
+            if approval.requested_access().is_some() && is_own_request(approval, user) =>
         {
             (
                 Tone::Warning,
@@ -391,10 +391,10 @@ fn status_summary<'a>(
         ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
             (Tone::Good, "Approved.", "To end the access early, run `writ access revoke`.")
         }
-        ApprovalStatus::Used if approval.access().is_some() => {
+        ApprovalStatus::Used if approval.requested_access().is_some() => {
             (Tone::Good, "Approved.", "The access has ended.")
         }
-        ApprovalStatus::Denied if approval.access().is_some() => {
+        ApprovalStatus::Denied if approval.requested_access().is_some() => {
             (Tone::Bad, "Denied.", "The requester does not have the access.")
         }
         ApprovalStatus::Pending if approval.awaits_confirmation() => {

@@ -105,9 +105,9 @@ impl SimulatedEdge {
         let (epoch, held) = (self.epoch, self.signed_epoch.clone());
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.dialer.subscribe(hello).await?;
-        let people =
-            (0..PEOPLE).map(|n| session_credentials::digest(&format!("user:p{}", self.number + n)));
-        let grounds = session_credentials::bounded(people.collect());
+        let people = (0..PEOPLE)
+            .map(|n| session_credentials::fnv1a_hash(&format!("user:p{}", self.number + n)));
+        let grounds = session_credentials::sort_dedup_truncate(people.collect());
         let heartbeat =
             v1::EdgeHeartbeat { sessions: PEOPLE as u64, grounds, ..Default::default() };
         let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT), false);
