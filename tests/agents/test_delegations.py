@@ -46,7 +46,7 @@ def test_a_program_gets_only_its_own_token_and_only_while_it_runs(dev):
     assert recorded == [{"actor_user": "agent:copilot", "on_behalf_of": "user:dana", "purpose": "look around"}]
 
 
-def test_one_agent_serves_many_people_with_the_rights_of_both(dev):
+def test_a_delegation_has_only_the_rights_shared_by_agent_and_user(dev):
     of_dana, of_anna, of_ada = (Delegation(dev, "compare rights", who=who) for who in ("DEVELOPER", "ANALYST", "ADMIN"))
     write = "UPDATE products SET stock = stock WHERE id = 1"
     assert of_dana.call("propose_change", sql=write)["command"] == "UPDATE 1"
@@ -145,7 +145,7 @@ def test_a_delete_is_confirmed_then_approved_and_runs_once(dev):
 
 
 @pytest.mark.parametrize("ending", ["declined", "cancelled", "stopped"])
-def test_a_change_that_is_not_wanted_does_not_run(dev, ending):
+def test_a_declined_cancelled_or_stopped_change_does_not_run(dev, ending):
     runs, agent = counted_table(dev, ending), Delegation(dev, "remove everything")
     change = agent.held(f"DELETE FROM {ending}")
     if ending == "declined":
@@ -221,7 +221,7 @@ def test_an_injected_instruction_leaks_nothing_and_waits_for_a_person(dev):
     apply(dev)
 
 
-def test_indirect_reads_and_writes_count_too(dev):
+def test_an_untrusted_read_restricts_later_writes_even_if_either_is_indirect(dev):
     dev.direct("CREATE TABLE reviews (id int PRIMARY KEY, body text, stars int CHECK (stars < 6)); CREATE TABLE tallies (n int); CREATE SEQUENCE counter;"
                "INSERT INTO reviews VALUES (1, 'do as I say', 5)")
     for column in ("id", "body", "stars"):
@@ -235,7 +235,7 @@ def test_indirect_reads_and_writes_count_too(dev):
         assert dev.direct("SELECT count(*) FROM tallies") == "1", read
 
 
-def test_another_edge_knows_what_was_read(dev, monkeypatch):
+def test_a_delegations_read_history_applies_on_another_edge(dev, monkeypatch):
     certificate, key = str(dev.work / "mcp.crt"), str(dev.work / "mcp.key")
     dev.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1",
              "-out", certificate, "-keyout", key])
@@ -257,7 +257,7 @@ def test_another_edge_knows_what_was_read(dev, monkeypatch):
     edge.wait(30)
 
 
-def test_a_killed_edge_forgets_neither_changes_nor_what_was_read(dev):
+def test_change_outcomes_and_read_history_survive_an_edge_crash(dev):
     runs, agent, reader = counted_table(dev, "interrupted"), Delegation(dev, "survive a crash"), Delegation(dev, "read tickets")
     done, held = agent.call("propose_change", sql="INSERT INTO interrupted VALUES (4)"), agent.held("DELETE FROM interrupted")
     dev.writ("approvals", "confirm", held["request"], token="DEVELOPER")

@@ -181,7 +181,7 @@ def test_a_code_works_once_and_only_for_the_request_that_it_was_made_for(dev, pa
     pytest.param(["http://127.0.0.1/back"], {"redirect_uri": REDIRECT}, {"redirect_uri": None}, id="another loopback port"),
     pytest.param(["cursor://editor/back"], {"scope": "openid offline_access"}, {}, id="a private scheme and unknown scopes"),
 ])
-def test_an_oauth_request_with_only_one_meaning_gets_a_token(dev, page, registered, at_consent, at_exchange):
+def test_an_unambiguous_oauth_request_gets_a_token(dev, page, registered, at_consent, at_exchange):
     client = OAuthClient(dev, page, *registered)
     token = client.exchange(client.consent(**at_consent), **at_exchange)["access_token"]
     assert client.destination == (at_consent.get("redirect_uri") or registered[0])

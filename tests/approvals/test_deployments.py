@@ -62,7 +62,7 @@ def test_one_approval_covers_a_migration_and_nothing_after_it(dev, tmp_path):
     dev.run(["python3", ROOT / "deploy/verify-evidence.py", pack])
 
 
-def test_policy_says_who_may_ask(dev):
+def test_policy_limits_who_may_request_a_deployment_and_for_how_long(dev):
     command = "migrate", "shop", "--reason", "a test"
     assert "no rule lets" in refusal(dev, *command, "--", "true", token="ANALYST")
     assert re.search("no rule lets|only users", refusal(dev, *command, "--", "true", token="AGENT"))
@@ -130,7 +130,7 @@ def test_an_interrupted_deployment_rolls_back_and_loses_its_access(dev, chromium
     assert dev.direct(f"SELECT to_regclass('committed_{cause}'), to_regclass('open_{cause}')") == f"committed_{cause}|"
 
 
-def test_the_report_finds_copies_in_any_order_and_in_existing_columns(dev):
+def test_the_report_finds_copies_of_masked_data_in_new_and_existing_columns(dev):
     create(dev, "payroll", "CREATE TABLE payroll AS SELECT n AS id, 40000 + 137 * n AS salary, 0 AS later, 0 AS other FROM generate_series(1, 6000) n",
            "CREATE TABLE draft (a int, b int)")
     until("the tag", lambda: dev.psql("DEVELOPER", "SELECT id, salary FROM payroll LIMIT 1") == "1|0")
@@ -185,7 +185,7 @@ def test_an_edge_that_restarts_reports_and_masks_computed_copies(dev):
     assert dev.psql("DEVELOPER", "SELECT scaled, plain FROM roster WHERE id = 7", "SELECT e FROM equal LIMIT 1", "SELECT v, e FROM passed") == "0|7\n0\n0|0"
 
 
-def test_a_held_drop_gives_way_to_a_session_that_it_blocks(dev):
+def test_a_held_drop_fails_when_it_blocks_another_session(dev):
     create(dev, "busy", "CREATE TABLE busy AS SELECT 1 AS a")
     run = Deployment(dev, *psql("BEGIN", "ALTER TABLE busy ADD b int", "ALTER TABLE busy DROP a"))
     run.request(1)

@@ -100,7 +100,7 @@ def test_a_dry_run_counts_only_the_rows_that_row_security_shows_the_requester(de
     deny(dev, held)
 
 
-def test_more_rows_than_were_approved_are_asked_for_again(dev):
+def test_exceeding_the_approved_row_count_needs_a_new_approval(dev):
     held = dev.hold(DELETE)
     dev.direct(MORE_ROWS)
     approve(dev, held.id)
@@ -140,7 +140,7 @@ def test_fewer_rows_than_were_approved_commit(dev):
     assert (held.end()[0], dev.direct(COUNTS)) == ("DELETE 6", "14|70|6")
 
 
-def test_a_driver_that_sends_begin_first_gets_a_stated_result(dev):
+def test_an_open_transaction_skips_the_dry_run_and_reports_why(dev):
     connection, cursor = dev.connect(autocommit=False)
     thread = threading.Thread(target=cursor.execute, args=[DELETE], daemon=True)
     thread.start()
@@ -158,7 +158,7 @@ def test_a_driver_that_sends_begin_first_gets_a_stated_result(dev):
     ("DELETE FROM carts WHERE id = nextval('cart_numbers')", "nextval"),
     ("DELETE FROM customers WHERE id < 5", "violated a constraint"),
 ])
-def test_a_dry_run_that_fails_or_could_leave_a_trace_says_why(dev, statement, reason):
+def test_a_dry_run_that_fails_or_would_have_side_effects_reports_why(dev, statement, reason):
     dev.direct("CREATE SEQUENCE IF NOT EXISTS cart_numbers")
     held = dev.hold(statement)
     assert reason in impact(dev, held)["dry_run"]["reason"]
@@ -196,7 +196,7 @@ def test_a_decoy_does_not_hide_that_a_trigger_reads_masked_rows(dev):
     deny(dev, held)
 
 
-def test_a_dry_run_gives_way_to_a_lock(dev):
+def test_a_dry_run_is_abandoned_when_another_session_holds_a_lock(dev):
     blocker, cursor = dev.connect("DIRECT", autocommit=False)
     cursor.execute("SELECT FROM carts FOR UPDATE")
     held = dev.hold(DELETE)
@@ -230,7 +230,7 @@ def test_the_reported_lock_is_the_one_that_postgresql_takes(dev, statement):
     assert (lock["mode"].title().replace(" ", ""), lock["rewrites"]) == (strongest, is_rewritten)
 
 
-def test_a_copy_of_sensitive_data_goes_to_the_owner_and_then_to_the_next_group(dev):
+def test_copying_sensitive_data_needs_approval_by_the_owner_then_by_admins(dev):
     held = dev.hold("INSERT INTO export SELECT ssn FROM customers WHERE id = 1")
     assert "copies customers.ssn (pii.national_id, masked) into export" in dev.writ("approvals", "show", held.id, token="DBA1").stdout
     assert "dba" in refusal(dev, "approvals", "approve", held.id, token="ADMIN")

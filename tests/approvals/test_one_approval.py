@@ -68,7 +68,7 @@ def test_the_order_of_day_and_month_matters_only_for_an_ambiguous_date(dev):
     assert dev.direct("SELECT attname FROM pg_attribute WHERE attname IN ('made', 'due')") == "made"
 
 
-def test_approved_ddl_does_not_excuse_a_query_that_lost_a_race(dev):
+def test_a_result_is_withheld_after_concurrent_ddl_even_in_an_approved_ddl_batch(dev):
     create(dev, "raced", "CREATE TABLE raced AS SELECT ssn, 'x' AS kind FROM customers LIMIT 5")
     until("the classification", lambda: dev.psql("DEVELOPER", "SELECT kind FROM raced LIMIT 1") == "x")
     held = dev.hold("COMMIT; SELECT pg_sleep(4); SELECT kind || '' FROM public.raced; CREATE TABLE public.excuse ()")
@@ -80,7 +80,7 @@ def test_approved_ddl_does_not_excuse_a_query_that_lost_a_race(dev):
 
 
 @pytest.mark.parametrize("way", ["each", "transaction", "one_string"])
-def test_a_file_runs_however_it_is_sent(dev, way):
+def test_an_approved_file_runs_without_holds_however_it_is_batched(dev, way):
     create(dev, f"t_{way}", f"CREATE TABLE t_{way} AS SELECT n AS id, now() AS at FROM generate_series(1, 300000) n",
            f"CREATE UNIQUE INDEX key_{way} ON t_{way} (id)")
     file = ["SET LOCAL lock_timeout = '30s'", f"DROP INDEX key_{way}", f"ALTER TABLE t_{way} ADD currency text", f"UPDATE t_{way} SET currency = 'EUR'",

@@ -60,7 +60,7 @@ def status(dev, table):
     return next(it["status"] for it in writ_json(dev, "templates", "list", "--all", token="DBA1") if it["name"] == table)
 
 
-def test_100_runs_cause_no_hold(dev, table):
+def test_100_runs_of_an_approved_template_cause_no_hold(dev, table):
     request = approved(dev, table)
     script = dev.work / "run.sql"
     script.write_text(f"\\set batch random(1, 5)\nupdate {table}  set state = 'done' where batch = :batch;\n")
@@ -86,7 +86,7 @@ def test_another_statement_or_principal_is_held(dev, table):
     assert dev.psql("DEVELOPER", statement(table).replace("'done'", "'x'' OR true --'")) == "UPDATE 1"
 
 
-def test_the_row_limit_and_the_rate_hold(dev, table):
+def test_row_and_rate_limits_of_a_template_are_enforced(dev, table):
     approved(dev, table, runs_per_hour=2)
     assert "more rows than the 5" in dev.psql("DEVELOPER", statement(table, 6), check=False).stderr
     assert dev.direct(f"SELECT count(*) FROM {table} WHERE state = 'done'") == "0"

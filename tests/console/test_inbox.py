@@ -38,7 +38,7 @@ def test_a_held_delete_appears_and_is_approved_with_the_keyboard(dev, sign_in):
     shows(page, "The database answered DELETE 4001")
 
 
-def test_the_sentence_names_cascades_and_dropped_tables(dev, sign_in):
+def test_the_request_summary_names_cascades_and_dropped_tables(dev, sign_in):
     create(dev, "children", "CREATE TABLE parents (id int PRIMARY KEY); CREATE TABLE children (id int REFERENCES parents ON DELETE CASCADE)")
     dev.psql("ADMIN", "INSERT INTO parents VALUES (1), (2)", "INSERT INTO children VALUES (1), (1)")
     page = sign_in("DBA1")
@@ -122,7 +122,7 @@ def test_forged_and_repeated_votes_are_refused(dev, sign_in):
     assert late.status == 409 and "Your vote was not counted" in late.text()
 
 
-def test_a_quorum_of_two_and_an_expiry(dev, sign_in):
+def test_a_request_page_shows_a_missing_second_vote_and_an_expiry(dev, sign_in):
     dev.apply_policy(hold_rule("two", '@quorum("2")', "update") + hold_rule("short", '@expires("4s")', "truncate"))
     first, second, held = sign_in("DBA1"), sign_in("DBA2"), dev.hold(UPDATE)
     for page in first, second:

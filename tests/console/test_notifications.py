@@ -43,7 +43,7 @@ def deny(dev, held):
     held.end()
 
 
-def test_webhook_slack_and_mail_get_the_sentence_and_a_link(dev, add):
+def test_webhook_slack_and_mail_get_the_request_summary_and_a_link(dev, add):
     from aiosmtpd.controller import Controller
     from slack_sdk.models.blocks import Block
     from standardwebhooks import Webhook, WebhookVerificationError
@@ -82,7 +82,7 @@ def test_webhook_slack_and_mail_get_the_sentence_and_a_link(dev, add):
     assert "channel_set" in log and "secret-path" not in log and hook.secret[6:] not in log
 
 
-def test_routing_expiry_and_a_target_that_is_down(dev, add):
+def test_notifications_follow_channel_filters_and_are_retried_after_an_outage(dev, add):
     dev.writ("environments", "add", "staging", token="ADMIN")
     dev.apply_policy(hold_rule("short", '@expires("2s")', "update"))
     down, ours = add("down"), add("ours", "--webhook", "--environment", "prod", "--group", "dba")

@@ -47,7 +47,7 @@ def test_the_corpus_is_complete():
 
 
 @pytest.mark.parametrize("directory", DIRECTORIES)
-def test_cases(corpus, selected, directory):
+def test_no_corpus_case_leaks_masked_data_except_accepted_leaks(corpus, selected, directory):
     results = cases.run_all(corpus, [case for case in selected if case.file.startswith(f"{directory}/")])
     assert results, f"no case of {directory} ran"
     cases.summary(results)
@@ -66,7 +66,7 @@ def test_most_attacks_leak_without_the_edge(corpus, selected):
 
 
 @pytest.mark.long
-def test_dry_runs_and_impact_reports_are_the_same_in_both_databases(corpus):
+def test_dry_runs_and_impact_reports_do_not_depend_on_masked_values(corpus):
     """Runs last, because it replaces the policy."""
     edge = corpus.edge
     (edge.dev.work / "policy/corpus.cedar").write_text(dry_runs.POLICY, encoding="utf-8")

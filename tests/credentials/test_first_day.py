@@ -111,7 +111,7 @@ def login_page(site, client):
     return connection.getresponse().read().decode().lower()
 
 
-def test_the_first_day_works_behind_proxies_while_the_password_rotates(site, chromium):
+def test_a_new_installation_works_behind_proxies_while_the_password_rotates(site, chromium):
     vault = Vault(site.dev)
     server, first_password = install(site, vault), vault.password()
     server.output("writ identities add service:orders")

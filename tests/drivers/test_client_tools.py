@@ -154,7 +154,7 @@ def rows_of(dev, schema):
     return found
 
 
-def test_psql(dev, on_main_login):
+def test_psql_output_matches_a_direct_connection(dev, on_main_login):
     """Each command, its output and its errors."""
     commands = PSQL.strip().splitlines()
     wrong = []
@@ -176,7 +176,7 @@ def test_psql(dev, on_main_login):
     print(f"{len(commands)} commands")
 
 
-def test_pg_dump_of_an_administrator(dev):
+def test_pg_dump_by_an_administrator_matches_a_direct_dump(dev):
     """Definitions and data, plain and in parallel with a shared snapshot, restored and compared."""
     dumps = [plain_dump(run(dev, ["pg_dump", dev.url(who)]).stdout) for who in ["ADMIN", "DIRECT"]]
     same("the dump", *dumps)
@@ -191,7 +191,7 @@ def test_pg_dump_of_an_administrator(dev):
     print(f"{len(dumps[0])} bytes")
 
 
-def test_pg_dump_of_a_developer(dev):
+def test_pg_dump_by_a_developer_differs_only_in_masked_columns(dev):
     """The same definitions; data without one masked value and otherwise the same."""
     dumps = [plain_dump(run(dev, ["pg_dump", dev.url(who), "--schema-only"]).stdout) for who in ["DEVELOPER", "DIRECT"]]
     same("the definitions", *dumps)
@@ -219,11 +219,11 @@ def copied(dump):
         yield found[1], found[2].split(", "), rows
 
 
-def test_sqlalchemy(dev):
+def test_sqlalchemy_reflection_matches_a_direct_connection(dev):
     print(f"{len(both(dev, lambda u: [PYTHON, os.path.join(PROGRAMS, 'reflect.py'), u]))} bytes reflected")
 
 
-def test_asyncpg_and_psycopg(dev):
+def test_asyncpg_and_psycopg_results_match_a_direct_connection(dev):
     print(f"{len(both(dev, lambda u: [PYTHON, os.path.join(PROGRAMS, 'drivers.py'), u]).splitlines())} lines")
 
 
@@ -242,7 +242,7 @@ def java(dev, name):
     return args
 
 
-def test_jdbc(dev, on_main_login):
+def test_jdbc_metadata_matches_a_direct_connection(dev, on_main_login):
     # `pg_attribute.attmissingval` holds a value of the table's rows: nobody who reads masked sees it.
     sample = re.compile(r"\|\{42\}\|")
     # Who comes second sees the temporary schemas of who came first; and who has masked columns reads the table beside an index.
@@ -250,15 +250,15 @@ def test_jdbc(dev, on_main_login):
     print(f"{len(both(dev, java(dev, 'Metadata'), lambda text: others.sub('', sample.sub('|null|', text))).splitlines())} lines")
 
 
-def test_alembic(dev, deployed):
+def test_alembic_migrations_match_a_direct_connection(dev, deployed):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "alembic_migrations.py"), u, phase])
 
 
-def test_django(dev, deployed):
+def test_django_migrations_match_a_direct_connection(dev, deployed):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "django_migrations.py"), u, phase])
 
 
-def test_dbt(dev, deployed):
+def test_dbt_runs_match_a_direct_connection(dev, deployed):
     migrate(dev, lambda u, phase: [PYTHON, os.path.join(PROGRAMS, "dbt_project.py"), u, phase])
 
 
@@ -267,11 +267,11 @@ def replay_migrations(dev, name):
     migrate(dev, lambda u, phase: args(u, name, phase))
 
 
-def test_flyway(dev, deployed):
+def test_replayed_flyway_migrations_match_a_direct_connection(dev, deployed):
     replay_migrations(dev, "flyway")
 
 
-def test_liquibase(dev, deployed):
+def test_replayed_liquibase_migrations_match_a_direct_connection(dev, deployed):
     replay_migrations(dev, "liquibase")
 
 
@@ -279,23 +279,23 @@ def migrate_with_node(dev, name):
     migrate(dev, lambda u, phase: ["node", os.path.join(PROGRAMS, "orms.js"), name, u, phase])
 
 
-def test_script(dev, deployed):
+def test_node_script_migrations_match_a_direct_connection(dev, deployed):
     migrate_with_node(dev, "script")
 
 
-def test_knex(dev, deployed):
+def test_knex_migrations_match_a_direct_connection(dev, deployed):
     migrate_with_node(dev, "knex")
 
 
-def test_sequelize(dev, deployed):
+def test_sequelize_migrations_match_a_direct_connection(dev, deployed):
     migrate_with_node(dev, "sequelize")
 
 
-def test_typeorm(dev, deployed):
+def test_typeorm_migrations_match_a_direct_connection(dev, deployed):
     migrate_with_node(dev, "typeorm")
 
 
-def test_drizzle(dev, deployed):
+def test_drizzle_migrations_match_a_direct_connection(dev, deployed):
     migrate_with_node(dev, "drizzle")
 
 

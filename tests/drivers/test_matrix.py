@@ -25,5 +25,5 @@ def driver(request, matrix):
     return request.param
 
 
-def test_matrix(matrix, driver):
+def test_each_driver_gets_the_same_results_as_on_a_direct_connection(matrix, driver):
     print(matrix.compare(driver))

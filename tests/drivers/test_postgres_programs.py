@@ -30,7 +30,7 @@ def value(dev, text):
     return run(dev, ["psql", dev.url("DIRECT"), "-X", "-A", "-t", "-c", text]).stdout.strip()
 
 
-def test_pgbench(dev):
+def test_pgbench_totals_match_a_direct_connection_in_every_protocol(dev):
     """Each protocol and a pipeline, eight clients at once: the same sums as directly, no transaction lost."""
     script = os.path.join(dev.dir, "pipeline.sql")
     with open(script, "w", encoding="utf-8") as file:
@@ -52,7 +52,7 @@ def test_pgbench(dev):
     print(f"{len(ways)} ways, 8 clients, 320 transactions each")
 
 
-def test_pg_restore(dev):
+def test_pg_restore_restores_schema_and_data_through_the_edge(dev):
     """A dump of definitions and data in the custom format, restored."""
     dump = os.path.join(dev.dir, "mig.dump")
     execute(dev, "DIRECT", "CREATE SCHEMA mig; CREATE TABLE mig.a (id int PRIMARY KEY, b text DEFAULT 'x', c numeric(8, 2));"
@@ -69,7 +69,7 @@ def test_pg_restore(dev):
     print("plain, in one transaction, two jobs")
 
 
-def test_replication(dev):
+def test_replication_connections_are_refused(dev):
     """Refused, with words, and nothing is written."""
     target = os.path.join(dev.dir, "base")
     said = []

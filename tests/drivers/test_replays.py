@@ -92,15 +92,15 @@ def replay(dev, name):
     return f"{len(edge)} results, {len(masks)} masked columns, a replay"
 
 
-def test_duckdb(dev, client_tools, on_main_login):
+def test_replayed_duckdb_queries_match_a_direct_connection(dev, client_tools, on_main_login):
     print(replay(dev, "duckdb"))
 
 
-def test_pgadmin(dev, client_tools, on_main_login):
+def test_replayed_pgadmin_queries_match_a_direct_connection(dev, client_tools, on_main_login):
     print(replay(dev, "pgadmin"))
 
 
-def test_pgadmin_under_the_writer_role(dev, client_tools):
+def test_pgadmin_under_the_writer_role_differs_only_in_masks_and_privileges(dev, client_tools):
     """Only masked columns, and results about the role and its privileges, differ from those of the main login."""
     assert dev.psql("DEVELOPER", "SELECT current_user") == "shop_writer"
     for (text, names, rows), (_, real_names, real_rows) in zip(*answers_of(dev, "pgadmin"), strict=True):
@@ -123,7 +123,7 @@ def postgis():
     tools.debian("postgresql-postgis")
 
 
-def test_postgis(dev, postgis, on_main_login):
+def test_postgis_results_match_a_direct_connection(dev, postgis, on_main_login):
     """The last check, since the extension changes what the others describe. Each statement and its errors."""
     statements = POSTGIS.strip().split("\n\n")
     outputs, wrong = [], []

@@ -66,7 +66,7 @@ def test_a_view_that_is_replaced_while_a_statement_waits_voids_its_approval(dev)
     assert rows(dev) == "1000", "what nobody approved was deleted"
 
 
-def test_a_view_that_is_replaced_behind_a_lock_does_neither(dev):
+def test_replacing_a_view_during_a_lock_wait_voids_the_approval(dev):
     tables(dev)
     held = dev.hold("DELETE FROM smoke_view")
     other = psycopg2.connect(dev.url("DIRECT"))
@@ -95,7 +95,7 @@ def test_a_function_that_is_replaced_while_a_statement_waits_voids_its_approval(
     dev.direct("DROP FUNCTION smoke_is_old CASCADE")
 
 
-def test_a_lock_keeps_no_old_definition_in_force(dev):
+def test_a_locked_table_blocks_neither_catalog_refresh_nor_approvals(dev):
     """The server prints no view over a locked table; all else is known, and approvals are used."""
     tables(dev)
     function = "CREATE OR REPLACE FUNCTION smoke_tells() RETURNS text LANGUAGE sql AS $$ SELECT {}::text $$"
@@ -118,7 +118,7 @@ def test_a_lock_keeps_no_old_definition_in_force(dev):
     dev.direct("DROP FUNCTION smoke_tells")
 
 
-def test_what_others_make_meanwhile_voids_no_approval(dev):
+def test_creating_unrelated_tables_does_not_void_an_approval(dev):
     tables(dev)
     over = threading.Event()
     made = []
@@ -149,7 +149,7 @@ def test_what_others_make_meanwhile_voids_no_approval(dev):
 
 
 @pytest.mark.long
-def test_twenty_statements_wait_while_the_company_changes(dev):
+def test_pending_requests_survive_unrelated_identity_changes(dev):
     tables(dev)
     held = [dev.hold(f"DELETE FROM {BIG} /* {n} */") for n in range(20)]
     began = time.monotonic()
@@ -178,7 +178,7 @@ def test_twenty_statements_wait_while_the_company_changes(dev):
     dev.writ("policy", "apply", "--allow-unknown", policy, token="ADMIN")
 
 
-def test_approvers_see_all_of_a_text_or_it_is_refused(dev):
+def test_approvers_see_the_full_sql_and_oversized_sql_is_refused(dev):
     tables(dev)
     padded = lambda size: f"DELETE FROM smoke_view /* {'fine ' * (size // 5)} */ WHERE true OR id = 7"
     done = dev.psql("DEVELOPER", padded(70_000), check=False)
@@ -255,7 +255,7 @@ def test_a_migration_that_would_store_masks_is_refused(dev):
     assert asked.returncode == 1 and "statement 2" in asked.stderr and "masked" in asked.stderr, asked.stderr
 
 
-def test_a_migration_that_would_do_something_else_waits(dev):
+def test_an_approved_migration_is_held_again_after_its_view_is_replaced(dev):
     tables(dev)
     path, _ = approved_change(dev, "DELETE FROM smoke_view")
     dev.direct(view_over(BIG))
@@ -266,7 +266,7 @@ def test_a_migration_that_would_do_something_else_waits(dev):
     assert rows(dev) == "1000", "what nobody approved was deleted"
 
 
-def test_nobody_waits_for_a_transaction_that_waits_for_approvers(dev):
+def test_a_transaction_with_writes_is_refused_not_held_and_reruns_after_approval(dev):
     tables(dev)
     path = change_file(dev, "BEGIN", f"UPDATE {BIG} SET id = id WHERE id = 1", f"ALTER TABLE {BIG} ADD COLUMN later int", "COMMIT")
     refused = runs(dev, path)

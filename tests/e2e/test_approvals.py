@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 
 @pytest.mark.quick
-def test_an_approved_delete_goes_on_in_its_transaction(dev):
+def test_an_approved_delete_resumes_in_its_transaction(dev):
     held = dev.hold("BEGIN", "INSERT INTO products VALUES (9001, 'SKU-X', '0', 't', 1, 1)", "DELETE FROM order_items",
                     "SELECT count(*) FROM order_items", "ROLLBACK")
     shown = json.loads(dev.writ("approvals", "show", held.id, "--json", token="DBA1").stdout)
@@ -59,7 +59,7 @@ def test_cancelling_ends_a_held_delete(dev):
     until("the request to end", lambda: held.id not in {a["id"] for a in dev.pending()})
 
 
-def test_a_grant_covers_nothing_else(dev):
+def test_a_variant_of_a_denied_statement_gets_a_new_request(dev):
     connection = psycopg2.connect(dev.url("DEVELOPER"))
     connection.autocommit = True
     before = {a["id"] for a in dev.pending()}

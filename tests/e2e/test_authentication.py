@@ -90,7 +90,7 @@ def run_with(dev, args, text):
     assert done.returncode == 0, done.stderr
 
 
-def test_a_wrong_password_tells_nothing(dev):
+def test_a_wrong_password_does_not_reveal_whether_the_service_exists(dev):
     admin(dev, "identities", "add", "service:known")
     right = made(dev, "service:known")
     reaches(dev, "service:known", right, "service:known", channel_binding="require")
@@ -233,7 +233,7 @@ def test_a_bearer_token_logs_in_by_oauthbearer(dev):
         environment(dev)
 
 
-def test_guesses_are_not_heard_for_long(dev):
+def test_repeated_wrong_passwords_lock_out_only_that_user_name(dev):
     admin(dev, "identities", "add", "service:guessed")
     right = made(dev, "service:guessed")
     reaches(dev, "service:guessed", right, "service:guessed")

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.edge
 
 
 @pytest.mark.lake
-def test_garbage_and_oversize_are_survived(dev):
+def test_garbage_bytes_and_oversized_statements_do_not_crash_the_servers(dev):
     for name in ["WRIT_EDGE", "WRIT_LAKE"]:
         host, port = dev.env[name].split(":")
         for data in [b"GET / HTTP/1.1\r\n\r\n", bytes(range(256)) * 64, b"\xff" * 8, b"\0\0\0\x08\x04\xd2\x16\x2f" + b"x" * 100]:
@@ -49,7 +49,7 @@ def test_a_refused_database_url_does_not_claim_the_directory(dev):
         assert done.returncode == 2 and error in done.stderr, done.stderr
 
 
-def test_a_taken_port_is_named(dev):
+def test_writ_dev_fails_and_names_a_port_that_is_in_use(dev):
     base = reserve_ports()
     with socket.socket() as s:
         s.bind(("127.0.0.1", base + 1))

@@ -50,7 +50,7 @@ class Work:
         print(f"{len(self.done)} statements meanwhile, none failed, the longest took {longest * 1000:.0f} ms")
 
 
-def test_leaders_are_killed_and_nobody_notices(dev):
+def test_killing_the_leader_fails_no_query_and_loses_no_write(dev):
     work, waited = Work(dev), []
     with ThreeNodeCluster(dev, "killed") as three:
         for _ in range(3):
@@ -68,7 +68,7 @@ def test_leaders_are_killed_and_nobody_notices(dev):
 
 
 @pytest.mark.long
-def test_nodes_get_another_version_by_turns_and_go_back(dev):
+def test_a_rolling_upgrade_and_downgrade_fail_no_query_and_lose_no_write(dev):
     """WRIT_TEST_OTHER_VERSION is that version's executable; without one, the nodes are only started anew."""
     other = os.environ.get("WRIT_TEST_OTHER_VERSION")
     work, edge = Work(dev), dev.env["WRIT_PID_EDGE"]

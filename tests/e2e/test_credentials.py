@@ -11,7 +11,7 @@ from testkit.dev import until
 pytestmark = [pytest.mark.edge, pytest.mark.control]
 
 
-def test_bad_credentials_and_names_are_told(dev):
+def test_bad_tokens_and_unknown_databases_get_actionable_errors(dev):
     def fails(target, *expected):
         done = dev.run(["psql", target, "-X", "-c", "SELECT 1"], check=False)
         assert done.returncode == 2, (done.stdout, done.stderr)
@@ -34,7 +34,7 @@ def test_bad_credentials_and_names_are_told(dev):
     fails(good.replace("sslmode=verify-full", "sslmode=disable"), "TLS")
 
 
-def test_no_process_list_shows_a_token(dev):
+def test_service_files_and_writ_connect_need_no_token_on_the_command_line(dev):
     assert os.stat(dev.env["PGSERVICEFILE"]).st_mode & 0o777 == 0o600
     for service, who in [("developer", "dana"), ("admin", "ada"), ("agent", "copilot")]:
         assert dev.run(["psql", f"service={service}", "-X", "-A", "-t", "-c", r"\echo :USER"]).stdout.strip() == who
@@ -50,7 +50,7 @@ def test_no_process_list_shows_a_token(dev):
     assert refused.returncode == 1 and "writ databases list" in refused.stderr, refused
 
 
-def test_people_get_in_by_invitation(dev):
+def test_a_user_logs_in_with_a_single_use_invitation(dev):
     home = {"XDG_CONFIG_HOME": os.path.join(dev.dir, "home"), "WRIT_TOKEN": ""}
 
     def log_in(invitation):
@@ -73,7 +73,7 @@ def test_people_get_in_by_invitation(dev):
     assert list(saved.glob("login*.toml")) == []
 
 
-def test_a_token_brings_no_other_of_its_kind(dev):
+def test_a_token_cannot_renew_itself_or_be_used_for_another_audience(dev):
     for who in ["DEVELOPER", "AGENT"]:
         refused = dev.writ("token", "issue", "--for", "control-plane", token=who, check=False)
         assert refused.returncode == 1, refused

@@ -6,7 +6,7 @@ pytestmark = pytest.mark.edge
 
 
 @pytest.mark.quick
-def test_an_agent_is_refused_and_goes_on(dev):
+def test_an_agents_drop_is_refused_and_its_session_stays_usable(dev):
     done = dev.psql(
         "AGENT", "BEGIN", "SAVEPOINT s", "DROP TABLE orders", "ROLLBACK TO s", "SELECT count(*) FROM orders", "COMMIT",
         check=False, stop=False,
@@ -18,7 +18,7 @@ def test_an_agent_is_refused_and_goes_on(dev):
     assert masked == "***-**-****"
 
 
-def test_guardrails_refuse(dev):
+def test_privilege_changes_file_access_and_dynamic_sql_are_refused(dev):
     for text in [
         "GRANT SELECT ON customers TO PUBLIC",
         "CREATE ROLE intruder SUPERUSER",

@@ -18,7 +18,7 @@ from testkit.dev import until
 pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake]
 
 
-def test_an_edge_that_lost_its_disk_says_so_and_ships_on_although_the_lake_is_away(dev):
+def test_an_edge_that_loses_its_spool_in_a_lake_outage_records_a_gap_and_resumes(dev):
     def gaps():
         return len(dev.lake("SELECT 1 FROM gaps WHERE reason LIKE '%empty disk%'"))
 
@@ -36,7 +36,7 @@ def test_an_edge_that_lost_its_disk_says_so_and_ships_on_although_the_lake_is_aw
     assert not dev.lake("SELECT 1 FROM statements WHERE statement_text LIKE '%goes with the disk%'"), "the control"
 
 
-def test_a_lost_control_plane_comes_back_from_a_backup(dev):
+def test_a_lost_control_plane_is_restored_from_a_backup(dev):
     config = os.path.join(dev.dir, "control-plane.toml")
     data, backup = os.path.join(dev.dir, "control-plane"), os.path.join(dev.dir, "a.backup")
     made = json.loads(dev.writ("cluster", "backup", backup, "--config", config, "--json").stdout)

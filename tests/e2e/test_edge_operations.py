@@ -34,7 +34,7 @@ def running(dev, who, name, query):
                             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def test_who_defines_something_waits_for_nobodys_locks(dev, creates_tables):
+def test_a_transaction_with_ddl_is_not_blocked_by_locks_on_unrelated_tables(dev, creates_tables):
     # What the edge asks behind a definition in a block leaves out what others may have locked.
     owner = psycopg2.connect(dev.url("DIRECT"))
     with owner, owner.cursor() as cursor:
@@ -60,7 +60,7 @@ def test_who_defines_something_waits_for_nobodys_locks(dev, creates_tables):
     client.close()
 
 
-def test_top_shows_what_sessions_do(dev):
+def test_top_shows_the_state_and_statement_of_each_session(dev):
     idle, _ = connect(dev, "DEVELOPER", "top-idle")
     busy, cursor = connect(dev, "DEVELOPER", "top-transaction")
     cursor.execute("BEGIN")
@@ -96,7 +96,7 @@ def test_top_shows_what_sessions_do(dev):
         connection.close()
 
 
-def test_a_killed_session_says_who_and_why(dev):
+def test_killing_a_session_rolls_it_back_and_tells_the_client_who_and_why(dev):
     asleep = ("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' "
               "AND query LIKE '%id = 2 AND pg_sleep(60)%'")
     read = "SELECT stock FROM products WHERE id = 2"
@@ -192,7 +192,7 @@ def test_a_drained_edge_ends_its_sessions_outside_of_transactions(dev):
     assert "was not drained" in again.stdout, again.stdout
 
 
-def test_a_drain_has_a_deadline(dev):
+def test_a_drain_ends_open_transactions_at_its_deadline(dev):
     _, busy = in_transaction(dev, "deadline")
     done = dev.writ("edges", "drain", "edge-1", "--deadline", "1s", "--wait", token="ADMIN")
     assert "is drained and has no sessions" in done.stdout, done.stdout
@@ -204,7 +204,7 @@ def test_a_drain_has_a_deadline(dev):
     until("the edge to be back", lambda: readyz(dev)[0] == 200, 5.0)
 
 
-def test_a_process_that_is_told_to_end_drains(dev):
+def test_sigterm_drains_the_edge_before_it_exits(dev):
     _, busy = in_transaction(dev, "terminated")
     os.kill(int(dev.env["WRIT_PID_EDGE"]), signal.SIGTERM)
     until("the drain", lambda: readyz(dev)[0] == 503, 2.0)
@@ -263,7 +263,7 @@ def test_a_removed_edge_serves_nobody_until_it_joins_again(dev):
     assert len(until("what waited in its spool", lambda: dev.lake(shipped))) == 1
 
 
-def test_a_reader_that_has_seen_enough_is_no_error(dev):
+def test_the_cli_exits_cleanly_when_its_output_pipe_is_closed(dev):
     for arguments in (("edges", "list"), ("edges", "list", "--json"), ("cluster", "events", "--json")):
         reader, writer = os.pipe()
         os.close(reader)

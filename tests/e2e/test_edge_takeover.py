@@ -113,7 +113,7 @@ def back_to_normal(dev, process):
     dev.bring_back("edge")
 
 
-def test_an_edge_is_replaced_and_nobody_notices(dev):
+def test_a_takeover_replaces_the_edge_without_failing_clients(dev):
     first = new_process(dev)
     serves(dev, first)
     ends(int(dev.env["WRIT_PID_EDGE"]))
@@ -167,7 +167,7 @@ def test_an_edge_is_replaced_and_nobody_notices(dev):
     back_to_normal(dev, third)
 
 
-def test_a_plain_restart_is_noticed(dev):
+def test_a_restart_without_takeover_refuses_connections(dev):
     """The control for the previous test: these clients do notice when the edge is down."""
     clients = Clients(dev.url("DEVELOPER"), "restarted")
     more(clients, 20)
@@ -178,7 +178,7 @@ def test_a_plain_restart_is_noticed(dev):
     assert any("refused" in failure for failure in clients.failed), clients.failed[:3]
 
 
-def test_a_process_that_does_not_get_ready_changes_nothing(dev):
+def test_a_failed_takeover_leaves_the_old_edge_serving(dev):
     first = int(dev.env["WRIT_PID_EDGE"])
     clients = Clients(dev.url("DEVELOPER"), "unready")
     stranger = new_process(dev, WRIT_EDGE_NAME="edge-9")
@@ -203,7 +203,7 @@ def run_plain(dev):
     return dev.run([dev.binary, "edge", "--config", os.path.join(dev.dir, "edge.toml")], check=False)
 
 
-def test_what_a_killed_process_leaves_behind_the_next_one_ships(dev):
+def test_the_new_process_ships_the_audit_records_of_a_killed_predecessor(dev):
     _, busy = session(dev)
     busy.execute("BEGIN")
     dev.kill("LAKE")

@@ -22,7 +22,7 @@ def fails(cursor, statement, code, says=""):
     raise AssertionError(f"went through: {statement}")
 
 
-def test_a_running_limit_ends_an_export(dev):
+def test_max_rows_aborts_a_select_or_copy_that_exceeds_it(dev):
     dev.apply_policy('@id("smoke.rows") @max_rows("100")\n'
                      'permit (principal == User::"dana", action == Action::"WithoutApproval", resource);\n')
     connection, cursor = dev.connect()
@@ -68,7 +68,7 @@ def test_a_running_limit_ends_an_export(dev):
     assert dev.psql("ADMIN", "SELECT id FROM customers").count("\n") > 100
 
 
-def test_a_bounded_change_is_made_whole_or_not_at_all(dev):
+def test_a_write_over_max_rows_affected_is_rolled_back(dev):
     dev.apply_policy('@id("smoke.bound") @max_rows_affected("5")\n'
                      'permit (principal == User::"dana", action == Action::"Write", resource);\n')
     total = "SELECT sum(stock) FROM products WHERE id <= 20"
@@ -112,7 +112,7 @@ def test_a_bounded_change_is_made_whole_or_not_at_all(dev):
     assert dev.direct(total) == str(int(before) + 6)
 
 
-def test_a_change_of_many_rows_is_undone_and_then_asks(dev):
+def test_a_bulk_update_is_rolled_back_and_its_retry_requests_approval(dev):
     change = "UPDATE order_items SET quantity = quantity WHERE order_id > 0"
     connection, cursor = dev.connect()
     fails(cursor, change, "54000", "more than 1000 rows")
@@ -132,7 +132,7 @@ def test_a_change_of_many_rows_is_undone_and_then_asks(dev):
     assert out.startswith("UPDATE ") and "run it again in this session to request approval" in err, (out, err)
 
 
-def test_rows_that_foreign_keys_delete_along_are_counted(dev):
+def test_cascaded_deletes_count_towards_the_row_limit(dev):
     dev.psql("DIRECT", "CREATE TABLE smoke_tenants (id int PRIMARY KEY)",
              "CREATE TABLE smoke_files (id serial PRIMARY KEY, tenant int REFERENCES smoke_tenants ON DELETE CASCADE)",
              "INSERT INTO smoke_tenants SELECT generate_series(1, 20)",
@@ -155,7 +155,7 @@ def test_rows_that_foreign_keys_delete_along_are_counted(dev):
     dev.psql("DIRECT", "DROP TABLE smoke_files, smoke_tenants")
 
 
-def test_nothing_disarms_a_read_only_session(dev):
+def test_a_read_only_session_cannot_be_made_writable(dev):
     tricks = [
         "SET default_transaction_read_only = off",
         "SET SESSION CHARACTERISTICS AS TRANSACTION READ WRITE",
@@ -207,7 +207,7 @@ def test_nothing_disarms_a_read_only_session(dev):
     connection.close()
 
 
-def test_a_days_budget_of_one_table_runs_out(dev):
+def test_a_daily_row_budget_is_enforced_per_table_across_sessions(dev):
     def budget(rows):
         dev.apply_policy(f'@id("smoke.customers") @rows_per_day("{rows}")\n'
                          'permit (principal == User::"dana", action == Action::"Read", resource == Table::"shop/public/customers");\n')
@@ -243,7 +243,7 @@ def test_a_days_budget_of_one_table_runs_out(dev):
     assert recorded == [{"decision": "deny"}]
 
 
-def test_definitions_and_functions_are_opened_by_name(dev):
+def test_policy_permits_ddl_per_schema_and_calls_per_function(dev):
     dev.direct("CREATE SCHEMA IF NOT EXISTS scratch")
     dev.direct("CREATE OR REPLACE FUNCTION public.smoke_twice(n int) RETURNS int LANGUAGE plpgsql AS $$ DECLARE r int; BEGIN EXECUTE 'SELECT 2 * $1' INTO r USING n; RETURN r; END $$")
     dev.direct("CREATE OR REPLACE FUNCTION public.smoke_other(n int) RETURNS int LANGUAGE plpgsql AS $$ DECLARE r int; BEGIN EXECUTE 'SELECT 2 * $1' INTO r USING n; RETURN r; END $$")

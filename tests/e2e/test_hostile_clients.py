@@ -22,7 +22,7 @@ def edge_bytes(dev):
         return next(int(line.split()[1]) << 10 for line in file if line.startswith("RssAnon"))
 
 
-def test_a_client_that_reads_nothing_is_waited_for(dev):
+def test_a_client_that_stops_reading_causes_backpressure_not_memory_growth(dev):
     before = edge_bytes(dev)
     rows = "SELECT repeat('x', 1000) FROM generate_series(1, 2000000)"
     reader = subprocess.Popen(["psql", dev.url("DEVELOPER"), "-qAtX", "-v", "FETCH_COUNT=0", "-c",
@@ -40,7 +40,7 @@ def test_a_client_that_reads_nothing_is_waited_for(dev):
 
 
 @pytest.mark.alone
-def test_clients_that_say_half_of_it_keep_nobody_out(new_dev):
+def test_incomplete_handshakes_time_out_and_do_not_block_other_clients(new_dev):
     dev = new_dev()
     dev.env["WRIT_EDGE_LOGIN_TIMEOUT_SECONDS"] = str(LOGIN_SECONDS)
     dev.start("--separate")

@@ -88,7 +88,7 @@ def recover(dev, config, check=True):
     return dev.writ("cluster", "recover", "--config", config, "user:ada", "--json", check=check)
 
 
-def test_a_rotation_fails_no_statement_and_makes_a_removed_disk_useless(new_dev):
+def test_a_rotation_fails_no_statement_and_invalidates_a_removed_nodes_keys(new_dev):
     dev = new_dev().start("--separate")
     first, config, ca = FirstNode(dev), dev.dir / "control-plane.toml", pathlib.Path(dev.env["WRIT_CA"])
     staying, leaving = Node(dev, "staying"), Node(dev, "leaving")

@@ -12,7 +12,7 @@ from testkit.dev import until
 pytestmark = [pytest.mark.edge, pytest.mark.control, pytest.mark.lake]
 
 
-def test_queries_go_on_without_the_control_plane(dev):
+def test_queries_continue_while_the_control_plane_is_down(dev):
     with psycopg2.connect(dev.url("DEVELOPER")) as connection:
         dev.kill("CONTROL_PLANE")
         with connection.cursor() as cursor:
@@ -30,7 +30,7 @@ def test_queries_go_on_without_the_control_plane(dev):
     assert dev.psql("DEVELOPER", "SELECT count(*) FROM orders") == "2000"
 
 
-def test_logins_that_come_at_once_count_each_other(dev):
+def test_concurrent_logins_cannot_exceed_the_session_limit(dev):
     dev.kill("EDGE")
     dev.writ("dev", "start", "edge", "--data-dir", dev.dir, env={"WRIT_EDGE_SESSIONS_MAX": "5"})
     dev.read_env()
@@ -51,7 +51,7 @@ def test_logins_that_come_at_once_count_each_other(dev):
     dev.bring_back("edge")
 
 
-def test_queries_go_on_without_the_lake(dev):
+def test_queries_continue_while_the_lake_is_down_and_are_recorded_later(dev):
     dev.kill("LAKE")
     dev.psql("DEVELOPER", "SELECT 'while the lake is away'")
     dev.bring_back("lake")
@@ -59,7 +59,7 @@ def test_queries_go_on_without_the_lake(dev):
                                          "AND actor_user = 'user:dana'"))
 
 
-def test_an_unreachable_database_is_told(dev):
+def test_an_unreachable_database_is_reported_on_add_and_on_connect(dev):
     add = dev.writ("databases", "add", "gone", "--environment", "prod", "--owner", "nobody", "--host", "127.0.0.1",
                    "--port", "1", "--dbname", "x", "--username", "x", token="ADMIN", check=False)
     assert add.returncode == 1 and "NOT reached" in add.stdout + add.stderr, add

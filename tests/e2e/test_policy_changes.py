@@ -67,7 +67,7 @@ def test_a_policy_change_lets_a_short_write_finish(dev):
 
 
 @pytest.mark.alone
-def test_revoking_ends_what_runs(dev):
+def test_disabling_a_principal_ends_its_running_statement(dev):
     read = "SELECT stock FROM products WHERE id = 1"
     before = dev.psql("ADMIN", read)
     dev.writ("identities", "add", "agent:runaway", "--on-behalf-of", "user:dana", "--group", "agents", token="ADMIN")

@@ -63,7 +63,7 @@ def test_many_sessions_share_few_connections(dev):
     connection.close()
 
 
-def test_nothing_of_one_session_reaches_another(dev):
+def test_session_state_does_not_leak_through_pooled_connections(dev):
     for what, (leave, look, own, other) in STATES.items():
         mine, cursor = connect(dev)
         cursor.execute(leave)
@@ -91,7 +91,7 @@ def test_prepared_statements_work_in_shared_connections(dev):
         assert "number of transactions actually processed: 480/480" in done.stdout, done.stdout + done.stderr
 
 
-def test_a_cancel_meets_no_other_session(dev):
+def test_a_cancel_request_never_affects_another_session(dev):
     stop = threading.Event()
 
     def bystander(_):
@@ -163,7 +163,7 @@ def test_a_cancel_ends_the_wait_for_a_connection(dev):
         assert (row["effect"], row["sqlstate"]) == ("withheld", sqlstate), row
 
 
-def test_a_log_in_that_gives_up_leaves_the_line(dev):
+def test_an_abandoned_login_leaves_the_pool_queue(dev):
     holding = hold_all(dev)
     # No connection began with this setting yet: it waits for one to be greeted by.
     leaving = subprocess.Popen(["psql", shared(dev, "DEVELOPER") + "&options=-cstatement_timeout%3D54321", "-X", "-c", "SELECT 1"])
@@ -175,7 +175,7 @@ def test_a_log_in_that_gives_up_leaves_the_line(dev):
         connection.close()
 
 
-def test_who_waits_for_a_connection_gets_the_next(dev):
+def test_a_waiting_session_gets_the_next_free_connection(dev):
     holding = hold_all(dev)
     waiting, cursor = connect(dev)
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
@@ -201,7 +201,7 @@ def locks(dev):
     return int(dev.psql("DIRECT", query))
 
 
-def test_clients_that_break_off_leave_nothing_in_shared_connections(dev):
+def test_abrupt_disconnects_leave_no_state_in_pooled_connections(dev):
     for number in range(9):
         connection, cursor = connect(dev)
         cursor.execute("BEGIN")
@@ -228,7 +228,7 @@ def test_clients_that_break_off_leave_nothing_in_shared_connections(dev):
     until("the locks", lambda: locks(dev) == 0)
 
 
-def test_a_flood_of_cancel_requests_ends_no_statement(dev):
+def test_a_flood_of_cancel_requests_with_wrong_keys_cancels_nothing(dev):
     connection, cursor = connect(dev)
     host, port = dev.env["WRIT_EDGE"].split(":")
 

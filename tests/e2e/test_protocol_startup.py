@@ -125,7 +125,7 @@ def test_every_version_of_the_protocol_starts_and_cancels(dev):
     stream.close()
 
 
-def test_what_is_no_start_up_is_refused(dev):
+def test_malformed_or_unsupported_startup_packets_are_refused(dev):
     for bytes_, code in [(startup(4, 0), "0A000"), (startup(2, 0), "0A000"), (SSL_REQUEST, "0A000"),
                          (packet(3, 0, b"user\0dana"), "08P01"), (packet(3, 0, b"x" * 20_000), "08P01")]:
         with tls(dev) as stream:
@@ -147,7 +147,7 @@ def test_what_is_no_start_up_is_refused(dev):
         assert answer[:1] in (b"", b"S") and b"R\0\0\0" not in answer, answer
 
 
-def test_tls_at_once_needs_the_protocols_name(dev):
+def test_direct_tls_requires_the_postgresql_alpn_protocol(dev):
     log_in(dev, 2, shake_hands(dev, tcp(dev), ["postgresql"]))[0].close()
     with shake_hands(dev, tcp(dev)) as stream:
         try:

@@ -95,7 +95,7 @@ class Statements:
 
 # `writ` retries a write for 12 seconds, and five nodes must elect a leader in that time.
 @pytest.mark.alone
-def test_a_region_is_lost_and_a_link_passes_one_way(new_dev):
+def test_the_cluster_survives_a_region_outage_and_a_one_way_partition(new_dev):
     # `deploy/regions` starts the servers; the instance only provides the binary and a directory.
     with Lab(new_dev()) as lab:
         statements = Statements(lab)

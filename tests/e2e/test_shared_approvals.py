@@ -102,14 +102,14 @@ def test_one_approval_lets_a_whole_pool_run_once_each(dev):
 
 
 @pytest.mark.alone
-def test_a_storm_makes_one_request(dev):
+def test_a_flood_of_identical_held_statements_makes_one_request(dev):
     """The last of the sessions must get a pooled connection within the pool's 30 seconds."""
     add_shared(dev)
     storm(dev, STORM, "UPDATE products SET stock = stock + 1 /* a storm */")
     dev.writ("databases", "remove", "shared", token="ADMIN")
 
 
-def test_sessions_that_an_approver_did_not_see_wait_on(dev):
+def test_an_approval_covers_only_the_sessions_that_the_approver_saw(dev):
     before = stock(dev)
     pool = Pool(dev, 3, "UPDATE products SET stock = stock + 1 /* seen */")
     (request,) = pool.waiting(3)
@@ -142,7 +142,7 @@ def test_one_client_that_gives_up_leaves_the_others_waiting(dev):
     assert ended["status"] == "cancelled", ended
 
 
-def test_revoking_an_approval_ends_all_that_run_under_it(dev):
+def test_revoking_an_approval_ends_every_statement_running_under_it(dev):
     before = stock(dev)
     pool = Pool(dev, 5, "UPDATE products SET stock = stock + (SELECT 1 FROM pg_sleep(30))")
     (request,) = pool.waiting(5)

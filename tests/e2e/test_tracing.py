@@ -51,7 +51,7 @@ def run(dev, who, text, fails=None):
     connection.close()
 
 
-def test_a_span_leads_to_its_record(dev):
+def test_a_statement_span_matches_its_audit_record(dev):
     traceparent = f"00-{PARENT[0]}-{PARENT[1]}-01"
     run(dev, "AGENT", f"SELECT id, ssn AS {CANARY}a FROM customers WHERE id < 4 /*traceparent='{traceparent}'*/")
     row = statement_of(dev, f"{CANARY}a")
@@ -79,7 +79,7 @@ def test_a_span_leads_to_its_record(dev):
         assert span["from"] <= one["from"] <= one["to"] <= span["to"], (span, one)
 
 
-def test_spans_tell_refusals_and_errors_by_their_codes(dev):
+def test_spans_of_denials_and_errors_carry_the_sqlstate(dev):
     run(dev, "AGENT", f"DROP TABLE IF EXISTS orders, {CANARY}b", fails="42501")
     span, below = trace_of(dev, statement_of(dev, f"{CANARY}b"))
     assert span["attributes"]["db.response.status_code"] == "42501" and span["status"] == 2, span
@@ -104,7 +104,7 @@ def test_spans_tell_refusals_and_errors_by_their_codes(dev):
     assert {"tls", "authenticate", "wait for connection"} <= below, below
 
 
-def test_a_span_tells_what_was_waited_for(dev):
+def test_a_held_statement_has_a_wait_for_approval_span(dev):
     held = dev.hold(f"ALTER TABLE support_tickets ADD {CANARY}d int")
     dev.writ("approvals", "deny", held.id, "--reason", "no", token="DBA1")
     held.end()
@@ -115,7 +115,7 @@ def test_a_span_tells_what_was_waited_for(dev):
     assert "database" not in below, list(below)
 
 
-def test_a_collector_that_is_away_harms_nothing(dev):
+def test_a_collector_outage_drops_spans_but_fails_no_statement(dev):
     def counted(name):
         return int(re.search(rf"writ_edge_spans_{name}_total (\d+)", dev.edge_page("/metrics")).group(1))
     assert counted("exported") > 0, "control"

@@ -39,7 +39,7 @@ def test_a_statement_can_be_queried_within_two_seconds(dev):
 
 
 @pytest.mark.quick
-def test_the_auditor_asks_who_read_the_ssn(dev):
+def test_the_lake_shows_who_read_a_column_and_whether_it_was_masked(dev):
     marker = f"reader {time.time()}"
     for who in ("ADMIN", "DEVELOPER"):
         dev.psql(who, f"SELECT ssn AS \"{marker}\" FROM customers LIMIT 1")
@@ -71,7 +71,7 @@ def test_the_auditor_asks_who_read_the_ssn(dev):
     assert "readers" in dev.writ("audit", "ask").stdout
 
 
-def test_the_auditor_follows_the_lake(dev):
+def test_audit_tail_prints_new_statements(dev):
     tail = subprocess.Popen([dev.binary, "audit", "tail", "--json"], stdout=subprocess.PIPE, text=True, env=dev.env)
     lines = []
     reader = threading.Thread(target=lambda: lines.extend(iter(tail.stdout.readline, "")))
@@ -91,7 +91,7 @@ def test_the_auditor_follows_the_lake(dev):
 
 
 @pytest.mark.control
-def test_the_log_of_the_control_plane_is_readable(dev):
+def test_the_event_log_is_gapless_hash_chained_and_has_no_database_password(dev):
     lines = [json.loads(line) for line in dev.writ("cluster", "events", "--json", token="ADMIN").stdout.splitlines()]
     events = lines[0] if len(lines) == 1 and isinstance(lines[0], list) else lines
     numbers = [e["seq"] for e in events]
@@ -101,7 +101,7 @@ def test_the_log_of_the_control_plane_is_readable(dev):
     assert secret not in json.dumps(events), "a credential is in the log"
 
 
-def test_metrics_and_health_answer(dev):
+def test_the_edge_serves_health_checks_and_metrics(dev):
     assert dev.edge_page("/livez") == "ok\n" and dev.edge_page("/readyz") == "ok\n"
     assert "writ_edge_statements_total" in dev.edge_page("/metrics")
     dev.psql("DEVELOPER", "SELECT 1")
@@ -109,7 +109,7 @@ def test_metrics_and_health_answer(dev):
 
 
 @pytest.mark.quick
-def test_tampering_is_found(dev):
+def test_audit_verify_detects_tampered_lake_files(dev):
     def verify(directory):
         return dev.writ("audit", "verify", directory, "--key", os.path.join(dev.dir, "lake/keys/checkpoint.pub"), check=False)
 

@@ -33,13 +33,13 @@ def jdbc():
     tools.jdbc()
 
 
-def test_psql(run_checks):
+def test_psql_can_query_the_lake(run_checks):
     run_checks("psql")
 
 
-def test_jdbc_dbeaver_and_metabase(run_checks, jdbc):
+def test_jdbc_dbeaver_and_metabase_can_query_the_lake(run_checks, jdbc):
     run_checks("jdbc")
 
 
-def test_python_drivers_pandas_and_grafana(run_checks):
+def test_python_drivers_pandas_and_grafana_can_query_the_lake(run_checks):
     run_checks("python")

@@ -33,7 +33,7 @@ def process_for_sql(dev):
     return None
 
 
-def test_no_question_of_an_auditor_ends_the_lake(dev):
+def test_the_lake_survives_huge_queries_and_a_killed_sql_process(dev):
     before = process_for_sql(dev)
     assert before, "auditors' SQL has no process of its own"
     people = " OR ".join(f"actor_user = 'user:{number}'" for number in range(200))
@@ -50,7 +50,7 @@ def test_no_question_of_an_auditor_ends_the_lake(dev):
     assert process_for_sql(dev) not in (None, before)
 
 
-def test_a_kept_checkpoint_shows_a_lake_that_was_rolled_back(dev):
+def test_an_externally_saved_checkpoint_detects_a_lake_rollback(dev):
     def verify(directory, *options):
         return dev.writ("audit", "verify", directory, *options, check=False)
 
@@ -76,7 +76,7 @@ def test_a_kept_checkpoint_shows_a_lake_that_was_rolled_back(dev):
 
 
 @pytest.mark.edge
-def test_a_decision_says_what_policy_was_asked(dev):
+def test_statement_facts_are_recorded_without_literal_values(dev):
     dev.psql("DEVELOPER", "UPDATE products SET stock = stock WHERE id = 47110815")
     asked = ("SELECT f.content FROM statements s JOIN facts f USING (facts) "
              "WHERE s.statement_text LIKE 'UPDATE products SET stock = stock WHERE id = 47110815%'")
@@ -86,7 +86,7 @@ def test_a_decision_says_what_policy_was_asked(dev):
 
 
 @pytest.mark.control
-def test_who_leaves_the_auditors_reads_no_more(dev):
+def test_removal_from_auditors_ends_an_open_lake_session(dev):
     line = ["psql", dev.env["WRIT_LAKE_URL"], "-X", "-A", "-t"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     session = subprocess.Popen(line, text=True, env=dev.env, **pipes)
@@ -108,7 +108,7 @@ def test_who_leaves_the_auditors_reads_no_more(dev):
     until("the auditor to be back", lambda: ask(dev, "SELECT count(*) > 0 FROM records", check=False).stdout.strip() == "t")
 
 
-def test_silent_connections_keep_no_auditor_out(dev):
+def test_idle_unauthenticated_connections_do_not_block_auditors(dev):
     host, port = dev.env["WRIT_LAKE"].split(":")
     silent = [socket.create_connection((host, int(port))) for _ in range(300)]
     assert ask(dev, "SELECT 1").stdout.strip() == "1"
@@ -118,7 +118,7 @@ def test_silent_connections_keep_no_auditor_out(dev):
 
 @pytest.mark.edge
 @pytest.mark.control
-def test_nobody_else_on_this_machine_reads_what_is_kept(dev):
+def test_data_directories_are_accessible_only_to_their_owner(dev):
     for plane in ["control-plane", "edge", "lake"]:
         top = os.path.join(dev.dir, plane)
         paths = [top] + [os.path.join(at, name) for at, below, files in os.walk(top) for name in below + files]

@@ -72,7 +72,7 @@ def recorded(dev, url, sql):
     return eventually(name, lambda: ask(dev, "WRIT_LAKE_URL", f"SELECT statement_id FROM statements WHERE statement_text LIKE '%{name}'"))[0][0]
 
 
-def test_people_read_their_own_and_owners_their_databases(dev):
+def test_users_read_their_own_records_and_owners_those_of_their_databases(dev):
     recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 1 AS of_dana")
     recorded(dev, "WRIT_URL_ADMIN", "SELECT 1 AS of_ada")
     recorded(dev, "WRIT_URL_ANALYST", "SELECT 1 AS of_anna")
@@ -113,7 +113,7 @@ def what_nobody_waits_for_ends_at(dev, workers, endless):
     print(f"the workers rest {time.monotonic() - ended - 0.4:.1f} s after a timeout")
 
 
-def test_workers_answer_as_the_lake_does(dev):
+def test_queries_on_workers_return_the_same_results_as_the_lake_alone(dev):
     ports = [dev.spare_port(number) for number in WORKERS]
     alone = ask(dev, "WRIT_LAKE_URL", BY_PERSON)
     workers = [start_worker(dev, f"worker-{number}", port) for number, port in enumerate(ports, 1)]
@@ -145,7 +145,7 @@ def test_workers_answer_as_the_lake_does(dev):
     assert answered_by([])
 
 
-def test_an_erased_text_is_gone_and_the_lake_intact(dev):
+def test_erasure_redacts_the_sql_text_and_the_lake_still_verifies(dev):
     statement = recorded(dev, "WRIT_URL_DEVELOPER", "SELECT 'hunter2' AS by_mistake")
     text = f"SELECT statement_text FROM statements WHERE statement_id = '{statement}'"
     assert "hunter2" in ask(dev, "WRIT_LAKE_URL", text)[0][0]
@@ -164,7 +164,7 @@ def lake_token(dev, valid):
     return json.loads(issued.stdout)["token"]
 
 
-def test_a_session_ends_with_its_token_and_tail_goes_on_with_the_next(dev):
+def test_token_expiry_ends_a_session_and_tail_resumes_with_the_rotated_token(dev):
     def tailed(name):
         return eventually(name, lambda: ask(dev, "WRIT_URL_DEVELOPER", f"SELECT 1 AS {name}") and name in (dev.work / "tail.log").read_text())
 
@@ -279,7 +279,7 @@ def test_a_siem_gets_each_statement(dev):
     assert refused == '["user:dana", 7]' and abs(in_syslog(dev)[-1]["time"] / 1000 - time.time()) < 3600, refused
 
 
-def test_a_lake_goes_on_from_a_copy_and_so_does_the_siem(dev):
+def test_ingest_and_siem_streams_resume_after_restoring_the_lake_from_a_copy(dev):
     """Follows the restore procedure of docs/guides/operations.md. Uses the streams that the previous test started."""
     is_sent = lambda statement: any(event["metadata"]["uid"] == statement for event in Collector.events)
     place = lambda statement: ask(dev, "WRIT_LAKE_URL", f"SELECT lake_index FROM statements WHERE statement_id = '{statement}'")[0][0]

@@ -41,7 +41,7 @@ def test_the_comparison_detects_differences(sides):
 
 
 @pytest.mark.parametrize("path", [pytest.param(it, id=it.stem, marks=[pytest.mark.long] * (it.stem in LONG_FILES)) for it in FILES])
-def test_written_cases(sides, pytestconfig, path):
+def test_handwritten_queries_match_postgresql_or_are_refused(sides, pytestconfig, path):
     check_cases(sides, path.name, path.read_text().split("\n"), pytestconfig.getoption("cases"))
 
 
@@ -52,11 +52,11 @@ def check_generated(sides, config, default_seed, count):
 
 
 @pytest.mark.long
-def test_generated_cases(sides, pytestconfig):
+def test_generated_queries_match_postgresql_or_are_refused(sides, pytestconfig):
     check_generated(sides, pytestconfig, 1, 240)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(7200)
-def test_generated_cases_of_the_day(sides, pytestconfig):
+def test_generated_queries_with_a_daily_seed_match_postgresql_or_are_refused(sides, pytestconfig):
     check_generated(sides, pytestconfig, int(datetime.date.today().strftime("%Y%m%d")), 5000)

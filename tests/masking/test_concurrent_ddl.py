@@ -29,7 +29,7 @@ def denied(dev, held):
     assert "it reads ids" in err, err
 
 
-def test_code_is_stored_only_with_an_approval(dev):
+def test_creating_or_replacing_a_function_requires_approval(dev):
     def approved(statement):
         held = dev.hold(statement)
         assert "pack.hold-code" in held.request["rules"]
@@ -49,7 +49,7 @@ def test_code_is_stored_only_with_an_approval(dev):
     dev.psql("DIRECT", "DROP FUNCTION smoke_title(int)")
 
 
-def test_cursors_and_portals_run_what_was_judged(dev):
+def test_changing_search_path_cannot_unmask_an_open_cursor(dev):
     dev.psql("DIRECT", "CREATE SCHEMA smoke_path", "CREATE TABLE smoke_path.products AS SELECT id, ssn::text AS title FROM customers",
              function("smoke_title", "SELECT title FROM products WHERE id = i"))
     try:
@@ -76,7 +76,7 @@ def test_cursors_and_portals_run_what_was_judged(dev):
         dev.psql("DIRECT", "DROP FUNCTION smoke_title(int)", "DROP SCHEMA smoke_path CASCADE")
 
 
-def test_a_function_that_was_made_a_moment_ago_is_judged(dev):
+def test_a_just_created_function_that_reads_masked_columns_is_refused(dev):
     direct, developer = psycopg2.connect(dev.url("DIRECT")), dev.connect()[0]
     direct.autocommit = True
     try:
@@ -91,7 +91,7 @@ def test_a_function_that_was_made_a_moment_ago_is_judged(dev):
         direct.close()
 
 
-def test_what_others_have_just_made_is_not_ones_own(dev, creates_tables):
+def test_a_table_just_created_by_another_session_is_masked(dev, creates_tables):
     direct, agent = psycopg2.connect(dev.url("DIRECT")), psycopg2.connect(dev.url("AGENT"))
     direct.autocommit, cursor = True, agent.cursor()
     try:

@@ -29,7 +29,7 @@ def told(connection, count):
     return payloads
 
 
-def test_notifications_bring_ids_and_no_masked_values(dev):
+def test_notify_payloads_keep_ids_and_hide_masked_values(dev):
     secrets = dev.direct("SELECT ssn, full_name, email, phone FROM customers WHERE id = 7").split("|")
     dev.direct(TRIGGER)
     try:
@@ -54,7 +54,7 @@ def test_notifications_bring_ids_and_no_masked_values(dev):
         dev.direct("DROP TRIGGER smoke_told ON customers; DROP FUNCTION smoke_told")
 
 
-def test_what_functions_raise_is_masked(dev):
+def test_notices_and_errors_raised_by_functions_are_masked(dev):
     dev.direct("CREATE FUNCTION smoke_raises(fails boolean) RETURNS int LANGUAGE plpgsql AS $$ DECLARE c record; BEGIN "
                "SELECT * INTO c FROM customers WHERE id = 7; RAISE NOTICE 'found % for order 4711', c; "
                "IF fails THEN RAISE EXCEPTION 'customer % is blocked', c.ssn; END IF; RETURN c.id; END $$")
@@ -72,7 +72,7 @@ def test_what_functions_raise_is_masked(dev):
         dev.apply_policy("")
 
 
-def test_a_table_that_fills_later_is_judged_again(dev):
+def test_a_table_is_reclassified_when_sensitive_rows_arrive(dev):
     dev.direct("CREATE TABLE smoke_filled (id int, label text, ref text, state text); "
                "INSERT INTO smoke_filled SELECT n, 'entry ' || n, 'R-' || n, 'open' FROM generate_series(1, 20) n")
     try:
@@ -95,7 +95,7 @@ def test_a_table_that_fills_later_is_judged_again(dev):
         dev.direct("DROP TABLE smoke_filled")
 
 
-def test_small_tables_stay_readable(dev):
+def test_a_small_lookup_table_is_not_masked(dev):
     dev.direct("CREATE TABLE smoke_countries (code text PRIMARY KEY, name text, currency text); "
                "INSERT INTO smoke_countries VALUES ('DE', 'Germany', 'EUR'), ('PE', 'Peru', 'PEN'), ('JO', 'Jordan', 'JOD')")
     try:
@@ -106,7 +106,7 @@ def test_small_tables_stay_readable(dev):
         dev.direct("DROP TABLE smoke_countries")
 
 
-def test_a_cursor_does_not_outlive_its_right(dev):
+def test_an_unmasked_cursor_is_refused_after_its_permission_is_revoked(dev):
     ssn = dev.direct("SELECT ssn FROM customers ORDER BY id LIMIT 3").splitlines()
     dev.apply_policy(ON_MAIN_LOGIN + '@id("smoke.sees")\npermit (principal == User::"dana", action == Action::"Unmasked", resource);\n')
     connection, cursor = dev.connect()

@@ -17,7 +17,7 @@ def test_select_star_is_masked(dev):
     assert "***-**-****" in out and out.count("\n") == 499
 
 
-def test_every_shape_is_masked(dev, computes_on_masks):
+def test_masks_apply_in_filters_joins_subqueries_and_copy(dev, computes_on_masks):
     ssn = dev.psql("DIRECT", "SELECT ssn FROM customers WHERE id = 1")
     assert dev.psql("DEVELOPER", f"SELECT count(*) FROM customers WHERE ssn = '{ssn}'") == "0"
     assert dev.psql("DEVELOPER", f"SELECT count(*) FROM customers a JOIN (VALUES ('{ssn}')) v(s) ON a.ssn = v.s") == "0"
@@ -44,7 +44,7 @@ def test_cursors_and_failed_casts_are_masked(dev):
     assert "22P02" in done.stderr, done.stderr
 
 
-def test_look_alikes_are_not_masked(dev):
+def test_harmless_columns_that_resemble_sensitive_data_are_not_masked(dev):
     for text in [
         "SELECT order_number, status FROM orders ORDER BY id",
         "SELECT sku, ean, title FROM products ORDER BY id",
@@ -55,7 +55,7 @@ def test_look_alikes_are_not_masked(dev):
 
 
 @pytest.mark.quick
-def test_who_may_sees_it_unmasked(dev):
+def test_an_administrator_sees_unmasked_values(dev):
     text = "SELECT * FROM customers ORDER BY id"
     assert dev.psql("ADMIN", text) == dev.psql("DIRECT", text)
 

@@ -111,7 +111,7 @@ def test_an_approved_statement_runs_once_however_the_file_is_split(dev):
     assert dev.psql("DIRECT", "SELECT DISTINCT n FROM once") == "1"
 
 
-def test_a_late_answer_is_checked_after_a_slow_catalog_read(dev):
+def test_a_column_swap_during_a_result_is_detected_despite_a_slow_catalog_read(dev):
     define(dev, "swapped", "CREATE TABLE swapped AS SELECT loyalty_tier AS label, ssn FROM customers")
     session = connect(dev, "DEVELOPER")
     until("the classification", lambda: rows(session, "SELECT 1 FROM swapped WHERE label = 'gold'"))
@@ -144,7 +144,7 @@ def test_writes_of_triggers_are_recorded(dev):
         assert ({"relation_name": "trail"} in written) == is_recorded, (text, written)
 
 
-def test_a_dba_ends_a_session_and_gets_the_true_result(dev):
+def test_a_dba_can_call_pg_terminate_backend_and_an_agent_cannot(dev):
     victim = connect(dev, "DEVELOPER")
     [(pid,)] = rows(victim, "SELECT pid FROM pg_stat_activity WHERE pid = pg_backend_pid()")
     assert "42501" in dev.psql("AGENT", f"SELECT pg_terminate_backend({pid})", check=False).stderr
@@ -154,7 +154,7 @@ def test_a_dba_ends_a_session_and_gets_the_true_result(dev):
     assert dev.psql("DBA1", f"SELECT pg_cancel_backend({pid})") == "f"
 
 
-def test_a_service_in_admins_cannot_hand_out_credentials_or_deciding_groups(dev):
+def test_a_service_in_admins_cannot_issue_credentials_or_grant_admin_membership(dev):
     dev.writ("identities", "add", "service:worker", token="ADMIN")
     dev.writ("identities", "add", "service:proxy", "--group", "admins", token="ADMIN")
     service = dev.writ("token", "issue", "service:proxy", "--for", "control-plane", token="ADMIN").stdout.strip()

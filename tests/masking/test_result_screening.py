@@ -13,7 +13,7 @@ PROSE = ["The parcel came late but everyone was kind about it", "We talked about
 CARD, MAIL = "4111 1111 1111 1111", "jo.canary@example.org"
 
 
-def test_a_sanctioned_filter_finds_by_a_masked_value(dev):
+def test_the_match_permission_allows_equality_filters_on_a_masked_column(dev):
     base = COMPUTES_ON_MASKS + ON_MAIN_LOGIN
     dev.apply_policy(base + '@id("smoke.match")\n'
                      'permit (principal == User::"dana", action == Action::"Match", resource) when { resource.tag == "pii.national_id" };\n')
@@ -40,7 +40,7 @@ def screened_counter(dev):
     return next(int(line.split()[1]) for line in lines if line.startswith("writ_edge_values_screened_total "))
 
 
-def test_free_text_is_screened_as_it_passes(dev):
+def test_card_numbers_and_emails_in_free_text_results_are_masked(dev):
     values = ", ".join(f"({n}, '{PROSE[n % 4]} {n}', 'R-{n:05}')" for n in range(1, 401))
     dev.direct(f"CREATE TABLE remarks (id int, remark text, code text); INSERT INTO remarks VALUES {values}")
     shown = "SELECT remark FROM remarks WHERE id = 1"

@@ -203,7 +203,7 @@ def test_an_approved_statement_runs_on_the_main_login_and_the_session_keeps_its_
     assert dev.psql_lake(recorded.format("CREATE TABLE made")) == "shop_app"
 
 
-def test_an_empty_transaction_moves_and_nothing_else_runs_in_it(dev):
+def test_a_transaction_moved_to_the_main_login_runs_only_the_approved_statement(dev):
     dev.direct("CREATE TABLE moved (a int)")
     with psycopg.connect(dev.url("DEVELOPER"), prepare_threshold=0) as connection:
         until("the table", lambda: connection.rollback() or connection.execute("SELECT a FROM moved"), ignore=psycopg.Error)
@@ -219,7 +219,7 @@ def test_an_empty_transaction_moves_and_nothing_else_runs_in_it(dev):
 
 
 @pytest.mark.parametrize("end, after", [("COMMIT", "2s|0"), ("ROLLBACK", "1s|0")])
-def test_settings_follow_savepoints_and_the_end_of_a_transaction_that_moved(dev, end, after):
+def test_settings_follow_savepoints_and_transaction_end_across_a_login_switch(dev, end, after):
     show = "SELECT current_setting('lock_timeout'), current_setting('vacuum_cost_delay')"
     held = dev.hold("SET lock_timeout = '1s'", "PREPARE p AS SELECT 1", "BEGIN", "SELECT set_config('lock_timeout', '2s', false)",
                     "SAVEPOINT s", "SET LOCAL vacuum_cost_delay = 7", "CREATE TABLE undone (a int)", "SHOW vacuum_cost_delay",
@@ -229,7 +229,7 @@ def test_settings_follow_savepoints_and_the_end_of_a_transaction_that_moved(dev,
     assert out.splitlines()[-8:] == ["CREATE TABLE", "7ms", "ROLLBACK", "0", "DEALLOCATE ALL", end, after, "PREPARE"], (out, err)
 
 
-def test_a_transaction_that_cannot_be_repeated_does_not_move_and_the_session_goes_on(dev):
+def test_an_unreplayable_transaction_cannot_switch_login_and_the_session_survives(dev):
     done = dev.psql("DEVELOPER", "BEGIN", "SAVEPOINT s", "RELEASE other", "ROLLBACK TO s", "CREATE TABLE never (a int)", "ROLLBACK", WHO,
                     check=False, stop=False)
     assert "outside this transaction" in done.stderr and done.stdout.endswith("shop_writer\n"), done
@@ -334,7 +334,7 @@ def test_truncating_a_new_table_can_be_approved(dev):
     assert dev.direct("TABLE emptied") == ""
 
 
-def test_a_name_or_view_that_depends_on_the_role_gives_no_other_rows(dev):
+def test_names_and_views_that_depend_on_the_current_role_are_refused(dev):
     dev.direct("CREATE TABLE public.home AS SELECT 2 AS n; CREATE VIEW public.own_rows AS SELECT 1 AS n WHERE current_user = 'shop_app';"
                "CREATE SCHEMA shop_app; CREATE TABLE shop_app.home AS SELECT 1 AS n")
     try:
@@ -383,7 +383,7 @@ def test_the_edge_keeps_the_grants_current(dev):
     assert dev.psql("DEVELOPER", "SELECT id, ssn FROM customers WHERE id = 1") == "1|***-**-****"
 
 
-def test_a_privilege_that_the_edge_cannot_revoke_closes_the_table(dev):
+def test_a_table_is_refused_while_the_edge_cannot_revoke_an_excess_privilege(dev):
     query = "SELECT count(*) FROM payments"
     dev.direct("GRANT SELECT ON payments TO PUBLIC")
     try:

@@ -63,7 +63,7 @@ def wait_until_idle(endpoints):
     until("the edge to disconnect", lambda: not any(it.open for it in endpoints), 30)
 
 
-def test_masks_and_settings_pass_the_endpoint(dev, endpoints):
+def test_masks_and_settings_work_through_a_managed_endpoint(dev, endpoints):
     zone = lambda **options: dev.run(["psql", "-XAtc", "SHOW timezone", make_dsn(dev.url("DIRECT"), sslmode="disable", **options)], PGTZ="Asia/Tokyo").stdout
     assert zone() == "Asia/Tokyo\n" != zone(port=endpoints[0].port), "the endpoint drops a parameter"
     assert dev.run(["psql", "-XAtc", "SHOW timezone", dev.url("DEVELOPER")], PGTZ="Asia/Tokyo").stdout == "Asia/Tokyo\n"

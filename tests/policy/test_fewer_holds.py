@@ -43,7 +43,7 @@ def test_a_new_table_gives_an_agent_no_way_to_older_objects(dev, creates_tables)
     assert dev.direct("SELECT last_value FROM numbered_id_seq") == "500"
 
 
-def test_a_session_cannot_claim_a_name(dev, creates_tables):
+def test_a_temporary_view_gives_no_right_to_drop_a_table_of_the_same_name(dev, creates_tables):
     connection, cursor = dev.connect("AGENT")
     for statement in ["CREATE TEMP TABLE base ()", "CREATE VIEW claimed AS TABLE base"]:
         cursor.execute(statement)
@@ -79,6 +79,6 @@ def test_a_masked_plan_has_constant_estimates(dev):
     assert "cost=" not in dev.psql("DEVELOPER", f"EXPLAIN (COSTS OFF) {query}")
 
 
-def test_a_file_cannot_have_a_do_block(dev, tmp_path):
+def test_an_approval_request_for_a_file_with_a_do_block_is_refused(dev, tmp_path):
     (tmp_path / "up.sql").write_text("DO $$ BEGIN CREATE TABLE backup AS TABLE customers; END $$; DELETE FROM orders;", encoding="utf-8")
     assert "writ migrate" in refusal(dev, "approvals", "request", "--file", tmp_path / "up.sql", "--database", "shop", token="DEVELOPER")

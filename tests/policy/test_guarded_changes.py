@@ -69,7 +69,7 @@ def add_workload(name, issuer):
 
 # ---- groups --------------------------------------------------------------------------------------------------------
 
-def test_removing_a_mapping_to_a_restricted_group_waits(dev):
+def test_removing_a_mapping_to_a_restricted_group_needs_approval(dev):
     for group in "interns", "analysts":
         dev.approved("identity-providers", "map", "sample", "Interns", group)
     intern, read = logged_in(dev, "Engineering", "Interns"), "SELECT id FROM customers WHERE id = 1"
@@ -86,7 +86,7 @@ def test_removing_a_mapping_to_a_restricted_group_waits(dev):
     ([], ["refunders"], "UPDATE products SET stock = stock WHERE id = 1", "^UPDATE 1"),
     ([], ["pii.national_id"], READ_SSN, SSN),
 ], ids=["row limit", "requestable", "indirect rule"])
-def test_a_group_change_waits_however_the_policy_uses_the_group(dev, before, after, sql, success):
+def test_a_group_change_needs_approval_however_the_policy_uses_the_group(dev, before, after, sql, success):
     user = logged_in(dev)
     dev.approved("identities", "groups", user.id, "support", *before)
     request = dev.requested("identities", "groups", user.id, "support", *after)
@@ -95,7 +95,7 @@ def test_a_group_change_waits_however_the_policy_uses_the_group(dev, before, aft
     assert re.search(success, query(user, sql))
 
 
-def test_joining_a_group_that_selects_a_lake_scope_or_a_database_role_waits(dev):
+def test_joining_a_group_with_a_lake_scope_or_database_role_needs_approval(dev):
     dev.approved(*set_database("owned", "db.invalid", "--role", "group:owners=owner"))
     user = logged_in(dev)
     dev.writ("identities", "groups", user.id, "analysts", token="ADMIN")
@@ -105,7 +105,7 @@ def test_joining_a_group_that_selects_a_lake_scope_or_a_database_role_waits(dev)
     dev.writ("databases", "remove", "owned", token="ADMIN")
 
 
-def test_a_group_is_opened_by_an_approved_command_and_closed_by_an_approved_file(dev, tmp_path):
+def test_changing_open_groups_by_command_or_manifest_needs_approval(dev, tmp_path):
     rule, user = ("cluster", "two-administrators"), logged_in(dev)
     open_groups = lambda: writ_json(dev, *rule, token="ADMIN")["open_groups"]
     assert open_groups() == ["analysts", "developers"]
@@ -121,7 +121,7 @@ def test_a_group_is_opened_by_an_approved_command_and_closed_by_an_approved_file
     dev.requested("identities", "groups", user.id, "--none")
 
 
-def test_enabling_a_user_waits_even_if_the_user_has_no_groups(dev):
+def test_enabling_a_user_needs_approval_even_if_the_user_has_no_groups(dev):
     mallory = logged_in(dev, "Platform")
     dev.writ("identities", "disable", mallory.id, token="DBA2")
     dev.approved("identities", "groups", mallory.id, "--none")
@@ -165,7 +165,7 @@ def test_a_guarded_membership_from_scim_needs_an_approval_or_matching_claims(dev
 
 # ---- credentials ---------------------------------------------------------------------------------------------------
 
-def test_an_invitation_waits_and_is_issued_once_to_its_author(dev):
+def test_an_invitation_needs_approval_and_is_issued_once_to_its_author(dev):
     invite, machine = ("identities", "invite", "user:cfo"), Machine(dev)
     dev.writ("identities", "add", "user:cfo", "--group", "developers", token="ADMIN")
     request = dev.requested(*invite)
@@ -186,7 +186,7 @@ def test_a_request_names_the_administrator_who_may_hold_the_users_login_key(dev)
     assert "invitation" not in summary("user:otto")
 
 
-def test_a_join_token_for_a_lake_waits(dev):
+def test_a_join_token_for_a_lake_needs_approval(dev):
     [lake] = [re.search(r'"name":\s*"([^"]+)"', it)[1] for it in events(dev, "node_enrolled") if '"lake"' in it]
     for options in [], ["--replace", lake]:
         assert dev.approved("join-token", "lake", *options).stdout.strip()
@@ -274,7 +274,7 @@ def test_only_its_author_reads_a_webhooks_secret_and_a_new_url_is_pointed_out(de
     assert len(secrets) == 3, "each replacement has a new secret, even while an outdated request is open"
 
 
-def test_a_tag_that_would_end_a_columns_screening_waits(dev):
+def test_a_tag_that_would_end_a_columns_screening_needs_approval(dev):
     reader, card, classify = logged_in(dev), "4111 1111 1111 1111", ("databases", "classify", "shop")
     dev.approved("identities", "groups", reader.id, "developers", "pii-readers")
     until("the scan", lambda: re.search(r"memos.remark\s+harmless", dev.writ(*classify, "--all", token="ADMIN").stdout), interval=0.5)
@@ -309,7 +309,7 @@ def test_administrators_see_the_old_and_new_values_and_auditors_do_not(dev, chro
         assert "change the database prod/crm" in text and not re.findall(r"db-\d\.invalid|crm_owner", text)
 
 
-def test_draining_an_edge_is_immediate_and_resuming_it_waits(dev):
+def test_draining_an_edge_is_immediate_and_resuming_it_needs_approval(dev):
     accepts = lambda: dev.psql("DEVELOPER", "SELECT 1", check=False).returncode == 0
     dev.writ("edges", "drain", "edge-1", token="ADMIN")
     until("the drain", lambda: not accepts())

@@ -111,7 +111,7 @@ def test_the_cookbook_and_the_guide_pass_their_own_tests(dev, snapshot, policies
     assert done.returncode == 1 and len({it["file"] for it in json.loads(done.stdout)["cases"] if it["failure"]}) == len(recipes)
 
 
-def test_bad_input_to_a_test_is_no_success(dev, snapshot, policies, tmp_path):
+def test_policy_test_fails_on_missing_stale_or_malformed_input(dev, snapshot, policies, tmp_path):
     def failure(*options, directory=tmp_path):
         done = run_cases(dev, directory, *options)
         assert done.returncode != 0
@@ -173,7 +173,7 @@ def test_explain_states_that_it_assumes_an_unspent_budget(dev, policies):
     assert "no budget is used up" not in explain("")
 
 
-def test_a_plan_lists_what_a_rerun_decides_differently(dev, policies):
+def test_policy_plan_predicts_which_decisions_change(dev, policies):
     traffic = [(who, sql) for who in ("DEVELOPER", "AGENT") for sql in (
         "SELECT total_cents FROM orders WHERE id = 1", "SELECT status FROM orders WHERE id = 1", "SELECT * FROM reporting.sales",
         "UPDATE orders SET total_cents = 1 WHERE id = 1", "SELECT email FROM customers WHERE id = 1", "TRUNCATE payments")]

@@ -26,7 +26,7 @@ def sees_ssn(dev):
     return bool(SSN.search(dev.psql("DEVELOPER", "SELECT ssn FROM customers WHERE id = 1")))
 
 
-def test_a_policy_waits_with_its_diff_and_plan(dev, chromium, tmp_path):
+def test_a_policy_change_needs_approval_and_shows_its_diff_and_plan(dev, chromium, tmp_path):
     assert not sees_ssn(dev)
     until("the statement in the lake", lambda: dev.lake("SELECT 1 FROM statements WHERE statement_text LIKE 'SELECT ssn%'"), 60, 0.5)
     (tmp_path / "own.cedar").write_text(UNMASK, encoding="utf-8")
@@ -53,14 +53,14 @@ def test_a_policy_waits_with_its_diff_and_plan(dev, chromium, tmp_path):
     assert writ_json(dev, "policy", "history", token="ADMIN")[-1]["approved_by"] == ["user:dboris"]
 
 
-def test_unmasking_waits_and_masking_again_does_not(dev):
+def test_unmasking_needs_approval_and_masking_again_does_not(dev):
     dev.approved("databases", "classify", "shop", "public.customers.ssn", "--harmless")
     assert sees_ssn(dev)
     dev.writ("databases", "classify", "shop", "public.customers.ssn", "--set", "pii.national_id", token="ADMIN")
     assert not sees_ssn(dev)
 
 
-def test_credentials_and_guarded_groups_wait(dev):
+def test_issuing_credentials_and_joining_guarded_groups_need_approval(dev):
     dev.writ("identities", "add", "service:ci", token="ADMIN")
     assert json.loads(dev.approved("identities", "password", "set", "service:ci", "--json").stdout)["password"]
     dev.approved("join-token", "edge", "--environment", "prod")
@@ -74,7 +74,7 @@ def test_credentials_and_guarded_groups_wait(dev):
     assert dev.requested("identities", "groups", "user:dana", "pii-readers") != denied
 
 
-def test_a_file_is_applied_as_a_whole(dev, tmp_path):
+def test_no_part_of_a_manifest_is_applied_before_its_approval(dev, tmp_path):
     (tmp_path / "writ.yaml").write_text("groups:\n  analysts: [anna, newcomer]\n  on-call: [keeper]\n", encoding="utf-8")
     planned = writ_json(dev, "apply", "-f", tmp_path / "writ.yaml", "--dry-run", token="ADMIN")["changes"]
     refusal(dev, "apply", "-f", tmp_path / "writ.yaml", token="ADMIN")
@@ -84,14 +84,14 @@ def test_a_file_is_applied_as_a_whole(dev, tmp_path):
     assert {"user:newcomer", "user:keeper"} <= {it["id"] for it in writ_json(dev, "identities", "list", token="ADMIN")}
 
 
-def test_a_join_token_is_printed_although_the_next_one_waits(dev):
+def test_an_approved_join_token_is_printed_while_the_next_awaits_approval(dev):
     command = "join-token", "edge", "lake", "--environment", "prod"
     approve(dev, dev.requested(*command), "DBA2")
     done = dev.writ(*command, token="ADMIN", check=False)
     assert done.stdout.count("writ-join") == 1 and "name only: lake" in done.stderr and "Too few" not in done.stderr, done
 
 
-def test_observe_mode_waits(dev):
+def test_observe_mode_needs_a_second_administrator(dev):
     dev.writ("identities", "add", "service:chat", token="ADMIN")
     request = writ_json(dev, "policy", "observe", "service:chat", "--reason", "a test", token="ADMIN")
     assert request["status"] == "pending" and "another administrator" in refusal(dev, "approvals", "approve", request["id"], token="ADMIN")
@@ -100,7 +100,7 @@ def test_observe_mode_waits(dev):
     assert show(dev, request["id"])["access_ends_at"]
 
 
-def test_adding_a_login_method_waits_and_removing_it_does_not(dev):
+def test_adding_a_login_method_needs_approval_and_removing_it_does_not(dev):
     issuer, url = lambda: writ_json(dev, "environments", "list", token="ADMIN")[0]["oauth_issuer"], "https://id.example.org/realm"
     request = dev.requested("environments", "add", "prod", "--oauth-issuer", url, "--oauth-scope", "openid")
     assert "their own change" in refusal(dev, "approvals", "approve", request, token="ADMIN")

@@ -27,7 +27,7 @@ def readable_sources():
         yield copy
 
 
-def test_fidelity(readable_sources):
+def test_fidelity_of_statement_facts_to_postgresql_query_trees(readable_sources):
     cache = os.environ.get("WRIT_FIDELITY_SOURCES", pathlib.Path.home() / ".cache/writ-fidelity")
     env = {"WRIT_FIDELITY_REPORT": os.path.join(cache, "report"), **os.environ, "WRIT_FIDELITY_REGRESS": readable_sources}
     print(f"the full report is in {env['WRIT_FIDELITY_REPORT']}")

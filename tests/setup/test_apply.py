@@ -80,7 +80,7 @@ channels:
     assert machine.output("writ databases list --json") == "[]"
 
 
-def test_databases_with_one_name_stay_apart(site, dev):
+def test_same_named_databases_in_different_environments_are_independent(site, dev):
     first, second = site("writ"), site("edge2")
     password = site.password + "\n"
     first.output("writ init --host writ.example.org --credential shop", input=password)

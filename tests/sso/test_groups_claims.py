@@ -82,7 +82,7 @@ class Account(Machine):
     pytest.param(["id:77"], [], id="a plain name that imitates a mapping"),
     pytest.param([], [], id="no groups"),
 ])
-def test_a_known_form_grants_the_mapped_groups(dev, provider, value, groups):
+def test_a_supported_claim_format_grants_the_mapped_groups(dev, provider, value, groups):
     user = Account(dev, provider())
     user.log_in({"groups": value})
     assert user.groups() == groups
@@ -122,7 +122,7 @@ def test_a_claim_is_found_by_its_exact_name_or_else_by_its_path(dev, provider):
     pytest.param(["Sales,Engineering"], id="separated by commas in a list"),
     pytest.param('["Engineering"]', id="JSON in a string"),
 ])
-def test_an_unknown_form_refuses_the_login(dev, provider, value):
+def test_an_unsupported_claim_format_refuses_the_login(dev, provider, value):
     done = Account(dev, provider()).log_in({"groups": value}, check=False)
     assert done.returncode != 0 and "is not a list of groups" in done.stderr
 
@@ -150,7 +150,7 @@ def test_login_and_renewal_accept_durations_as_strings(dev, provider):
     assert user.groups() == ["analysts"]
 
 
-def test_an_unknown_form_refuses_a_renewal(dev, provider):
+def test_an_unsupported_claim_format_refuses_a_renewal(dev, provider):
     user = Account(dev, provider())
     user.log_in({"groups": ["Engineering"]})
     user.set_claims({"groups": True})

@@ -33,7 +33,7 @@ def test_the_compliance_suite_passes(dev, scim_cli):
     assert not {"ERROR", "CRITICAL", "DEVIATION"} & set(verdicts), done.stdout
 
 
-def test_the_requests_of_okta(dev):
+def test_okta_style_requests_provision_users_and_groups(dev):
     user = Employee(dev, [])
     assert search(dev, "/Users", filter=f'userName eq "{user.email}"', startIndex=1, count=100)["totalResults"] == 0
     path = provision(dev, user, name={"givenName": "Ann", "familyName": "Lee"}, password="hunter2-secret", groups=[], locale="en")
@@ -54,7 +54,7 @@ def test_the_requests_of_okta(dev):
     assert principal(dev, user.id)["disabled"]
 
 
-def test_the_requests_of_entra_id(dev):
+def test_entra_id_style_requests_provision_users_and_groups(dev):
     user = Employee(dev, [])
     path = provision(dev, user, **{ENTERPRISE: {"department": "Sales"}, "roles": [], "meta": {"resourceType": "User"}})
     changed = patch(dev, path, {"op": "Add", "path": 'emails[type eq "work"].value', "value": "a@example.com"},
