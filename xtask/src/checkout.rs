@@ -20,7 +20,7 @@ pub(crate) struct Checkout {
 impl Checkout {
     /// Returns the developer's checkout.
     pub(crate) fn in_place() -> Self {
-        Self { directory: shell::root(), lock: None }
+        Self { directory: shell::repo_root(), lock: None }
     }
 
     /// Brings CI's copy up to date, uncommitted changes included, and locks it.
@@ -31,12 +31,12 @@ impl Checkout {
         let lock = File::create(home.join("lock")).map_err(file_error(&home))?;
         lock.try_lock().map_err(|_| "another CI run is using this target directory".to_owned())?;
         let directory = home.join("checkout");
-        synchronize(&shell::root(), &directory)?;
+        synchronize(&shell::repo_root(), &directory)?;
         Ok(Self { directory, lock: Some(lock) })
     }
 
     /// Returns a command that starts one of the repository's scripts.
-    pub(crate) fn command(&self, script: &str) -> Command {
+    pub(crate) fn script_command(&self, script: &str) -> Command {
         let mut command = shell::command(self.directory.join(script), &self.directory);
         if self.lock.is_some() {
             // Cargo keeps the output of each wrapper apart. A build in another checkout therefore
@@ -60,7 +60,7 @@ fn synchronize(source: &Path, copy: &Path) -> Outcome {
         "--delete-excluded",
     ]);
     rsync.args(["--exclude=/.git", "--filter=:- .gitignore", "./"]).arg(copy);
-    shell::succeed(&mut rsync, "rsync")
+    shell::run_checked(&mut rsync, "rsync")
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fresh_clone_changes_the_times_of_changed_files_only() {
+    fn syncing_a_fresh_clone_updates_the_mtime_of_changed_files_only() {
         let home = tempfile::tempdir().expect("a directory");
         let copy = home.path().join("copy");
         let long_ago = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use crate::shell::{Outcome, file_error, output, target_directory};
+use crate::shell::{Outcome, capture_stdout, file_error, target_directory};
 
 /// A group of end-to-end tests. Its name is also a pytest marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,14 +100,17 @@ fn last_green_file() -> PathBuf {
 pub(crate) fn affected_since_last_green() -> BTreeSet<Lane> {
     let changed = std::fs::read_to_string(last_green_file()).ok().and_then(|commit| {
         let untracked = "git ls-files --others --exclude-standard";
-        output(&format!("git diff --name-only --no-renames '{}' -- && {untracked}", commit.trim()))
+        capture_stdout(&format!(
+            "git diff --name-only --no-renames '{}' -- && {untracked}",
+            commit.trim()
+        ))
     });
     changed.map_or_else(|| Lane::ALL.into(), |paths| affected_by(paths.lines()))
 }
 
 /// Returns the commit that is checked out, or `None` if there are uncommitted changes.
 pub(crate) fn clean_head() -> Option<String> {
-    output("test -z \"$(git status --porcelain)\" && git rev-parse HEAD")
+    capture_stdout("test -z \"$(git status --porcelain)\" && git rev-parse HEAD")
 }
 
 /// Records that `commit` has passed CI.

@@ -34,9 +34,9 @@ fn main() -> ExitCode {
         ["lint"] => lint(),
         ["tidy"] => run("cargo test --quiet -p xtask --test tidy"),
         ["test"] => run("deploy/test"),
-        ["lane", names @ ..] if !names.is_empty() => named_lanes(names),
-        ["ci"] => ci(),
-        ["long", suites @ ..] => long(suites),
+        ["lane", names @ ..] if !names.is_empty() => run_named_lanes(names),
+        ["ci"] => run_ci(),
+        ["long", suites @ ..] => run_long_suites(suites),
         ["docs"] => run("deploy/build").and_then(|()| run("docs/build")),
         ["dist", rest @ ..] => run(&format!("deploy/dist {}", rest.join(" "))),
         ["fuzz", rest @ ..] => run(&format!("fuzz/run {}", rest.join(" "))),
@@ -57,23 +57,24 @@ fn lint() -> Outcome {
     run("cargo clippy --quiet --locked --workspace --all-targets -- --deny warnings")
 }
 
-fn named_lanes(names: &[&str]) -> Outcome {
+fn run_named_lanes(names: &[&str]) -> Outcome {
     let lanes = names.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
-    runner::run(&Checkout::in_place(), &plan::lanes(&lanes))
+    runner::run(&Checkout::in_place(), &plan::lane_stages(&lanes))
 }
 
-fn ci() -> Outcome {
+fn run_ci() -> Outcome {
     let lanes = lanes::affected_since_last_green();
     let names: Vec<&str> = lanes.iter().map(|lane| lane.name()).collect();
     println!("xtask: lanes: {}", if names.is_empty() { "none".into() } else { names.join(", ") });
     // Read the commit now, because the developer may go on working while the copy is tested.
     let commit = lanes::clean_head();
-    runner::run(&Checkout::copy_for_ci()?, &plan::ci(&lanes))?;
+    runner::run(&Checkout::copy_for_ci()?, &plan::ci_stages(&lanes))?;
     commit.map_or(Ok(()), |commit| lanes::record_green(&commit))
 }
 
-fn long(suites: &[&str]) -> Outcome {
-    let mut stages = if suites.is_empty() { plan::ci(&Lane::ALL.into()) } else { Vec::new() };
-    stages.push(plan::long(suites)?);
+fn run_long_suites(suites: &[&str]) -> Outcome {
+    let mut stages =
+        if suites.is_empty() { plan::ci_stages(&Lane::ALL.into()) } else { Vec::new() };
+    stages.push(plan::long_suites_stage(suites)?);
     runner::run(&Checkout::copy_for_ci()?, &stages)
 }

@@ -63,19 +63,19 @@ const LONG_SUITES: [(&str, &str); 8] = [
     ("deny", "$(deploy/install-tool cargo-deny 0.19.0) check"),
 ];
 
-fn prerequisites(steps: Vec<Step>) -> Stage {
+fn prerequisite_stage(steps: Vec<Step>) -> Stage {
     Stage { queues: vec![steps], is_prerequisite: true }
 }
 
-fn checks(mut queues: Vec<Vec<Step>>) -> Stage {
+fn check_stage(mut queues: Vec<Vec<Step>>) -> Stage {
     queues.retain(|queue| !queue.is_empty());
     Stage { queues, is_prerequisite: false }
 }
 
 /// Returns the plan of `cargo xtask ci`. It has every unit test, and every end-to-end test of `lanes`,
-/// except those marked `long`.
-pub(crate) fn ci(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
-    let build = prerequisites(vec![
+/// except those marked `long_suites_stage`.
+pub(crate) fn ci_stages(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
+    let build = prerequisite_stage(vec![
         Step::new("format", "cargo fmt --all --check"),
         Step::new("packages", "deploy/install-deps qpdf poppler-utils openssl"),
         // The fuzzers are a separate workspace, whose lock file must keep up with this one.
@@ -94,19 +94,19 @@ pub(crate) fn ci(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     ];
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).chain(["quick"]).collect();
     let alone = Step::new("unit tests that run alone", "tests/unit -E 'test(::alone_)'");
-    let alone = checks(vec![vec![alone]]);
-    [build].into_iter().chain(tests(lanes, &markers, units)).chain([alone]).collect()
+    let alone = check_stage(vec![vec![alone]]);
+    [build].into_iter().chain(e2e_test_stages(lanes, &markers, units)).chain([alone]).collect()
 }
 
 /// Returns the plan of `cargo xtask lane`.
-pub(crate) fn lanes(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
-    let build = prerequisites(vec![Step::new("build", "deploy/build")]);
+pub(crate) fn lane_stages(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
+    let build = prerequisite_stage(vec![Step::new("build", "deploy/build")]);
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).collect();
-    [build].into_iter().chain(tests(lanes, &markers, Vec::new())).collect()
+    [build].into_iter().chain(e2e_test_stages(lanes, &markers, Vec::new())).collect()
 }
 
 /// Returns the stages that run the end-to-end tests with one of `markers`, beside the steps in `others`.
-fn tests(lanes: &BTreeSet<Lane>, markers: &[&str], mut others: Vec<Step>) -> [Stage; 2] {
+fn e2e_test_stages(lanes: &BTreeSet<Lane>, markers: &[&str], mut others: Vec<Step>) -> [Stage; 2] {
     let selected = format!("({}) and not long", markers.join(" or "));
     let end_to_end =
         Step::new("end-to-end tests", format!("tests/run -m '{selected} and not alone'"));
@@ -116,13 +116,13 @@ fn tests(lanes: &BTreeSet<Lane>, markers: &[&str], mut others: Vec<Step>) -> [St
         others.push(Step::new("fault injection", "loadtest/faults 7"));
     }
     [
-        checks(vec![vec![end_to_end], others]),
-        checks(vec![vec![Step::new("tests that run alone", alone)]]),
+        check_stage(vec![vec![end_to_end], others]),
+        check_stage(vec![vec![Step::new("tests that run alone", alone)]]),
     ]
 }
 
 /// Returns the stage that runs the long suites with these names, or all of them if `names` is empty.
-pub(crate) fn long(names: &[&str]) -> Result<Stage, String> {
+pub(crate) fn long_suites_stage(names: &[&str]) -> Result<Stage, String> {
     let known = LONG_SUITES.map(|(name, _)| name);
     if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
         return Err(format!("unknown suite \"{unknown}\"; the suites are {}", known.join(", ")));
@@ -131,15 +131,15 @@ pub(crate) fn long(names: &[&str]) -> Result<Stage, String> {
         LONG_SUITES.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name));
     let build = Step::new("build", "deploy/build --locked --all-targets");
     let steps = [build].into_iter().chain(suites.map(|(name, script)| Step::new(name, script)));
-    Ok(checks(vec![steps.collect()]))
+    Ok(check_stage(vec![steps.collect()]))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn selections(lanes: &BTreeSet<Lane>) -> Vec<String> {
-        let steps = ci(lanes).into_iter().flat_map(|stage| stage.queues).flatten();
+    fn pytest_marker_filters(lanes: &BTreeSet<Lane>) -> Vec<String> {
+        let steps = ci_stages(lanes).into_iter().flat_map(|stage| stage.queues).flatten();
         let pytest = steps.filter(|step| step.script.starts_with("tests/run"));
         pytest.filter_map(|step| step.script.split('\'').nth(1).map(str::to_owned)).collect()
     }
@@ -149,8 +149,11 @@ mod tests {
         let all = "(edge or control or lake or evidence or quick) and not long";
         let both =
             |selected| [format!("{selected} and not alone"), format!("{selected} and alone")];
-        assert_eq!(selections(&Lane::ALL.into()), both(all));
-        assert_eq!(selections(&[Lane::Lake].into()), both("(lake or quick) and not long"));
-        assert_eq!(selections(&BTreeSet::new()), both("(quick) and not long"));
+        assert_eq!(pytest_marker_filters(&Lane::ALL.into()), both(all));
+        assert_eq!(
+            pytest_marker_filters(&[Lane::Lake].into()),
+            both("(lake or quick) and not long")
+        );
+        assert_eq!(pytest_marker_filters(&BTreeSet::new()), both("(quick) and not long"));
     }
 }

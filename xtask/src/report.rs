@@ -18,7 +18,7 @@ pub(crate) struct StepTime {
 pub(crate) type TestTime = (String, f64);
 
 /// Returns the tests in a JUnit report of nextest or pytest.
-pub(crate) fn test_times(junit: &str) -> Vec<TestTime> {
+pub(crate) fn parse_junit_times(junit: &str) -> Vec<TestTime> {
     let test = |element: &str| {
         let attribute = |name| element.split_once(&format!(" {name}=\""))?.1.split('"').next();
         // pytest-xdist appends the test's group after an `@`.
@@ -29,13 +29,17 @@ pub(crate) fn test_times(junit: &str) -> Vec<TestTime> {
 }
 
 /// Formats a time as minutes and seconds.
-pub(crate) fn minutes(seconds: f64) -> String {
+pub(crate) fn format_minutes(seconds: f64) -> String {
     let seconds = seconds.round() as u64;
     format!("{}:{:02}", seconds / 60, seconds % 60)
 }
 
 /// Formats the steps and the slowest tests. Steps overlap, so `wall_seconds` is less than their sum.
-pub(crate) fn table(steps: &[StepTime], wall_seconds: f64, mut tests: Vec<TestTime>) -> String {
+pub(crate) fn format_timing_table(
+    steps: &[StepTime],
+    wall_seconds: f64,
+    mut tests: Vec<TestTime>,
+) -> String {
     let mut text = String::new();
     let mut row = |name: &str, wall: &str, cpu: &str, result: &str| {
         let _ = writeln!(text, "{}", format!("{name:<32}{wall:>8}{cpu:>8}  {result}").trim_end());
@@ -43,16 +47,21 @@ pub(crate) fn table(steps: &[StepTime], wall_seconds: f64, mut tests: Vec<TestTi
     row("Step (min:s)", "Wall", "CPU", "");
     for step in steps {
         let result = if step.passed { "" } else { "FAILED" };
-        row(&step.name, &minutes(step.wall_seconds), &minutes(step.cpu_seconds), result);
+        row(
+            &step.name,
+            &format_minutes(step.wall_seconds),
+            &format_minutes(step.cpu_seconds),
+            result,
+        );
     }
     let cpu_seconds = steps.iter().map(|step| step.cpu_seconds).sum();
-    row("Total", &minutes(wall_seconds), &minutes(cpu_seconds), "");
+    row("Total", &format_minutes(wall_seconds), &format_minutes(cpu_seconds), "");
     if !tests.is_empty() {
         let _ = writeln!(text, "\nThe slowest of {} tests", tests.len());
     }
     tests.sort_by(|(_, one), (_, other)| other.total_cmp(one));
     for (name, seconds) in tests.iter().take(SLOWEST_TESTS) {
-        let _ = writeln!(text, "{:>6}  {name}", minutes(*seconds));
+        let _ = writeln!(text, "{:>6}  {name}", format_minutes(*seconds));
     }
     text
 }
@@ -66,14 +75,16 @@ mod tests {
         let nextest =
             r#"<testcase name="a::b" classname="writ" timestamp="2026" time="61.2"></testcase>"#;
         let pytest = r#"<testcase classname="tests.e2e" name="test_c@shared" time="0.5" />"#;
-        let tests = test_times(&format!("<testsuite name=\"all\">{}{nextest}", pytest.repeat(11)));
+        let tests =
+            parse_junit_times(&format!("<testsuite name=\"all\">{}{nextest}", pytest.repeat(11)));
         let step = |name: &str, passed| StepTime {
             name: name.to_owned(),
             passed,
             wall_seconds: 90.0,
             cpu_seconds: 59.6,
         };
-        let table = table(&[step("build", true), step("unit tests", false)], 100.0, tests);
+        let table =
+            format_timing_table(&[step("build", true), step("unit tests", false)], 100.0, tests);
         let lines: Vec<String> = table
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))

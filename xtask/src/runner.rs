@@ -23,15 +23,19 @@ pub(crate) fn run(checkout: &Checkout, stages: &[Stage]) -> Outcome {
     let started = Instant::now();
     for stage in stages {
         runner.run_stage(stage);
-        if stage.is_prerequisite && !runner.failures().is_empty() {
+        if stage.is_prerequisite && !runner.failed_step_names().is_empty() {
             break;
         }
     }
-    let tests = runner.files("xml").iter().flat_map(|(_, xml)| report::test_times(xml)).collect();
+    let tests = runner
+        .read_reports("xml")
+        .iter()
+        .flat_map(|(_, xml)| report::parse_junit_times(xml))
+        .collect();
     let times = runner.times.lock().expect("no step panics");
-    print!("\n{}", report::table(&times, started.elapsed().as_secs_f64(), tests));
+    print!("\n{}", report::format_timing_table(&times, started.elapsed().as_secs_f64(), tests));
     drop(times);
-    match runner.failures() {
+    match runner.failed_step_names() {
         failures if failures.is_empty() => Ok(()),
         failures => Err(format!("these steps failed: {}", failures.join(", "))),
     }
@@ -66,7 +70,7 @@ impl StepRunner<'_> {
             }
             drop(running);
             while all_ended.recv_timeout(PROGRESS_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
-                for (name, log) in self.files("running") {
+                for (name, log) in self.read_reports("running") {
                     println!("xtask: {name}: {}", log.lines().last().unwrap_or("running"));
                 }
             }
@@ -75,29 +79,29 @@ impl StepRunner<'_> {
 
     /// Runs a step beside others, and prints its output in one piece when it ends.
     fn run_with_log(&self, step: &Step) {
-        let path = self.file(step, "running");
+        let path = self.report_path(step, "running");
         self.run_step(step, File::create(&path).ok());
         let log = fs::read(&path).unwrap_or_default();
         print!("xtask: output of {}:\n{}", step.name, String::from_utf8_lossy(&log));
-        let _ = fs::rename(&path, self.file(step, "log"));
+        let _ = fs::rename(&path, self.report_path(step, "log"));
     }
 
     /// Runs a step, and returns true if it passed.
     fn run_step(&self, step: &Step, log: Option<File>) -> bool {
         println!("xtask: {}: started", step.name);
-        let cpu_file = self.file(step, "cpu");
-        let mut command = self.checkout.command("xtask/measure");
+        let cpu_file = self.report_path(step, "cpu");
+        let mut command = self.checkout.script_command("xtask/measure");
         command.arg(&cpu_file).args(["bash", "-euc", &step.script]).stdin(Stdio::null());
-        command.env("WRIT_TEST_JUNIT", self.file(step, "xml"));
+        command.env("WRIT_TEST_JUNIT", self.report_path(step, "xml"));
         if let Some((log, copy)) = log.and_then(|log| Some((log.try_clone().ok()?, log))) {
             command.stdout(log).stderr(copy);
         }
         let started = Instant::now();
-        let outcome = shell::succeed(&mut command, step.name);
+        let outcome = shell::run_checked(&mut command, step.name);
         let wall_seconds = started.elapsed().as_secs_f64();
         let passed = outcome.is_ok();
         let result = outcome.err().unwrap_or_else(|| format!("{}: passed", step.name));
-        println!("xtask: {result} after {}", report::minutes(wall_seconds));
+        println!("xtask: {result} after {}", report::format_minutes(wall_seconds));
         let cpu_seconds = fs::read_to_string(cpu_file).ok().and_then(|text| text.parse().ok());
         let (name, cpu_seconds) = (step.name.to_owned(), cpu_seconds.unwrap_or_default());
         let time = StepTime { name, passed, wall_seconds, cpu_seconds };
@@ -105,17 +109,17 @@ impl StepRunner<'_> {
         passed
     }
 
-    fn failures(&self) -> Vec<String> {
+    fn failed_step_names(&self) -> Vec<String> {
         let times = self.times.lock().expect("no step panics");
         times.iter().filter(|step| !step.passed).map(|step| step.name.clone()).collect()
     }
 
-    fn file(&self, step: &Step, extension: &str) -> PathBuf {
+    fn report_path(&self, step: &Step, extension: &str) -> PathBuf {
         self.reports.join(format!("{}.{extension}", step.name))
     }
 
     /// Returns the step name and the text of each report with this extension.
-    fn files(&self, extension: &str) -> Vec<(String, String)> {
+    fn read_reports(&self, extension: &str) -> Vec<(String, String)> {
         let read = |entry: fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
             let step = name.strip_suffix(extension)?.strip_suffix('.')?.to_owned();
@@ -145,6 +149,9 @@ mod tests {
         ];
         let runner = StepRunner { checkout: &checkout, reports, times: Mutex::default() };
         runner.run_stage(&Stage { queues, is_prerequisite: false });
-        assert_eq!((runner.failures(), runner.files("cpu").len()), (vec!["fails".to_owned()], 3));
+        assert_eq!(
+            (runner.failed_step_names(), runner.read_reports("cpu").len()),
+            (vec!["fails".to_owned()], 3)
+        );
     }
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 pub(crate) type Outcome = Result<(), String>;
 
 /// Returns the root directory of the developer's checkout.
-pub(crate) fn root() -> PathBuf {
+pub(crate) fn repo_root() -> PathBuf {
     // Read at run time: checkouts that share a target directory also share this binary.
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "xtask".into());
     let manifest = std::path::absolute(&manifest).unwrap_or_else(|_| manifest.into());
@@ -16,7 +16,7 @@ pub(crate) fn root() -> PathBuf {
 
 /// Returns the absolute path of Cargo's target directory.
 pub(crate) fn target_directory() -> PathBuf {
-    root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+    repo_root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
 /// Returns a command that starts `program` in `directory`.
@@ -35,7 +35,7 @@ pub(crate) fn command(program: impl AsRef<std::ffi::OsStr>, directory: &Path) ->
 }
 
 /// Waits for `command`. `name` identifies it in the error.
-pub(crate) fn succeed(command: &mut Command, name: &str) -> Outcome {
+pub(crate) fn run_checked(command: &mut Command, name: &str) -> Outcome {
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`{name}` failed ({status})")),
@@ -46,12 +46,12 @@ pub(crate) fn succeed(command: &mut Command, name: &str) -> Outcome {
 /// Runs a shell command.
 pub(crate) fn run(script: &str) -> Outcome {
     println!("xtask: {script}");
-    succeed(command("bash", &root()).args(["-euc", script]), script)
+    run_checked(command("bash", &repo_root()).args(["-euc", script]), script)
 }
 
 /// Returns the standard output of a shell command, or `None` if the command fails.
-pub(crate) fn output(script: &str) -> Option<String> {
-    let output = command("bash", &root()).args(["-euc", script]).output().ok()?;
+pub(crate) fn capture_stdout(script: &str) -> Option<String> {
+    let output = command("bash", &repo_root()).args(["-euc", script]).output().ok()?;
     String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
 }
 

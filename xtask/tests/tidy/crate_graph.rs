@@ -187,34 +187,34 @@ fn metadata() -> Value {
     run(&["--offline"]).or_else(|| run(&[])).expect("cargo metadata")
 }
 
-fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+fn json_array<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value[key].as_array().map_or(&[], Vec::as_slice)
 }
 
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
+fn json_str<'a>(value: &'a Value, key: &str) -> &'a str {
     value[key].as_str().expect("a text")
 }
 
 /// The packages of this workspace.
-fn ours(metadata: &Value) -> Vec<&Value> {
-    let members = list(metadata, "workspace_members");
-    list(metadata, "packages").iter().filter(|p| members.contains(&p["id"])).collect()
+fn workspace_packages(metadata: &Value) -> Vec<&Value> {
+    let members = json_array(metadata, "workspace_members");
+    json_array(metadata, "packages").iter().filter(|p| members.contains(&p["id"])).collect()
 }
 
 #[test]
-fn crates_import_only_what_they_may() {
+fn crates_depend_only_on_allowed_workspace_crates() {
     let metadata = metadata();
     let allowed: BTreeMap<&str, BTreeSet<&str>> =
         MAY_IMPORT.iter().map(|(name, list)| (*name, list.iter().copied().collect())).collect();
-    let packages = ours(&metadata);
+    let packages = workspace_packages(&metadata);
     assert!(packages.len() > 10, "{}", packages.len());
     for package in packages {
-        let importer = text(package, "name");
+        let importer = json_str(package, "name");
         let may = allowed
             .get(importer)
             .unwrap_or_else(|| panic!("{importer} is new: say in this test what it may import"));
-        for dependency in list(package, "dependencies") {
-            let name = text(dependency, "name");
+        for dependency in json_array(package, "dependencies") {
+            let name = json_str(dependency, "name");
             let ours = allowed.contains_key(name);
             let for_tests = dependency["kind"] == "dev";
             assert!(!ours || for_tests || may.contains(name), "{importer} must not import {name}");
@@ -237,13 +237,13 @@ fn uses_crate(text: &str, name: &str) -> bool {
 fn every_dependency_is_used() {
     let (metadata, sources) = (metadata(), sources());
     let (mut unused, mut declared) = (Vec::new(), BTreeSet::new());
-    for package in ours(&metadata) {
+    for package in workspace_packages(&metadata) {
         let manifest =
-            text(package, "manifest_path").strip_prefix(text(&metadata, "workspace_root"));
+            json_str(package, "manifest_path").strip_prefix(json_str(&metadata, "workspace_root"));
         let directory =
             manifest.expect("a member").trim_start_matches('/').replace("Cargo.toml", "");
-        for dependency in list(package, "dependencies") {
-            let name = dependency["rename"].as_str().unwrap_or(text(dependency, "name"));
+        for dependency in json_array(package, "dependencies") {
+            let name = dependency["rename"].as_str().unwrap_or(json_str(dependency, "name"));
             let places: &[&str] = match dependency["kind"].as_str() {
                 None => &["src/"],
                 Some("build") => &["build"],
@@ -273,16 +273,19 @@ fn every_dependency_is_used() {
 
 /// Returns the names of the direct and indirect run-time dependencies of `package`.
 fn dependencies<'a>(metadata: &'a Value, package: &str) -> BTreeSet<&'a str> {
-    let names: BTreeMap<&str, &str> =
-        list(metadata, "packages").iter().map(|p| (text(p, "id"), text(p, "name"))).collect();
+    let names: BTreeMap<&str, &str> = json_array(metadata, "packages")
+        .iter()
+        .map(|p| (json_str(p, "id"), json_str(p, "name")))
+        .collect();
     let normal = |dependency: &&Value| {
-        list(dependency, "dep_kinds").iter().any(|kind| kind["kind"].is_null())
+        json_array(dependency, "dep_kinds").iter().any(|kind| kind["kind"].is_null())
     };
-    let edges: BTreeMap<&str, Vec<&str>> = list(&metadata["resolve"], "nodes")
+    let edges: BTreeMap<&str, Vec<&str>> = json_array(&metadata["resolve"], "nodes")
         .iter()
         .map(|node| {
-            let reached = list(node, "deps").iter().filter(normal).map(|d| text(d, "pkg"));
-            (text(node, "id"), reached.collect())
+            let reached =
+                json_array(node, "deps").iter().filter(normal).map(|d| json_str(d, "pkg"));
+            (json_str(node, "id"), reached.collect())
         })
         .collect();
     let (start, _) = names.iter().find(|(_, name)| **name == package).expect("a known package");
@@ -296,7 +299,7 @@ fn dependencies<'a>(metadata: &'a Value, package: &str) -> BTreeSet<&'a str> {
 }
 
 #[test]
-fn pure_crates_reach_nothing_impure() {
+fn pure_crates_have_no_transitive_io_dependencies() {
     let metadata = metadata();
     let impure =
         |package| dependencies(&metadata, package).into_iter().find(|d| IMPURE.contains(d));

@@ -8,14 +8,14 @@ use std::path::Path;
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
 /// Reads the code of each module below `directory`, without its comments and tests.
-fn read(directory: &Path, prefix: &str, modules: &mut BTreeMap<String, String>) {
+fn read_modules(directory: &Path, prefix: &str, modules: &mut BTreeMap<String, String>) {
     for path in fs::read_dir(directory).expect("a directory").flatten().map(|it| it.path()) {
         let name = format!("{prefix}::{}", path.file_stem().expect("a name").display());
         if name.ends_with("tests") || name.ends_with("::testing") {
             continue;
         }
         if path.is_dir() {
-            read(&path, &name, modules);
+            read_modules(&path, &name, modules);
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = fs::read_to_string(&path).expect("a source file");
             let lines = text
@@ -30,7 +30,7 @@ fn read(directory: &Path, prefix: &str, modules: &mut BTreeMap<String, String>) 
     }
 }
 
-fn imports(modules: &BTreeMap<String, String>) -> ImportGraph {
+fn import_graph(modules: &BTreeMap<String, String>) -> ImportGraph {
     let of_module = |(name, code): (&String, &String)| {
         let code =
             code.replace("super::", &format!("{}::", name.rsplit_once("::").unwrap_or_default().0));
@@ -58,7 +58,7 @@ fn imports(modules: &BTreeMap<String, String>) -> ImportGraph {
 }
 
 /// Returns the modules that are in a cycle, or between two cycles.
-fn cyclic(mut graph: ImportGraph) -> Vec<String> {
+fn modules_in_cycles(mut graph: ImportGraph) -> Vec<String> {
     graph.iter_mut().for_each(|(name, imports)| _ = imports.remove(name));
     loop {
         let before = graph.clone();
@@ -72,7 +72,7 @@ fn cyclic(mut graph: ImportGraph) -> Vec<String> {
     }
 }
 
-fn by_directory(files: &ImportGraph) -> ImportGraph {
+fn group_by_directory(files: &ImportGraph) -> ImportGraph {
     let top = |name: &String| name.split("::").nth(1).unwrap_or_default().to_owned();
     let mut graph = ImportGraph::new();
     files.iter().for_each(|(name, imports)| {
@@ -84,15 +84,18 @@ fn by_directory(files: &ImportGraph) -> ImportGraph {
 #[test]
 fn the_control_plane_has_no_import_cycle() {
     let mut modules = BTreeMap::new();
-    read(&crate::root().join("control-plane/src"), "crate", &mut modules);
-    let files = imports(&modules);
-    let directories = by_directory(&files);
+    read_modules(&crate::root().join("control-plane/src"), "crate", &mut modules);
+    let files = import_graph(&modules);
+    let directories = group_by_directory(&files);
     let importers = directories.iter().filter(|it| it.1.contains("grpc")).map(|it| it.0);
     assert_eq!(importers.collect::<Vec<_>>(), ["app", "grpc"]);
-    assert_eq!((cyclic(directories), cyclic(files)), (vec![], vec![]));
+    assert_eq!((modules_in_cycles(directories), modules_in_cycles(files)), (vec![], vec![]));
 
     modules.insert("crate::pki::keys".to_owned(), "use crate::{leader, ids};".to_owned());
-    assert!(cyclic(by_directory(&imports(&modules))).contains(&"pki".to_owned()), "control");
+    assert!(
+        modules_in_cycles(group_by_directory(&import_graph(&modules))).contains(&"pki".to_owned()),
+        "control"
+    );
 }
 
 #[test]
@@ -105,9 +108,9 @@ fn the_directories_of_the_edge_and_the_analyzer_have_no_import_cycle() {
         "edge-proxy/postgres",
     ] {
         let mut modules = BTreeMap::new();
-        read(&crate::root().join(package).join("src"), "crate", &mut modules);
-        let directories = by_directory(&imports(&modules));
+        read_modules(&crate::root().join(package).join("src"), "crate", &mut modules);
+        let directories = group_by_directory(&import_graph(&modules));
         assert!(directories.values().flatten().count() > 10, "control: {package}");
-        assert_eq!(cyclic(directories), [""; 0], "{package}");
+        assert_eq!(modules_in_cycles(directories), [""; 0], "{package}");
     }
 }

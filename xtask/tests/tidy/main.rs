@@ -65,7 +65,7 @@ fn sources() -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_client_depends_on_the_operating_system_in_one_module() {
+fn os_specific_client_code_stays_in_the_platform_module() {
     let client =
         ["cli/src/", "node/src/", "core/", "proto/", "edge-proxy/mcp/", "audit-lake/client/"];
     let others = [
@@ -97,7 +97,7 @@ fn the_client_depends_on_the_operating_system_in_one_module() {
 }
 
 #[test]
-fn directories_are_small() {
+fn directories_stay_within_the_file_count_limit() {
     let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
     for path in files(Path::new("")) {
         if path.extension().is_some_and(|e| e == "rs" || e == "py") {
@@ -193,7 +193,7 @@ fn the_method_counter_includes_free_functions() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for_and_is_short() {
+fn every_file_has_a_module_doc_and_stays_within_the_line_limit() {
     for (name, text) in sources() {
         assert!(
             text.lines().next().is_some_and(|line| line.starts_with("//!")),
@@ -208,7 +208,7 @@ fn every_file_says_what_it_is_for_and_is_short() {
 fn functions_are_short() {
     let mut long = BTreeSet::new();
     for (file, text) in sources() {
-        for (name, lines) in functions(&text) {
+        for (name, lines) in function_lengths(&text) {
             if lines > FUNCTION_LINES_MAX {
                 long.insert(format!("{file}: {name}"));
             }
@@ -219,7 +219,7 @@ fn functions_are_short() {
 }
 
 /// Returns each function and its length in lines. Relies on the indentation of rustfmt.
-fn functions(text: &str) -> Vec<(String, usize)> {
+fn function_lengths(text: &str) -> Vec<(String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
     for (start, line) in lines.iter().enumerate() {
@@ -247,16 +247,16 @@ fn functions(text: &str) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn the_function_counter_counts() {
+fn function_lengths_measures_multiline_functions() {
     let text = "    pub(crate) fn a(\n        x: u8,\n    ) {\n        b();\n    }\nfn c() {\n}\n    fn d();\n    fn e() {}\n    }\n";
-    assert_eq!(functions(text), [("a".to_owned(), 5), ("c".to_owned(), 2)]);
+    assert_eq!(function_lengths(text), [("a".to_owned(), 5), ("c".to_owned(), 2)]);
 }
 
 #[test]
-fn types_are_small() {
+fn structs_stay_within_the_field_count_limit() {
     let mut wide = BTreeSet::new();
     for (file, text) in sources() {
-        for (name, fields) in structs(&text) {
+        for (name, fields) in struct_field_counts(&text) {
             if fields > FIELDS_MAX {
                 wide.insert(format!("{file}: {name}"));
             }
@@ -270,7 +270,7 @@ fn types_are_small() {
 }
 
 /// Returns each struct and its number of named fields. Relies on the indentation of rustfmt.
-fn structs(text: &str) -> Vec<(String, usize)> {
+fn struct_field_counts(text: &str) -> Vec<(String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
     for (start, line) in lines.iter().enumerate() {
@@ -293,7 +293,7 @@ fn structs(text: &str) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn the_field_counter_counts() {
+fn struct_field_counts_includes_only_named_fields() {
     let text = "pub struct A<T> {\n    /// Doc.\n    pub a: T,\n    #[x]\n    b: Vec<\n        u8,\n    >,\n}\nstruct B(u8);\n";
-    assert_eq!(structs(text), [("A".to_owned(), 2)]);
+    assert_eq!(struct_field_counts(text), [("A".to_owned(), 2)]);
 }
