@@ -107,33 +107,24 @@ impl DdlAnalyzer<'_, '_> {
                 self.walk.collector.refuse_temp_inheritance();
             }
             if command.subtype() == T::AtAttachPartition {
-                self.walk.script.record_inherited_code(
-                    found.as_ref(),
-                    &self.walk.resolver,
-                    &mut self.walk.collector,
-                    &self.walk.clause,
-                );
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                script.record_inherited_code(found.as_ref(), resolver, collector, clause);
                 self.record_attach_reads(found.as_ref(), command);
             }
             if command.subtype() == T::AtDetachPartition {
                 self.record_detach_reads(found.as_ref());
             }
             if let Some(relation) = &relation {
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 command.def.iter().for_each(|element| {
-                    self.walk.script.record_key_names(
-                        relation,
-                        element,
-                        &self.walk.resolver,
-                        &mut self.walk.collector,
-                        &self.walk.clause,
-                    )
+                    script.record_key_names(relation, element, resolver, collector, clause)
                 });
                 if command.subtype() == T::AtAddIdentity {
                     super::implicit_alter::record_sequence_names(
-                        &mut self.walk.script,
+                        script,
                         &relation.relname,
                         &command.name,
-                        &self.walk.resolver,
+                        resolver,
                     );
                 }
                 self.track_alter_subcommand(relation, command);
@@ -144,15 +135,12 @@ impl DdlAnalyzer<'_, '_> {
     /// Records the reads of ATTACH PARTITION. The parent's indexes, keys and bounds are built and
     /// checked over the rows of the new partition.
     fn record_attach_reads(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
-            Some(NodeEnum::PartitionCmd(part)) => part.name.as_ref().and_then(|name| {
-                self.walk.collector.record_relation_use(
-                    name,
-                    &mut self.walk.resolver,
-                    &self.walk.script,
-                    &self.walk.clause,
-                )
-            }),
+            Some(NodeEnum::PartitionCmd(part)) => part
+                .name
+                .as_ref()
+                .and_then(|name| collector.record_relation_use(name, resolver, script, clause)),
             _ => None,
         };
         self.walk.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));

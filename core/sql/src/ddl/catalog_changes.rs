@@ -62,16 +62,17 @@ impl DdlAnalyzer<'_, '_> {
                 self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             kind => {
+                let Analyzer { resolver, script, collector, .. } = self.walk;
                 // A composite type is a relation.
                 if kind == O::ObjectType {
-                    self.walk.script.created.changed_names.insert(rename.newname.clone());
+                    script.created.changed_names.insert(rename.newname.clone());
                 }
                 if kind == O::ObjectSchema {
-                    self.walk.script.record_schema_move(
+                    script.record_schema_move(
                         &rename.subname,
                         &rename.newname,
-                        &self.walk.resolver,
-                        &mut self.walk.collector,
+                        resolver,
+                        collector,
                     );
                 }
                 self.record_altered(rename.relation.as_ref(), true);
@@ -81,11 +82,9 @@ impl DdlAnalyzer<'_, '_> {
     }
 
     fn track_relation_rename(&mut self, rename: &pb::RenameStmt) {
+        let Analyzer { script, collector, clause, .. } = self.walk;
         let Some(relation) = rename.relation.as_ref() else {
-            return self
-                .walk
-                .script
-                .invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
+            return script.invalidate_catalog(collector, clause);
         };
         // In a function body, later statements would read under the new name.
         let found = self.record_altered(Some(relation), self.walk.clause.in_body);

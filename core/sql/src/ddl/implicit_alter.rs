@@ -7,7 +7,9 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
 use writ_model::{Relation, StatementKind as Kind};
 
-use crate::analyzer::{ClauseContext, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
+use crate::analyzer::{
+    Analyzer, ClauseContext, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects,
+};
 use crate::names::overlay::creation_schema;
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
@@ -22,10 +24,10 @@ const TOTAL_FUNCTIONS: [&str; 9] =
 impl DdlAnalyzer<'_, '_> {
     /// Analyses CREATE SCHEMA together with the objects that it creates.
     pub(crate) fn analyze_create_schema(&mut self, create: &mut pb::CreateSchemaStmt) {
-        let schema =
-            self.walk.collector.record_new_schema(create, &self.walk.resolver, &self.walk.clause);
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let schema = collector.record_new_schema(create, resolver, clause);
         // The elements look for names in the new schema first.
-        self.walk.script.creates_schema = true;
+        script.creates_schema = true;
         create.schema_elts.sort_by_key(creation_order);
         for element in &mut create.schema_elts {
             qualify_schema_element(element, &schema);

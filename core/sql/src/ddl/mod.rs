@@ -94,40 +94,31 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::CreateTableAsStmt(create)) => self.analyze_create_as(create),
             Some(NodeEnum::ViewStmt(view)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
-                self.walk.collector.add_effect(SessionEffect::Names);
-                let temporary_before = self.walk.resolver.qualifiers.temporary_uses;
+                let Analyzer { resolver, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
+                collector.add_effect(SessionEffect::Names);
+                let temporary_before = resolver.qualifiers.temporary_uses;
                 self.walk.with_retention(DataRetention::Code, |walk| view.query.children(walk));
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 if let Some(mut relation) = view.view.clone() {
                     // A view over a temporary relation is temporary without saying so, unless
                     // PostgreSQL finds that it does not need the relation. The qualifier settles it.
-                    if self.walk.resolver.qualifiers.temporary_uses > temporary_before
+                    if resolver.qualifiers.temporary_uses > temporary_before
                         && relation.schemaname.is_empty()
                     {
                         qualify::add_qualifier(
-                            &mut self.walk.resolver,
+                            resolver,
                             relation.location,
                             "pg_temp",
-                            &self.walk.script,
-                            &self.walk.clause,
+                            script,
+                            clause,
                         );
                         relation.relpersistence = "t".to_owned();
                     }
                     if view.replace && relation.relpersistence != "t" {
-                        self.walk.collector.record_implicit_alter(
-                            &relation,
-                            &self.walk.resolver,
-                            &self.walk.clause,
-                        );
+                        collector.record_implicit_alter(&relation, resolver, clause);
                     }
-                    self.walk.script.record_new_relation(
-                        &relation,
-                        false,
-                        true,
-                        &mut self.walk.resolver,
-                        &mut self.walk.collector,
-                        &self.walk.clause,
-                    );
+                    script.record_new_relation(&relation, false, true, resolver, collector, clause);
                 }
             }
             Some(NodeEnum::IndexStmt(index)) => self.analyze_create_index(index),
@@ -139,36 +130,29 @@ impl DdlAnalyzer<'_, '_> {
                 &self.walk.clause,
             ),
             Some(NodeEnum::GrantStmt(grant)) => {
-                self.walk.collector.add_kind(Kind::Grant, &self.walk.clause);
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Grant, clause);
                 for object in &grant.objects {
-                    self.walk.collector.record_object_name(Some(object));
+                    collector.record_object_name(Some(object));
                     if let Some(NodeEnum::RangeVar(it)) = &object.node {
-                        let found = self.walk.resolver.names.resolve(
-                            self.walk.resolver.catalog,
-                            &it.schemaname,
-                            &it.relname,
-                        );
-                        self.walk.resolver.qualify_relation(
-                            it,
-                            found,
-                            &self.walk.script,
-                            &mut self.walk.collector,
-                            &self.walk.clause,
-                        );
+                        let found =
+                            resolver.names.resolve(resolver.catalog, &it.schemaname, &it.relname);
+                        resolver.qualify_relation(it, found, script, collector, clause);
                     }
                 }
-                self.walk.collector.invalidate_names(&mut self.walk.script);
+                collector.invalidate_names(script);
             }
             Some(NodeEnum::CreateSeqStmt(create)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
                 if let Some(sequence) = &create.sequence {
-                    self.walk.script.record_new_relation(
+                    script.record_new_relation(
                         sequence,
                         create.if_not_exists,
                         false,
-                        &mut self.walk.resolver,
-                        &mut self.walk.collector,
-                        &self.walk.clause,
+                        resolver,
+                        collector,
+                        clause,
                     );
                 }
             }
@@ -188,45 +172,44 @@ impl DdlAnalyzer<'_, '_> {
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
                 self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 let moved = self.record_altered(alter.relation.as_ref(), self.walk.clause.in_body);
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 if let Some(relation) = &moved {
-                    self.walk.script.record_relation_move(
+                    script.record_relation_move(
                         relation,
                         &alter.newschema,
                         &relation.name,
-                        &mut self.walk.collector,
+                        collector,
                     );
-                    self.walk.collector.record_shadowing(
-                        &alter.newschema,
-                        &relation.name,
-                        &self.walk.resolver,
-                        &self.walk.clause,
-                    );
+                    collector.record_shadowing(&alter.newschema, &relation.name, resolver, clause);
                 }
-                self.walk.collector.record_object_name(alter.object.as_deref());
-                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
+                collector.record_object_name(alter.object.as_deref());
+                script.invalidate_catalog(collector, clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
                 self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
                 self.record_altered(alter.relation.as_ref(), false);
-                self.walk.collector.record_object_name(alter.object.as_deref());
-                self.walk.collector.record_additive_ddl(&self.walk.clause);
+                let Analyzer { collector, clause, .. } = self.walk;
+                collector.record_object_name(alter.object.as_deref());
+                collector.record_additive_ddl(clause);
             }
             Some(NodeEnum::CommentStmt(comment)) => {
-                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                self.walk.collector.record_object_name(comment.object.as_deref());
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Alter, clause);
+                collector.record_object_name(comment.object.as_deref());
                 let _ = qualify::qualify_listed_object(
-                    &mut self.walk.resolver,
+                    resolver,
                     0,
                     comment.objtype(),
                     comment.object.as_deref(),
-                    &self.walk.script,
-                    &mut self.walk.collector,
-                    &self.walk.clause,
+                    script,
+                    collector,
+                    clause,
                 );
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
-                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                self.walk.collector.record_object_name(label.object.as_deref());
+                let Analyzer { collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Alter, clause);
+                collector.record_object_name(label.object.as_deref());
             }
             _ => self.analyze_non_relation_ddl(node),
         }
@@ -236,12 +219,8 @@ impl DdlAnalyzer<'_, '_> {
         self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                let found = self.walk.script.record_template_table(
-                    parent,
-                    &mut self.walk.resolver,
-                    &mut self.walk.collector,
-                    &self.walk.clause,
-                );
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                let found = script.record_template_table(parent, resolver, collector, clause);
                 if create.partbound.is_some() {
                     self.record_partition_reads(found.as_ref());
                 }
@@ -442,33 +421,23 @@ impl DdlAnalyzer<'_, '_> {
     fn analyze_non_relation_ddl(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreateFunctionStmt(create)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
-                self.walk
-                    .collector
-                    .facts
-                    .defines
-                    .insert(parse::strings(&create.funcname).join("."));
+                let Analyzer { resolver, script, collector, code, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
+                collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
                 let name = parse::strings(&create.funcname).pop().unwrap_or_default();
-                let exists = self
-                    .walk
-                    .resolver
-                    .catalog
-                    .functions_named(&name)
-                    .any(|it| it.oid >= FIRST_USER_OID);
+                let exists =
+                    resolver.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
                 if create.replace && exists {
-                    self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                    collector.add_kind(Kind::Alter, clause);
                 }
-                self.walk.script.created_functions.insert(name);
-                self.walk.collector.record_function_settings(&create.options, &self.walk.clause);
-                self.walk.collector.record_creation_schema(&create.funcname);
+                script.created_functions.insert(name);
+                collector.record_function_settings(&create.options, clause);
+                collector.record_creation_schema(&create.funcname);
                 // The constraints of the return type apply to its results.
-                create.return_type.iter().for_each(|name| {
-                    self.walk.code.record_type_use(
-                        name,
-                        &self.walk.resolver,
-                        &mut self.walk.collector,
-                    )
-                });
+                create
+                    .return_type
+                    .iter()
+                    .for_each(|name| code.record_type_use(name, resolver, collector));
                 self.walk.with_unknown_columns(|walk| {
                     walk.with_retention(DataRetention::Rows, |walk| {
                         create.parameters.children(walk);
@@ -483,23 +452,17 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::CreateStatsStmt(stats)) => self.analyze_create_stats(stats),
             Some(NodeEnum::CreateDomainStmt(create)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
-                self.walk
-                    .collector
-                    .facts
-                    .defines
-                    .insert(parse::strings(&create.domainname).join("."));
-                self.walk.collector.record_creation_schema(&create.domainname);
+                let Analyzer { collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
+                collector.facts.defines.insert(parse::strings(&create.domainname).join("."));
+                collector.record_creation_schema(&create.domainname);
                 self.analyze_table_elements(&mut create.constraints);
                 self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             Some(NodeEnum::AlterDomainStmt(alter)) => {
-                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                self.walk
-                    .collector
-                    .facts
-                    .defines
-                    .insert(parse::strings(&alter.type_name).join("."));
+                let Analyzer { collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Alter, clause);
+                collector.facts.defines.insert(parse::strings(&alter.type_name).join("."));
                 // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
                 if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
                     self.walk.implicit().record_domain_recheck(&parse::strings(&alter.type_name));
@@ -517,29 +480,18 @@ impl DdlAnalyzer<'_, '_> {
                 | NodeEnum::RuleStmt(_),
             ) => self.analyze_row_hook_ddl(node),
             Some(other) => {
-                self.walk.collector.record_ddl_settings(other, &self.walk.clause);
-                if self.walk.script.analyze_additive_ddl(
-                    other,
-                    &mut self.walk.resolver,
-                    &mut self.walk.collector,
-                    &self.walk.clause,
-                ) {
-                } else if let Some(kind) = self
-                    .walk
-                    .resolver
-                    .noop_extension_kind(other)
-                    .or_else(|| rowless_statement_kind(other))
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                collector.record_ddl_settings(other, clause);
+                if script.analyze_additive_ddl(other, resolver, collector, clause) {
+                } else if let Some(kind) =
+                    resolver.noop_extension_kind(other).or_else(|| rowless_statement_kind(other))
                 {
-                    self.walk.collector.add_kind(kind, &self.walk.clause);
-                    self.walk.collector.invalidate_names(&mut self.walk.script);
-                    self.walk
-                        .script
-                        .invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
+                    collector.add_kind(kind, clause);
+                    collector.invalidate_names(script);
+                    script.invalidate_catalog(collector, clause);
                 } else {
-                    self.walk.collector.add_kind(Kind::Unknown, &self.walk.clause);
-                    self.walk
-                        .collector
-                        .mark_opaque(OpaqueReason::UnknownNode("a statement".into()));
+                    collector.add_kind(Kind::Unknown, clause);
+                    collector.mark_opaque(OpaqueReason::UnknownNode("a statement".into()));
                 }
             }
             None => {}
@@ -570,14 +522,11 @@ impl DdlAnalyzer<'_, '_> {
     fn analyze_row_hook_ddl(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreatePolicyStmt(policy)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
+                let Analyzer { resolver, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
                 let table = policy.table.clone();
                 table.iter().for_each(|table| {
-                    drop(self.walk.collector.record_implicit_alter(
-                        table,
-                        &self.walk.resolver,
-                        &self.walk.clause,
-                    ))
+                    drop(collector.record_implicit_alter(table, resolver, clause))
                 });
                 self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
@@ -593,65 +542,48 @@ impl DdlAnalyzer<'_, '_> {
                 });
             }
             Some(NodeEnum::CreateTrigStmt(trigger)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
-                self.walk.collector.facts.defines.insert(trigger.trigname.clone());
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
+                collector.facts.defines.insert(trigger.trigname.clone());
                 let table = trigger.relation.clone();
                 // A trigger changes the effect of everyone's writes to the table.
                 if table
                     .as_ref()
                     .and_then(|table| {
-                        self.walk.collector.record_relation_use(
-                            table,
-                            &mut self.walk.resolver,
-                            &self.walk.script,
-                            &self.walk.clause,
-                        )
+                        collector.record_relation_use(table, resolver, script, clause)
                     })
                     .is_some()
                 {
-                    self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                    collector.add_kind(Kind::Alter, clause);
                 }
                 if let Some(other) = &trigger.constrrel {
-                    self.walk.collector.record_relation_use(
-                        other,
-                        &mut self.walk.resolver,
-                        &self.walk.script,
-                        &self.walk.clause,
-                    );
+                    collector.record_relation_use(other, resolver, script, clause);
                 }
                 self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     trigger.when_clause.children(walk)
                 });
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 if let Some(table) = &table {
-                    self.walk.collector.record_builtin_trigger(
+                    collector.record_builtin_trigger(
                         table,
                         &trigger.funcname,
-                        &mut self.walk.resolver,
-                        &self.walk.script,
-                        &self.walk.clause,
+                        resolver,
+                        script,
+                        clause,
                     );
-                    self.walk.script.record_new_trigger(
-                        table,
-                        &self.walk.resolver,
-                        &mut self.walk.collector,
-                        &self.walk.clause,
-                    );
+                    script.record_new_trigger(table, resolver, collector, clause);
                 }
             }
             Some(NodeEnum::RuleStmt(rule)) => {
-                self.walk.collector.add_kind(Kind::Create, &self.walk.clause);
-                self.walk.collector.facts.defines.insert(rule.rulename.clone());
+                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                collector.add_kind(Kind::Create, clause);
+                collector.facts.defines.insert(rule.rulename.clone());
                 let table = rule.relation.clone();
                 let found = table.as_ref().and_then(|table| {
-                    self.walk.collector.record_relation_use(
-                        table,
-                        &mut self.walk.resolver,
-                        &self.walk.script,
-                        &self.walk.clause,
-                    )
+                    collector.record_relation_use(table, resolver, script, clause)
                 });
                 if found.is_some() {
-                    self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                    collector.add_kind(Kind::Alter, clause);
                 }
                 if let Some(found) = found
                     && self.walk.rewriter.masks.is_none()

@@ -125,13 +125,14 @@ impl Analyzer<'_> {
                 Some(ColumnLookup::System(column))
                     if !is_function && !self.resolver.is_type_name(&column) =>
                 {
-                    self.resolver.resolve_system_column(
+                    let Self { resolver, collector, rewriter, clause, .. } = self;
+                    resolver.resolve_system_column(
                         entry,
                         &column,
                         at == 0,
-                        &mut self.collector,
-                        &mut self.rewriter,
-                        &self.clause,
+                        collector,
+                        rewriter,
+                        clause,
                     );
                 }
                 // A function of the whole row, or a cast of it.

@@ -101,14 +101,14 @@ impl Analyzer<'_> {
         for function in &reached {
             self.implicit().record_user_call(*function);
         }
+        let Self { resolver, collector, .. } = self;
         match reached.first() {
             Some(_) => {}
             None if !is_system_schema(schema) => {
-                self.collector.facts.functions.insert(format!("{schema}.{name}"));
-                self.collector
-                    .mark_opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
+                collector.facts.functions.insert(format!("{schema}.{name}"));
+                collector.mark_opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
             }
-            None => self.collector.record_builtin_call(schema, name, value, &mut self.resolver),
+            None => collector.record_builtin_call(schema, name, value, resolver),
         }
     }
 
@@ -126,9 +126,9 @@ impl Analyzer<'_> {
         if is_made || is_builtin || !self.resolver.user_functions("", name, &self.script).is_empty()
         {
             self.record_call(&[name.to_owned()], None);
-            self.collector.check_advisory_lock(name, &mut self.resolver, &self.clause);
-            self.collector
-                .record_persisted_rows(builtin_functions::exposes_arguments(name), &self.clause);
+            let Self { resolver, collector, clause, .. } = self;
+            collector.check_advisory_lock(name, resolver, clause);
+            collector.record_persisted_rows(builtin_functions::exposes_arguments(name), clause);
             return true;
         }
         let Self { resolver, script, collector, clause, .. } = self;

@@ -125,10 +125,11 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             return;
         }
         if !catalog.implicit_code().hooks.is_empty() {
-            let maintains = self.walk.collector.facts.kinds.contains(&Kind::Maintenance);
+            let Analyzer { collector, .. } = self.walk;
+            let maintains = collector.facts.kinds.contains(&Kind::Maintenance);
             // LOCK names relations but reads none of their rows.
-            let locks = self.walk.collector.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
-            let read = if locks { Vec::new() } else { self.walk.collector.read_oids() };
+            let locks = collector.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
+            let read = if locks { Vec::new() } else { collector.read_oids() };
             for oid in read {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
                 self.record_read_hooks(relation, maintains);
@@ -174,14 +175,9 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             let Some(source) = catalog.relation_by_oid(looked_at.source) else { continue };
             let column = source.columns.iter().find(|c| c.number == looked_at.source_column);
             if let Some(column) = column {
+                let Analyzer { resolver, collector, clause, .. } = self.walk;
                 let columns = [column.name.clone()];
-                self.walk.collector.record_read(
-                    source,
-                    &columns,
-                    true,
-                    &self.walk.resolver,
-                    &self.walk.clause,
-                );
+                collector.record_read(source, &columns, true, resolver, clause);
                 self.walk.refuse_if_masked(source, &columns, "row security reads masked columns");
             }
         }

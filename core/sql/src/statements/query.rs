@@ -24,9 +24,10 @@ impl Analyzer<'_> {
         self.resolver.levels.push(QueryLevel::default());
         let ctes = self.resolver.ctes.len();
         work(self);
-        self.resolver.ctes.truncate(ctes);
-        if let Some(level) = self.resolver.levels.pop().filter(|level| level.locks) {
-            self.collector.propagate_subquery_locks(level.correlated, &mut self.resolver);
+        let Self { resolver, collector, .. } = self;
+        resolver.ctes.truncate(ctes);
+        if let Some(level) = resolver.levels.pop().filter(|level| level.locks) {
+            collector.propagate_subquery_locks(level.correlated, resolver);
         }
     }
 
@@ -325,11 +326,12 @@ impl Analyzer<'_> {
             &self.clause,
         ) {
             ResolvedRelation::Relation(found) => {
+                let Self { resolver, collector, clause, .. } = self;
                 let only = !relation.inh;
-                if self.resolver.in_view() {
+                if resolver.in_view() {
                     relation.schemaname.clone_from(&found.schema);
                 }
-                self.collector.record_read(found, &[], only, &self.resolver, &self.clause);
+                collector.record_read(found, &[], only, resolver, clause);
                 replacement = self.masking_subselect(found, relation);
                 if self.rewriter.masks.is_none() {
                     self.record_view_reads(found);
@@ -427,10 +429,11 @@ impl Analyzer<'_> {
             },
             _ => None,
         };
-        let places = self.resolver.needed_system_columns(found, &self.rewriter);
+        let Self { resolver, rewriter, .. } = self;
+        let places = resolver.needed_system_columns(found, rewriter);
         let has_no_privilege = masks.is_restricted() && !found.is_system();
         let is_read = |column: &&String| {
-            let mut reads = self.rewriter.known_reads.into_iter().flatten();
+            let mut reads = rewriter.known_reads.into_iter().flatten();
             reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
         };
         let computed =
@@ -445,7 +448,7 @@ impl Analyzer<'_> {
         match source.build_subselect(inner, relation) {
             Ok(node) => Some(node),
             Err(reason) => {
-                self.rewriter.refusal.get_or_insert(reason);
+                rewriter.refusal.get_or_insert(reason);
                 None
             }
         }

@@ -58,8 +58,9 @@ impl Analyzer<'_> {
                 self.collector.analyze_deallocate(deallocate, &self.clause)
             }
             NodeEnum::DeclareCursorStmt(cursor) => {
-                self.collector.add_kind(Kind::Cursor, &self.clause);
-                self.collector.record_persisted_rows(true, &self.clause);
+                let Self { collector, clause, .. } = self;
+                collector.add_kind(Kind::Cursor, clause);
+                collector.record_persisted_rows(true, clause);
                 self.analyze_nested(cursor.query.as_deref_mut());
             }
             NodeEnum::ClosePortalStmt(_) | NodeEnum::FetchStmt(_) => {
@@ -86,24 +87,22 @@ impl Analyzer<'_> {
                 self.collector.add_kind(Kind::Notify, &self.clause);
             }
             NodeEnum::LockStmt(lock) => {
-                self.collector.add_kind(Kind::Lock, &self.clause);
-                self.collector.record_relation_uses(
-                    &lock.relations,
-                    &mut self.resolver,
-                    &self.script,
-                    &self.clause,
-                );
-                adapt_lock_for_writer(&self.resolver, lock, &mut self.rewriter);
+                let Self { resolver, script, collector, rewriter, clause, .. } = self;
+                collector.add_kind(Kind::Lock, clause);
+                collector.record_relation_uses(&lock.relations, resolver, script, clause);
+                adapt_lock_for_writer(resolver, lock, rewriter);
             }
             NodeEnum::DoStmt(block) => {
                 if !self.analyze_do_block(block) {
-                    self.collector.add_kind(Kind::Do, &self.clause);
-                    self.collector.record_opaque_code("DO", &mut self.script, &self.clause);
+                    let Self { script, collector, clause, .. } = self;
+                    collector.add_kind(Kind::Do, clause);
+                    collector.record_opaque_code("DO", script, clause);
                 }
             }
             NodeEnum::CallStmt(call) => {
-                self.collector.add_kind(Kind::Call, &self.clause);
-                self.collector.record_opaque_code("CALL", &mut self.script, &self.clause);
+                let Self { script, collector, clause, .. } = self;
+                collector.add_kind(Kind::Call, clause);
+                collector.record_opaque_code("CALL", script, clause);
                 call.funccall.children(self);
             }
             NodeEnum::TruncateStmt(truncate) => self.analyze_truncate(truncate),
@@ -119,9 +118,10 @@ impl Analyzer<'_> {
     }
 
     fn analyze_explain(&mut self, explain: &mut pb::ExplainStmt) {
-        self.collector.add_kind(Kind::Explain, &self.clause);
-        let before = self.clause.is_plan_only;
-        self.clause.is_plan_only |= !is_explain_analyze(explain);
+        let Self { collector, clause, .. } = self;
+        collector.add_kind(Kind::Explain, clause);
+        let before = clause.is_plan_only;
+        clause.is_plan_only |= !is_explain_analyze(explain);
         self.analyze_nested(explain.query.as_deref_mut());
         self.clause.is_plan_only = before;
     }
@@ -259,13 +259,9 @@ impl Analyzer<'_> {
     fn analyze_maintenance(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::VacuumStmt(vacuum)) => {
-                self.collector.add_kind(Kind::Maintenance, &self.clause);
-                self.collector.record_relation_uses(
-                    &vacuum.rels,
-                    &mut self.resolver,
-                    &self.script,
-                    &self.clause,
-                );
+                let Self { resolver, script, collector, clause, .. } = self;
+                collector.add_kind(Kind::Maintenance, clause);
+                collector.record_relation_uses(&vacuum.rels, resolver, script, clause);
                 if vacuum.rels.is_empty() {
                     self.implicit().record_global_reindex();
                 }
@@ -274,17 +270,15 @@ impl Analyzer<'_> {
                 self.collector.add_kind(Kind::Maintenance, &self.clause);
                 match &cluster.relation {
                     Some(relation) => {
-                        if let Some(found) = self.collector.record_relation_use(
-                            relation,
-                            &mut self.resolver,
-                            &self.script,
-                            &self.clause,
-                        ) {
-                            self.collector.record_cluster_order(
+                        let Self { resolver, script, collector, clause, .. } = self;
+                        if let Some(found) =
+                            collector.record_relation_use(relation, resolver, script, clause)
+                        {
+                            collector.record_cluster_order(
                                 &found,
                                 &cluster.indexname,
-                                &self.resolver,
-                                &self.clause,
+                                resolver,
+                                clause,
                             );
                         }
                     }
@@ -303,25 +297,22 @@ impl Analyzer<'_> {
                 let of_table = reindex.kind() == pb::ReindexObjectType::ReindexObjectTable;
                 match reindex.relation.as_ref().filter(|_| of_table) {
                     Some(relation) => {
-                        self.collector.record_relation_use(
-                            relation,
-                            &mut self.resolver,
-                            &self.script,
-                            &self.clause,
-                        );
+                        let Self { resolver, script, collector, clause, .. } = self;
+                        collector.record_relation_use(relation, resolver, script, clause);
                     }
                     None => self.implicit().record_global_reindex(),
                 }
             }
             Some(NodeEnum::RefreshMatViewStmt(refresh)) => {
-                self.collector.add_kind(Kind::Maintenance, &self.clause);
+                let Self { collector, code, clause, .. } = self;
+                collector.add_kind(Kind::Maintenance, clause);
                 if refresh.skip_data {
                     // WITH NO DATA leaves the view unreadable.
-                    self.collector.add_kind(Kind::Truncate, &self.clause);
+                    collector.add_kind(Kind::Truncate, clause);
                 }
-                self.code.record_ddl_event();
+                code.record_ddl_event();
                 // CONCURRENTLY makes the session's temporary schema.
-                self.collector.add_effect(SessionEffect::Names);
+                collector.add_effect(SessionEffect::Names);
                 if let Some(relation) = &refresh.relation
                     && let ResolvedRelation::Relation(found) = self.collector.resolve(
                         relation,
@@ -346,8 +337,9 @@ impl Analyzer<'_> {
             }
             Some(NodeEnum::LoadStmt(_)) => self.collector.add_kind(Kind::Server, &self.clause),
             Some(alter @ NodeEnum::AlterSystemStmt(_)) => {
-                self.collector.record_ddl_settings(alter, &self.clause);
-                self.collector.add_kind(Kind::Server, &self.clause);
+                let Self { collector, clause, .. } = self;
+                collector.record_ddl_settings(alter, clause);
+                collector.add_kind(Kind::Server, clause);
             }
             _ => {
                 self.code.record_ddl_event();

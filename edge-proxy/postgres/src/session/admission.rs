@@ -236,17 +236,18 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     #[inline]
     fn on_admitted(&mut self, decision: &PostgresDecision, kind: AdmissionKind) {
         let Self { session, cx, .. } = self;
+        let Session { gate, enforcer, protocol, .. } = session;
         if kind != AdmissionKind::Covered {
-            charge_upfront_guesses(&session.gate, decision, cx);
+            charge_upfront_guesses(gate, decision, cx);
         }
         if kind == AdmissionKind::Approved {
-            let portals = &session.protocol.prepared.portals;
-            session.enforcer.admission.approved.retain(|text| {
+            let portals = &protocol.prepared.portals;
+            enforcer.admission.approved.retain(|text| {
                 portals
                     .values()
                     .any(|portal| portal.grant.is_some() && *portal.decision.text == *text)
             });
         }
-        session.gate.note_forwarded(decision, cx.now);
+        gate.note_forwarded(decision, cx.now);
     }
 }

@@ -32,20 +32,11 @@ impl<G: Gate> StatementDecider<'_, G> {
         let same_names = portal.names == *self.session.gate.names();
         if same_names || !before.facts.executes.is_empty() {
             let fresh = self.decide_again(&before.text, cx)?;
-            let fresh = bound_settings::decide_at_parse(&mut self.session.gate, fresh, cx.now);
-            let fresh = bound_settings::decide_at_bind(
-                &mut self.session.gate,
-                &fresh,
-                &portal.bind,
-                cx.now,
-            )
-            .unwrap_or(fresh);
-            let fresh = omitted_masks::rewrite_for_values(
-                &mut self.session.gate,
-                fresh,
-                &before.parameters,
-                cx.now,
-            );
+            let Session { gate, .. } = self.session;
+            let fresh = bound_settings::decide_at_parse(gate, fresh, cx.now);
+            let fresh =
+                bound_settings::decide_at_bind(gate, &fresh, &portal.bind, cx.now).unwrap_or(fresh);
+            let fresh = omitted_masks::rewrite_for_values(gate, fresh, &before.parameters, cx.now);
             let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sql_to_send() == before.sql_to_send()).then_some(fresh));
         }

@@ -249,9 +249,9 @@ impl<G: Gate> StatementDecider<'_, G> {
             if !self.session.refresh_config(cx) {
                 return DecisionReadiness::Wait;
             }
-            let changed = self.session.gate.is_local_catalog_stale();
-            self.session.freshness.stale.catalog |=
-                self.session.freshness.should_probe_again(changed, cx.now);
+            let Session { gate, freshness, .. } = self.session;
+            let changed = gate.is_local_catalog_stale();
+            freshness.stale.catalog |= freshness.should_probe_again(changed, cx.now);
         }
         let own = self.session.freshness.stale.names || self.session.freshness.stale.catalog;
         if has_temporary_relations(&self.session.gate) {
@@ -260,9 +260,9 @@ impl<G: Gate> StatementDecider<'_, G> {
             if !self.session.refresh_config(cx) {
                 return DecisionReadiness::Wait;
             }
-            let changed = self.session.gate.version() != self.session.freshness.names_version;
-            self.session.freshness.stale.names |=
-                self.session.freshness.should_probe_again(changed, cx.now);
+            let Session { gate, freshness, .. } = self.session;
+            let changed = gate.version() != freshness.names_version;
+            freshness.stale.names |= freshness.should_probe_again(changed, cx.now);
         }
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if !(freshness.stale.names || freshness.stale.catalog)

@@ -85,18 +85,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         match (take_implicit_tx(&mut self.session.enforcer.usage), status) {
             (ImplicitTransaction::Begin(permit), b'T') => {
+                let Session { enforcer, protocol, freshness, .. } = self.session;
                 let decision = std::sync::Arc::clone(&run.decision);
-                self.session.freshness.note_sent(cx.now, &self.session.protocol.replies);
-                approved_rows::count_rows_before(
-                    &mut self.session.protocol,
-                    &mut self.session.freshness,
-                    &mut self.session.enforcer.usage,
-                    cx,
-                );
-                write::query(
-                    self.session.protocol.encoded_sql(&decision),
-                    cx.out.statement_buffer(permit),
-                );
+                freshness.note_sent(cx.now, &protocol.replies);
+                approved_rows::count_rows_before(protocol, freshness, &mut enforcer.usage, cx);
+                write::query(protocol.encoded_sql(&decision), cx.out.statement_buffer(permit));
                 self.session.track_session_effects(&decision, cx);
                 set_implicit_tx(
                     &mut self.session.enforcer.usage,
@@ -119,15 +112,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             (_, b'I') => {}
             _ => {
-                finish_statement(
-                    &self.session.gate,
-                    &run,
-                    true,
-                    &mut self.session.protocol.prepared,
-                    &mut self.session.login,
-                    &mut self.session.enforcer,
-                    cx,
-                );
+                let Session { gate, enforcer, protocol, login, .. } = self.session;
+                finish_statement(gate, &run, true, &mut protocol.prepared, login, enforcer, cx);
                 self.end_on_unexpected_reply(
                     "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK",
                     cx,

@@ -392,12 +392,10 @@ impl<G: Gate> StatementDecider<'_, G> {
             if self.end_if_temp_data_revoked(cx) {
                 return None;
             }
-            if let Some(refused) = self.session.masking.screening.refuse_outdated_cursor(
-                &decision,
-                &mut self.session.gate,
-                &self.session.protocol.replies,
-                cx,
-            ) {
+            let Session { gate, protocol, masking, .. } = self.session;
+            if let Some(refused) =
+                masking.screening.refuse_outdated_cursor(&decision, gate, &protocol.replies, cx)
+            {
                 return Some(refused);
             }
         }

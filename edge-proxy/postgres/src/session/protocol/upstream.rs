@@ -81,31 +81,27 @@ impl<G: Gate> ReplyHandler<'_, G> {
             && used < input.len()
             && self.session.freshness.ddl_race.is_forwarding()
         {
+            let Session { protocol, freshness, masking, .. } = self.session;
             let rest = input.get(used..).unwrap_or_default();
-            if self.session.protocol.frames.upstream_forward > 0 {
-                used += take_up_to(&mut self.session.protocol.frames.upstream_forward, rest.len());
+            if protocol.frames.upstream_forward > 0 {
+                used += take_up_to(&mut protocol.frames.upstream_forward, rest.len());
                 continue;
             }
-            if self.session.protocol.frames.upstream_discard > 0 {
+            if protocol.frames.upstream_discard > 0 {
                 // Everything before the dropped frame has been forwarded.
-                used += take_up_to(&mut self.session.protocol.frames.upstream_discard, rest.len());
+                used += take_up_to(&mut protocol.frames.upstream_discard, rest.len());
                 from = used;
                 continue;
             }
-            let header =
-                match self.session.protocol.replies.next_header(rest, &self.session.freshness) {
-                    Ok(Some(header)) => header,
-                    Ok(None) => break,
-                    Err(what) => {
-                        fault = Some(what);
-                        break;
-                    }
-                };
-            let screen = self
-                .session
-                .masking
-                .screening
-                .rules_for_reply(header.tag, &self.session.protocol.replies);
+            let header = match protocol.replies.next_header(rest, freshness) {
+                Ok(Some(header)) => header,
+                Ok(None) => break,
+                Err(what) => {
+                    fault = Some(what);
+                    break;
+                }
+            };
+            let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
                 forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
                 from = used;
@@ -127,35 +123,31 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 self.session.protocol.frames.upstream_discard = header.total_len;
                 continue;
             }
+            let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
             if let Some(screen) = screen {
-                self.session.masking.screening.screen_and_forward(
+                masking.screening.screen_and_forward(
                     &screen,
                     rest.get(..header.total_len).unwrap_or_default(),
-                    &self.session.gate,
-                    &self.session.protocol.replies,
-                    &mut self.session.enforcer.usage,
+                    gate,
+                    &protocol.replies,
+                    &mut enforcer.usage,
                     cx,
                 );
                 used += header.total_len;
                 from = used;
                 continue;
             }
-            if self.session.freshness.is_streamed_message(header.tag) {
-                self.session.enforcer.usage.rows_seen +=
-                    u64::from(self.session.enforcer.usage.counting);
-                self.session.protocol.frames.upstream_forward = header.total_len;
+            if freshness.is_streamed_message(header.tag) {
+                enforcer.usage.rows_seen += u64::from(enforcer.usage.counting);
+                protocol.frames.upstream_forward = header.total_len;
                 continue;
             }
             let Some(whole) = rest.get(..header.total_len) else { break };
-            if self.session.freshness.check_row_description(header, rest, &self.session.gate, cx) {
+            if freshness.check_row_description(header, rest, gate, cx) {
                 break;
             }
-            if self.session.protocol.replies.is_pass_through(header.tag) {
-                if let Err(what) = self
-                    .session
-                    .protocol
-                    .replies
-                    .match_pass_through(header, &mut self.session.enforcer.usage)
+            if protocol.replies.is_pass_through(header.tag) {
+                if let Err(what) = protocol.replies.match_pass_through(header, &mut enforcer.usage)
                 {
                     fault = Some(what);
                     break;
@@ -163,7 +155,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 used += header.total_len;
                 continue;
             }
-            forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
+            forward_range(&mut enforcer.usage, input, from, used, cx);
             self.dispatch_reply(header.tag, whole, cx);
             used += header.total_len;
             from = used;
@@ -187,9 +179,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
                         break;
                     }
                 };
-            if self.session.freshness.is_streamed_message(header.tag) {
-                self.session.protocol.frames.upstream_discard = header.total_len;
-                used += take_up_to(&mut self.session.protocol.frames.upstream_discard, rest.len());
+            let Session { protocol, freshness, .. } = self.session;
+            if freshness.is_streamed_message(header.tag) {
+                protocol.frames.upstream_discard = header.total_len;
+                used += take_up_to(&mut protocol.frames.upstream_discard, rest.len());
                 continue;
             }
             let Some(whole) = rest.get(..header.total_len) else { break };
@@ -343,32 +336,27 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 run.note_tag(command, frame::tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
-                if let Some(mut run) = self
-                    .session
-                    .protocol
-                    .replies
-                    .pending
-                    .pop_front()
-                    .and_then(PendingReply::into_running)
+                let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
+                if let Some(mut run) =
+                    protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
                     run.note_tag(command, frame::tag_row_count(command));
                     if tag == b's' {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
                     }
-                    self.session.masking.screening.forget_closed_cursors(
-                        &run.decision.facts,
-                        &mut self.session.enforcer.usage,
-                    );
-                    self.session.protocol.note_portals_ended(&run);
-                    self.session.protocol.replies.series.note_completed(&run.decision.facts);
+                    masking
+                        .screening
+                        .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
+                    protocol.note_portals_ended(&run);
+                    protocol.replies.series.note_completed(&run.decision.facts);
                     finish_statement(
-                        &self.session.gate,
+                        gate,
                         &run,
                         false,
-                        &mut self.session.protocol.prepared,
-                        &mut self.session.login,
-                        &mut self.session.enforcer,
+                        &mut protocol.prepared,
+                        login,
+                        enforcer,
                         cx,
                     );
                 }
