@@ -130,10 +130,10 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let (connector, supervisor) =
         ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
     let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().to_recorded_rule());
-    let ends = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
-    let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
+    let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
+    let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &chain_end_file), clock, rule);
     let begun = recorder.record_startup().await;
-    let followed = start_follower(node, identity, follow_ports(&ports.clock))?;
+    let follower = start_follower(node, identity, follow_ports(&ports.clock))?;
     let engine = lake.engine();
     let shared = lake.shared();
     let mut running = RunningLake {
@@ -142,9 +142,9 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
         metrics_address: metrics_listener.as_ref().and_then(|l| l.local_addr().ok()),
         public_key: lake.public_key(),
         lake: Some(lake),
-        chain_end_file: ends,
+        chain_end_file,
         usage: Arc::default(),
-        follower: followed,
+        follower,
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
@@ -176,14 +176,9 @@ impl LakeConfig {
     pub fn storage_config(&self) -> StorageConfig {
         let directory = self.data_dir.join(TABLES_DIRECTORY);
         let key_file = self.data_dir.join(CHECKPOINT_KEY_FILE);
-        let (cadence, retention) = (self.intervals, self.retention.clone());
+        let (intervals, retention) = (self.intervals, self.retention.clone());
         let bucket = self.bucket.clone();
-        StorageConfig {
-            bucket,
-            intervals: cadence,
-            retention,
-            ..StorageConfig::new(directory, key_file)
-        }
+        StorageConfig { bucket, intervals, retention, ..StorageConfig::new(directory, key_file) }
     }
 }
 

@@ -27,8 +27,12 @@ pub(crate) struct TokenAuthenticator {
 impl TokenAuthenticator {
     /// Creates an authenticator that uses the followed configuration.
     pub(crate) fn from_follower(followed: &FollowerHandle) -> Self {
-        let FollowerHandle { config, last_contact: last_heard, removed, .. } = followed;
-        Self { config: config.clone(), last_contact: last_heard.clone(), removed: removed.clone() }
+        let FollowerHandle { config, last_contact, removed, .. } = followed;
+        Self {
+            config: config.clone(),
+            last_contact: last_contact.clone(),
+            removed: removed.clone(),
+        }
     }
 
     /// Returns the configuration, if it is fresh enough to authorize readers.

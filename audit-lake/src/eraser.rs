@@ -89,7 +89,7 @@ impl Eraser {
     /// Opens the lake exclusively and finds the selected records. Erases nothing yet.
     pub async fn find_records(
         config: &StorageConfig,
-        (of, now): (ErasureFilter, Timestamp),
+        (filter, now): (ErasureFilter, Timestamp),
         progress: ProgressCallback<'_>,
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
@@ -107,10 +107,10 @@ impl Eraser {
                 "the lake's files are owned by user {owner}; run the command as that user"
             ));
         }
-        let held = LockedStorage::open(config, now).await?;
+        let storage = LockedStorage::open(config, now).await?;
         let mut eraser = Self {
-            storage: held,
-            filter: of,
+            storage,
+            filter,
             now,
             counts: ErasureCounts::default(),
             files: Vec::new(),
@@ -179,22 +179,21 @@ impl Eraser {
     /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
     /// auditors.
     pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
-        let Self { storage: held, filter: of, now, files, first_derived: first, counts: tally } =
-            self;
-        let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = held;
+        let Self { storage, filter: of, now, files, first_derived, counts } = self;
+        let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = storage;
         let (mut table, position) = (opened.table, opened.position);
-        let Some(first) = first else { return Ok(()) };
+        let Some(first_derived) = first_derived else { return Ok(()) };
         let (lake, records) = (table.id().to_owned(), position.frontier.size());
         let erasure = ErasureOrder {
             lake,
             records,
             of,
-            found: tally.erasable,
+            found: counts.erasable,
             reason: reason.to_owned(),
             at: now,
         }
         .sign(&key);
-        derived::truncate_from(&directory, first, &key)?;
+        derived::truncate_from(&directory, first_derived, &key)?;
         for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);

@@ -55,15 +55,15 @@ impl StorageConfig {
     /// Creates the default configuration for a lake in `directory` with its key in `key_file`.
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
-        let (cadence, retention) = (CommitIntervals::default(), RetentionConfig::default());
+        let (intervals, retention) = (CommitIntervals::default(), RetentionConfig::default());
         let uptime = Uptime::system();
-        let merged_kept = Duration::from_millis(MERGED_KEPT.0);
+        let replaced_file_ttl = Duration::from_millis(MERGED_KEPT.0);
         Self {
             directory,
             bucket: None,
             key_file,
-            intervals: cadence,
-            replaced_file_ttl: merged_kept,
+            intervals,
+            replaced_file_ttl,
             derives_tables: true,
             retention,
             uptime,
@@ -170,7 +170,7 @@ impl Lake {
         );
         let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
-        let known = match opened.table.source_environments() {
+        let sources = match opened.table.source_environments() {
             Some(served) => SourceCache::new(served.clone()),
             // Earlier versions did not record the environments in the log, so scan the records
             // once.
@@ -201,14 +201,14 @@ impl Lake {
             table: opened.table,
             position,
             shared: Arc::clone(&shared),
-            sources: known,
+            sources,
             clock,
             intervals: config.intervals,
             received_at: received.unwrap_or(now),
             retention: RetentionScheduler::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
-        let beside = BackgroundTasks::start(&shared, key, derive_clock, mirror.clone());
+        let background = BackgroundTasks::start(&shared, key, derive_clock, mirror.clone());
         Ok(Self {
             ingest,
             shared,
@@ -216,7 +216,7 @@ impl Lake {
             public_key,
             retention,
             writer,
-            background: beside,
+            background,
             mirror,
             _lock: lock,
         })
@@ -269,9 +269,9 @@ impl Lake {
     /// Stops gracefully: commits and seals all received records. All other [`IngestHandle`] handles must
     /// be dropped.
     pub async fn close(self) -> Result<(), LakeError> {
-        let Self { ingest, shared, writer, background: beside, mirror, _lock, .. } = self;
+        let Self { ingest, shared, writer, background, mirror, _lock, .. } = self;
         drop(ingest);
-        let (written, ()) = tokio::join!(writer, beside.stop_and_wait());
+        let (written, ()) = tokio::join!(writer, background.stop_and_wait());
         written.map_err(|error| StoreError::State(format!("the writer ended: {error}")))??;
         Ok(mirror.map_or(Ok(()), |mirror| run_blocking(|| mirror.sync_bucket(&shared)))?)
     }

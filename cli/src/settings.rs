@@ -137,19 +137,19 @@ pub(crate) fn read_or_create_secret(path: &Path) -> Result<String> {
 impl ClientSettings {
     /// Resolves the settings from flags, variables (which clap reads) and the saved login.
     pub(crate) fn resolve(connection: &GlobalOptions) -> Result<Self> {
-        let stored = SavedLogin::load()?
+        let saved_login = SavedLogin::load()?
             .for_cluster(connection.control_plane.as_deref(), connection.ca.as_deref());
         let given = given_token(connection);
         let token_file = connection.token_file.clone().filter(|_| given.is_none());
         Ok(Self {
-            control_plane: connection.control_plane.clone().or(stored.control_plane.clone()),
-            ca: connection.ca.clone().or(stored.ca.clone()),
+            control_plane: connection.control_plane.clone().or(saved_login.control_plane.clone()),
+            ca: connection.ca.clone().or(saved_login.ca.clone()),
             token: token_file.as_deref().map(read_private_file).transpose()?.or(given),
             token_file,
             workload: WorkloadToken::from_environment(),
             workload_session: Arc::default(),
             renewal: Arc::default(),
-            saved_login: stored,
+            saved_login,
             format: if connection.json { OutputFormat::Json } else { OutputFormat::Table },
         })
     }
@@ -170,13 +170,13 @@ impl ClientSettings {
     }
 
     /// Creates settings from a login alone.
-    pub(crate) fn from_login(stored: SavedLogin) -> Self {
-        let (control_plane, ca) = (stored.control_plane.clone(), stored.ca.clone());
+    pub(crate) fn from_login(saved_login: SavedLogin) -> Self {
+        let (control_plane, ca) = (saved_login.control_plane.clone(), saved_login.ca.clone());
         Self {
             control_plane,
             ca,
             token: None,
-            saved_login: stored,
+            saved_login,
             ..Self::from_parts(String::new(), PathBuf::new(), String::new())
         }
     }

@@ -149,11 +149,11 @@ pub async fn start(
     let keys =
         Arc::new(ControlPlaneKeys::load_or_generate(&keys_dir, (ports.clock)(), &ports.random)?);
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
-    let own = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
-    let nodes =
-        PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity: own };
+    let identity = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
+    let connector = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
     let threads = RaftRuntime::new()?;
-    let log = raft::start(Arc::clone(&store), nodes.clone(), config.advertised_address(address));
+    let log =
+        raft::start(Arc::clone(&store), connector.clone(), config.advertised_address(address));
     let node = threads.run(log).await?;
     let (raft, unchecked) = (node.raft.clone(), node.last_unverified);
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
@@ -164,7 +164,7 @@ pub async fn start(
         config,
         keys,
         ids,
-        connector: nodes,
+        connector,
         leader,
         store,
         clock: ports.clock,
@@ -254,7 +254,7 @@ impl AppComponents {
         let edges = self.build_edge_handler();
         let (admin, cluster) =
             (self.build_admin_handler(&edges), self.build_cluster_handler(admission));
-        let relay = Arc::new(LeaderForwarder {
+        let forwarder = Arc::new(LeaderForwarder {
             connector: self.connector.clone(),
             raft: self.leader.raft().clone(),
             view: self.leader.cluster_view(),
@@ -278,7 +278,7 @@ impl AppComponents {
         let services = Routes::new(CallGuard {
             handlers,
             login_limit: Arc::default(),
-            forwarder: relay,
+            forwarder,
             unauthenticated: strangers,
         })
         .prepare();
@@ -304,7 +304,7 @@ impl AppComponents {
 
     /// Builds the service for users, and starts the task that delivers notifications.
     fn build_admin_handler(&self, edges: &EdgeHandler) -> AdminHandler {
-        let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.connections));
+        let (fleet, connections) = (Arc::clone(&edges.fleet), Arc::clone(&edges.connections));
         let notifier = Arc::new(Notifier {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -320,7 +320,7 @@ impl AppComponents {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
-            connections: lines,
+            connections,
             store: Arc::clone(&self.store),
             ids: self.ids.clone(),
             token_valid: self.config.token_valid,
@@ -343,19 +343,20 @@ impl AppComponents {
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
     fn build_edge_handler(&self) -> EdgeHandler {
         let fleet = Arc::clone(&self.fleet);
-        let lines = Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
+        let connections =
+            Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
         self.spawn(revocations::push_revocations(
             self.leader.watch(),
             Arc::clone(&fleet),
-            Arc::clone(&lines),
+            Arc::clone(&connections),
         ));
         EdgeHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
-            connections: lines,
+            connections,
             publisher,
             store: Arc::clone(&self.store),
             data_dir: self.config.data_dir.as_path().into(),
@@ -387,7 +388,7 @@ impl AppComponents {
         }
     }
 
-    fn build_replication_handler(&self, process: Vec<u8>) -> ReplicationHandler {
+    fn build_replication_handler(&self, process_id: Vec<u8>) -> ReplicationHandler {
         ReplicationHandler {
             raft: self.leader.raft().clone(),
             store: Arc::clone(&self.store),
@@ -396,7 +397,7 @@ impl AppComponents {
             peers: self.leader.peers().clone(),
             clock: self.clock.clone(),
             keys: Arc::clone(&self.keys),
-            process_id: process,
+            process_id,
             data_dir: self.config.data_dir.clone(),
         }
     }

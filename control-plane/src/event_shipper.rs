@@ -240,8 +240,8 @@ impl EventShipper {
 
     fn save_progress(&self) {
         self.cursor.save(&self.store);
-        let event = self.cursor.chain.seq;
-        self.shipping.send_replace(ShippingStatus { last_shipped: event, error: String::new() });
+        let last_shipped = self.cursor.chain.seq;
+        self.shipping.send_replace(ShippingStatus { last_shipped, error: String::new() });
     }
 
     /// Finds the lake stream that this log continues.

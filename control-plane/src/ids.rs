@@ -81,10 +81,10 @@ struct RequestIdState {
 
 impl RequestId {
     pub(crate) fn new(id: &RequestDigest) -> Self {
-        let (request, asked) = (id.clone(), AtomicU32::new(0));
+        let (request, command_count) = (id.clone(), AtomicU32::new(0));
         Self(Arc::new(RequestIdState {
             request,
-            command_count: asked,
+            command_count,
             has_written: AtomicBool::new(false),
         }))
     }

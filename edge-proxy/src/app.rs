@@ -338,7 +338,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
     let (stop, stopped) = watch::channel(false);
-    let shipping = CancellationToken::new();
+    let stop_shipping = CancellationToken::new();
     let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
     let mut tasks = JoinSet::new();
     tasks.spawn(
@@ -351,7 +351,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         Arc::clone(&sessions),
         Arc::clone(&drain),
         usage,
-        shipping.clone(),
+        stop_shipping.clone(),
     ));
     // Sequence numbers continue from the lake's last record, so a new spool must learn that number
     // before its first write.
@@ -365,9 +365,13 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     match config.lake_ingest {
         Some(lake) => {
             let route = shipper::lake_route(identity_seen, config_seen, format!("https://{lake}"));
-            tasks.spawn(directories::ship_orphaned_spools(spools, route.clone(), shipping.clone()));
+            tasks.spawn(directories::ship_orphaned_spools(
+                spools,
+                route.clone(),
+                stop_shipping.clone(),
+            ));
             let ports = ShipPorts { route, status, metrics: metrics.shipper.clone() };
-            tasks.spawn(shipper::run(spool.clone(), ports, shipping.clone()));
+            tasks.spawn(shipper::run(spool.clone(), ports, stop_shipping.clone()));
             if recovered.fresh {
                 let agreed = status_seen.wait_for(|status| *status != ShipStatus::Connecting);
                 if tokio::time::timeout(FIRST_CONTACT, agreed).await.is_err() {
@@ -428,7 +432,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         address,
         metrics_address,
         stop,
-        stop_shipping: shipping,
+        stop_shipping,
         drain,
         restart: config.restart,
         workers,

@@ -68,12 +68,12 @@ impl DrainController {
         // Only a drain writes this file, so an unparsable one counts as drained. The control plane
         // soon sends the real state.
         let unknown = || DrainDirective { by: "unknown".to_owned(), reason: String::new() };
-        let order = read_file(&file)?
+        let directive = read_file(&file)?
             .map(|bytes| serde_json::from_slice(&bytes).unwrap_or_else(|_| unknown()));
-        if let Some(DrainDirective { by, .. }) = &order {
+        if let Some(DrainDirective { by, .. }) = &directive {
             tracing::warn!(%by, "this edge is drained; run `writ edges resume` to accept sessions again");
         }
-        let (state, _) = watch::channel(DrainStatus { directive: order, ..DrainStatus::default() });
+        let (state, _) = watch::channel(DrainStatus { directive, ..DrainStatus::default() });
         Ok(Self { file, sessions, state, deadline: Mutex::default() })
     }
 
@@ -168,13 +168,12 @@ impl DrainController {
     /// Returns the reason that new sessions are refused, or `None` if they are accepted.
     #[must_use]
     pub fn refusal_reason(&self) -> Option<String> {
-        let DrainStatus { directive: order, shutting_down: ending, removed } =
-            &*self.state.borrow();
+        let DrainStatus { directive, shutting_down, removed } = &*self.state.borrow();
         if let Some(killed) = removed {
             return Some(killed.reason.clone());
         }
-        match order {
-            _ if *ending => Some("this edge is shutting down".to_owned()),
+        match directive {
+            _ if *shutting_down => Some("this edge is shutting down".to_owned()),
             None => None,
             // The reader is unauthenticated, so omit the operator and the reason. `writ edges list`
             // shows both.

@@ -160,7 +160,7 @@ pub fn start_follower(
     let environment: Option<&EnvironmentName> = node.environment.as_ref();
     let store = ConfigStore::new(environment, &identity.config_key_id, &identity.config_key);
     let last_known_good = node.data_dir.join("last-known-good.pb");
-    let heard = LastContactFile::new(node.data_dir.join("heard.pb"));
+    let contact_file = LastContactFile::new(node.data_dir.join("heard.pb"));
     let renew_at = identity.renew_at();
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
@@ -175,7 +175,7 @@ pub fn start_follower(
         last_known_good,
         unsaved_epoch: None,
         has_sent_config: false,
-        contact_file: heard,
+        contact_file,
         config,
         identity,
         last_contact: last_heard,

@@ -78,8 +78,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.stream_unless_stopped(cx)?;
-        let Self { stream, pending_preface: waiting, .. } = &mut *self;
-        let Some((deadline, missing)) = waiting else {
+        let Self { stream, pending_preface, .. } = &mut *self;
+        let Some((deadline, missing)) = pending_preface else {
             return Pin::new(stream).poll_read(cx, buffer);
         };
         if deadline.as_mut().poll(cx).is_ready() {
@@ -92,7 +92,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
         ready!(Pin::new(stream).poll_read(cx, buffer))?;
         *missing = missing.saturating_sub(buffer.filled().len() - before);
         if *missing == 0 {
-            *waiting = None;
+            *pending_preface = None;
         }
         Poll::Ready(Ok(()))
     }

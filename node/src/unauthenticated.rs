@@ -54,13 +54,13 @@ struct RegisteredConnection {
 impl UnauthenticatedConnections {
     /// Allows at most `max` connections at a time, each with the timeout `lasts`.
     #[must_use]
-    pub fn new(max: usize, lasts: Duration, since: TimeoutStart) -> Arc<Self> {
-        Arc::new(Self { max, timeout: lasts, timeout_start: since, registry: Mutex::default() })
+    pub fn new(max: usize, lasts: Duration, timeout_start: TimeoutStart) -> Arc<Self> {
+        Arc::new(Self { max, timeout: lasts, timeout_start, registry: Mutex::default() })
     }
 
     /// Registers a new connection. Evicts the oldest one if the limit is reached.
     pub fn register<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> EvictableConnection<S> {
-        let (gives_way, told) = oneshot::channel();
+        let (evict, told) = oneshot::channel();
         let mut open = self.registry.lock();
         if open.connections.len() >= self.max
             && let Some((_, oldest)) = open.connections.pop_first()
@@ -69,12 +69,12 @@ impl UnauthenticatedConnections {
             let _ = oldest.evict.send(());
         }
         open.last_id = open.last_id.wrapping_add(1);
-        let number = open.last_id;
-        open.connections.insert(number, RegisteredConnection { address, evict: gives_way });
+        let id = open.last_id;
+        open.connections.insert(id, RegisteredConnection { address, evict });
         drop(open);
         let until = Box::pin(tokio::time::sleep(self.timeout));
         let renewed = (self.timeout_start == TimeoutStart::LastAnswer).then_some(self.timeout);
-        let place = RegistrationGuard { connections: Arc::clone(self), id: number };
+        let place = RegistrationGuard { connections: Arc::clone(self), id };
         EvictableConnection {
             stream,
             deadline: ConnectionDeadline::Until { until, told, renewed },

@@ -104,7 +104,7 @@ fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
         let rule: RuleId = rule.parse().ok()?;
         Some((UsageCounter::Budget { rule, span }, Usage { rows: *rows, bytes: *bytes, bits: 0 }))
     };
-    let (of, usage) = match (rule.as_str(), hours) {
+    let (counter, usage) = match (rule.as_str(), hours) {
         ("", _) => (UsageCounter::Bits, Usage { bits: (*bits).min(BITS_MAX), ..Usage::default() }),
         (_, 1) => budget(BudgetWindow::Hour)?,
         (_, 24) => budget(BudgetWindow::Day)?,
@@ -114,7 +114,7 @@ fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
     let principal = principal.parse().ok()?;
     let is_count = usage != Usage::default() && process.len() <= PROCESS_BYTES_MAX;
     is_count.then(|| {
-        (UsageKey { process: process.clone(), principal, counter: of, minute: *minute }, usage)
+        (UsageKey { process: process.clone(), principal, counter, minute: *minute }, usage)
     })
 }
 
@@ -213,9 +213,9 @@ impl UsageTable {
         let mut last = after;
         let counts = wanted.take(COUNTS_TOLD_MAX).filter_map(|(change, count)| {
             last = *change;
-            let UsageKey { process, principal, counter: of, minute } = count;
+            let UsageKey { process, principal, counter, minute } = count;
             let (usage, _) = self.counts.get(count)?;
-            Some(count_to_wire(process, principal, of, (*minute, *usage)))
+            Some(count_to_wire(process, principal, counter, (*minute, *usage)))
         });
         let counts: Vec<_> = counts.collect();
         (!counts.is_empty()).then_some((v1::UsageReport { counts }, last))

@@ -151,12 +151,12 @@ pub struct MaterializeExec {
 }
 
 impl MaterializeExec {
-    fn wrap_plan(input: Arc<dyn ExecutionPlan>, once: MaterializedRows) -> Arc<dyn ExecutionPlan> {
+    fn wrap_plan(input: Arc<dyn ExecutionPlan>, cache: MaterializedRows) -> Arc<dyn ExecutionPlan> {
         let (known, one) =
             (EquivalenceProperties::new(input.schema()), Partitioning::UnknownPartitioning(1));
         let properties =
             Arc::new(PlanProperties::new(known, one, EmissionType::Final, Boundedness::Bounded));
-        Arc::new(Self { input, cache: once, properties })
+        Arc::new(Self { input, cache, properties })
     }
 
     fn rebuild_with_input(

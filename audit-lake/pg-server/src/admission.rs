@@ -82,7 +82,7 @@ impl SessionAdmission {
     /// Admits a connection to the login phase. At the limit, the oldest pending login is evicted,
     /// so idle connections cannot lock anyone out.
     pub(super) fn admit_login(self: &Arc<Self>) -> LoginSlot {
-        let given_up = CancellationToken::new();
+        let evicted = CancellationToken::new();
         let mut logins = self.logins.lock();
         if logins.pending.len() >= LOGINS_MAX
             && let Some((_, oldest)) = logins.pending.pop_first()
@@ -91,8 +91,8 @@ impl SessionAdmission {
         }
         logins.last += 1;
         let number = logins.last;
-        logins.pending.insert(number, given_up.clone());
-        LoginSlot { admission: Arc::clone(self), number, evicted: given_up }
+        logins.pending.insert(number, evicted.clone());
+        LoginSlot { admission: Arc::clone(self), number, evicted }
     }
 
     /// Returns the number of open sessions.

@@ -211,19 +211,19 @@ impl StartupRequest {
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut fields = packet.bytes[PACKET_HEAD_BYTES..].split(|byte| *byte == 0);
-        let (mut parameters, mut unknown) = (Vec::new(), Vec::new());
+        let (mut parameters, mut unsupported_options) = (Vec::new(), Vec::new());
         while let (Some(name), Some(value)) = (fields.next(), fields.next())
             && !name.is_empty()
         {
             let name = text(name);
             if name.starts_with(PROTOCOL_OPTION) {
-                unknown.push(name);
+                unsupported_options.push(name);
             } else {
                 parameters.push((name, text(value)));
             }
         }
         let minor = if minor < MINOR_VERSION { 0 } else { MINOR_VERSION };
-        Ok(Self { minor, parameters, unsupported_options: unknown })
+        Ok(Self { minor, parameters, unsupported_options })
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {

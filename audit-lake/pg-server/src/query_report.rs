@@ -158,8 +158,8 @@ struct QueryReporterState {
 }
 
 impl QueryReporter {
-    pub(super) fn new(asking: Arc<LakeReadFlag>) -> Self {
-        Self { read_flag: asking, state: Mutex::default() }
+    pub(super) fn new(read_flag: Arc<LakeReadFlag>) -> Self {
+        Self { read_flag, state: Mutex::default() }
     }
 
     /// Marks the start of a statement.

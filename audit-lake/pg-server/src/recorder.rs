@@ -126,22 +126,24 @@ impl LakeRecorder {
     /// Creates the recorder for the lake named `lake`.
     pub fn new(
         ingest: IngestHandle,
-        (lake, ends): (&str, &Arc<OwnChainEndFile>),
+        (lake, chain_end_file): (&str, &Arc<OwnChainEndFile>),
         clock: Clock,
         rule: RetentionRule,
     ) -> Arc<Self> {
-        let (source, left) = (format!("{LAKE_PREFIX}{lake}"), ends.last.lock().clone());
-        let (head, shares, ends) = (Mutex::default(), Lock::default(), Arc::clone(ends));
+        let (source, previous_end) =
+            (format!("{LAKE_PREFIX}{lake}"), chain_end_file.last.lock().clone());
+        let (head, quotas, chain_end_file) =
+            (Mutex::default(), Lock::default(), Arc::clone(chain_end_file));
         Arc::new(Self {
             ingest,
             source,
             clock,
             rule,
             head,
-            previous_end: left,
+            previous_end,
             start_seq: OnceLock::new(),
-            chain_end_file: ends,
-            quotas: shares,
+            chain_end_file,
+            quotas,
             refusals: Lock::default(),
         })
     }

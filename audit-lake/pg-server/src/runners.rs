@@ -128,19 +128,12 @@ impl RunnerSlot {
 impl RunnerPool {
     /// Creates the pool, with one runner ready for the first statement.
     pub(crate) fn start(
-        launch: ProcessLauncher,
+        launcher: ProcessLauncher,
         spill: PathBuf,
         roster: watch::Receiver<WorkerRoster>,
     ) -> io::Result<Arc<Self>> {
-        let (ledger, (places, taken)) = (ResourceLedger::new()?, Default::default());
-        let all = Arc::new(Self {
-            launcher: launch,
-            spill,
-            roster,
-            ledger,
-            slots: places,
-            leased: taken,
-        });
+        let (ledger, (slots, leased)) = (ResourceLedger::new()?, Default::default());
+        let all = Arc::new(Self { launcher, spill, roster, ledger, slots, leased });
         all.spawn_runner(&mut *all.slots.lock()).transpose()?;
         Ok(all)
     }

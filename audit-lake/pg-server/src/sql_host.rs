@@ -117,7 +117,7 @@ impl SqlHost {
         data_dir: &Path,
         tables: &Path,
     ) -> Result<(SessionConnector, Option<SessionSupervisors>), LakeError> {
-        let others_came = CancellationToken::new();
+        let others_connected = CancellationToken::new();
         let Self::Process(program) = self else {
             let here = || {
                 SessionEndpoint::Here(SqlSessions::new(RunnerLocation::Here(QueryExecutor::new(
@@ -125,11 +125,7 @@ impl SqlHost {
                 ))))
             };
             return Ok((
-                SessionConnector {
-                    auditors: here(),
-                    others: here(),
-                    others_connected: others_came,
-                },
+                SessionConnector { auditors: here(), others: here(), others_connected },
                 None,
             ));
         };
@@ -138,21 +134,18 @@ impl SqlHost {
             let (socket, listener) =
                 UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
             let (program, tables) = (program.clone(), tables.to_owned());
-            let launch = ProcessLauncher { program, tables, key: engine.public_key() };
+            let launcher = ProcessLauncher { program, tables, key: engine.public_key() };
             let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
-            let supervisor = ProcessSupervisor { launcher: launch, spill, ledger, listener };
+            let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
         let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
         let supervisors = SessionSupervisors {
             auditors: of_auditors,
             others: of_others,
-            others_connected: others_came.clone(),
+            others_connected: others_connected.clone(),
         };
-        Ok((
-            SessionConnector { auditors, others, others_connected: others_came },
-            Some(supervisors),
-        ))
+        Ok((SessionConnector { auditors, others, others_connected }, Some(supervisors)))
     }
 }
 
@@ -167,15 +160,15 @@ pub struct SessionSupervisors {
 impl SessionSupervisors {
     /// Runs until `stop` is cancelled. Only the auditors' process gets workers.
     pub async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
-        let Self { auditors: of_auditors, others: of_others, others_connected: others_came } = self;
+        let Self { auditors, others: of_others, others_connected } = self;
         let others = async {
             // Remove the spill files of a killed process now, because the next one may not start
             // soon.
             let _none = std::fs::remove_dir_all(&of_others.spill);
-            stop.run_until_cancelled(others_came.cancelled()).await;
+            stop.run_until_cancelled(others_connected.cancelled()).await;
             of_others.run(watch::channel(WorkerRoster::default()).1, stop.clone()).await;
         };
-        tokio::join!(of_auditors.run(roster, stop.clone()), others);
+        tokio::join!(auditors.run(roster, stop.clone()), others);
     }
 }
 

@@ -76,9 +76,9 @@ pub(crate) fn tables(
         Field::new("rule", DataType::Utf8, true),
         Field::new("proof", DataType::Utf8, true),
     ]));
-    let table = |(name, read): (&'static str, ProofLoader)| {
+    let table = |(name, loader): (&'static str, ProofLoader)| {
         let stream =
-            ProofsPartition { lake: Arc::clone(lake), schema: Arc::clone(&schema), loader: read };
+            ProofsPartition { lake: Arc::clone(lake), schema: Arc::clone(&schema), loader };
         let table = StreamingTable::try_new(Arc::clone(&schema), vec![Arc::new(stream)])?;
         Ok((name, Arc::new(ViewAsTable(Arc::new(table))) as _))
     };

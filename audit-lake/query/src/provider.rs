@@ -245,13 +245,13 @@ impl TableProvider for LakeTableProvider {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         LakeReadFlag::set_in_config(state.config());
-        let SelectedFiles { url, files, index_range: within } = self.select_files(filters)?;
+        let SelectedFiles { url, files, index_range } = self.select_files(filters)?;
         let wanted =
             projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         if files.is_empty() {
             return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(&wanted)?))));
         }
-        let inside = within.map(|Range { start, end }| {
+        let inside = index_range.map(|Range { start, end }| {
             let index = || ident(INDEX_COLUMN);
             index().gt_eq(lit(to_bigint(start))).and(index().lt(lit(to_bigint(end))))
         });

@@ -122,14 +122,10 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     tokio::spawn(tls::apply_renewals(followed.identity.clone(), own_tls, unused, stop.clone()));
     let known = Arc::new(TokenAuthenticator::from_follower(&followed));
     let admit = move |request| admit_enrolled_lake(request, &known, &clock);
-    let (worker, leftovers) = (build_worker(&tables, spill, others)?, StuckWorkDetector::default());
-    tokio::spawn(serve(listener, tls, (worker, admit, leftovers.clone()), stop.clone()));
-    Ok(RunningWorker {
-        address,
-        stuck_work: leftovers,
-        _follower: followed,
-        _stop: stop.drop_guard(),
-    })
+    let (worker, stuck_work) =
+        (build_worker(&tables, spill, others)?, StuckWorkDetector::default());
+    tokio::spawn(serve(listener, tls, (worker, admit, stuck_work.clone()), stop.clone()));
+    Ok(RunningWorker { address, stuck_work, _follower: followed, _stop: stop.drop_guard() })
 }
 
 fn build_worker(

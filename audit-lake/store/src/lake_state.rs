@@ -87,8 +87,8 @@ impl LakeState {
     }
 
     /// Sets the erasure orders.
-    pub fn with_erasures(self, erased: Vec<SignedErasure>) -> Self {
-        Self { erasures: erased, ..self }
+    pub fn with_erasures(self, erasures: Vec<SignedErasure>) -> Self {
+        Self { erasures, ..self }
     }
 
     /// Returns the currently visible files. They always reflect whole commits (L3).

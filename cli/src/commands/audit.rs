@@ -219,9 +219,10 @@ async fn run_question(
     values: &[String],
     lake: &LakeAddress,
 ) -> Result<CommandOutcome> {
-    let PreparedQuestion { question, query, query_with_extra_row: one_more, limit } =
+    let PreparedQuestion { question, query, query_with_extra_row, limit } =
         questions::prepare_question(name, values)?;
-    let mut rows = run_query(&connect_and_note_scope(settings, lake).await?, &one_more).await?;
+    let mut rows =
+        run_query(&connect_and_note_scope(settings, lake).await?, &query_with_extra_row).await?;
     let more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
     match settings.format {
@@ -273,12 +274,12 @@ impl LakeCursor {
     /// Creates a cursor that starts after `after`. If the lake was restored from a copy since then,
     /// it has reused indexes, and the cursor starts at the first reused one.
     pub(super) async fn new(
-        rows: String,
+        query: String,
         after: LakePosition,
         client: &tokio_postgres::Client,
     ) -> Result<Self> {
         let mut index = after.index.min(newest_lake_index(client).await?.unwrap_or(BEFORE_ALL));
-        let by_us = query_number(client, NOW_US).await?;
+        let ingested_by_us = query_number(client, NOW_US).await?;
         if let Some(then) = after.ingested_by_us {
             let later = format!(
                 "SELECT min(lake_index) FROM records WHERE lake_index <= {index} AND received_at > to_timestamp(0) + interval '{then} microseconds'"
@@ -290,11 +291,7 @@ impl LakeCursor {
                 index = first - 1;
             }
         }
-        Ok(Self {
-            query: rows,
-            last: LakePosition { index, ingested_by_us: by_us },
-            is_caught_up: false,
-        })
+        Ok(Self { query, last: LakePosition { index, ingested_by_us }, is_caught_up: false })
     }
 
     /// Waits for the next rows.

@@ -135,8 +135,8 @@ pub(super) struct PrivatePostgres<'a> {
 }
 
 impl<'a> PrivatePostgres<'a> {
-    pub(super) fn new(dir: &'a Path, choices: &'a DevSettings) -> Self {
-        Self { dir, settings: choices }
+    pub(super) fn new(dir: &'a Path, settings: &'a DevSettings) -> Self {
+        Self { dir, settings }
     }
 
     fn pgdata_dir(&self) -> PathBuf {

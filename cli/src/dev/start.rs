@@ -138,21 +138,21 @@ async fn start_services(
     planes: &mut StartedPlanes,
     mut provider: Option<&mut Child>,
     dir: &Path,
-    choices: &DevSettings,
+    settings: &DevSettings,
     args: &DevStartArgs,
 ) -> Result<()> {
-    if choices.database_url.is_none() {
-        PrivatePostgres::new(dir, choices).start().await?;
+    if settings.database_url.is_none() {
+        PrivatePostgres::new(dir, settings).start().await?;
     }
-    let mut admin = start_control_plane(planes, dir, choices).await?;
+    let mut admin = start_control_plane(planes, dir, settings).await?;
     print_progress("control plane: adding users, environment and database");
-    let database = bootstrap::run(&mut admin, dir, choices).await?;
+    let database = bootstrap::run(&mut admin, dir, settings).await?;
     let tokens = sample_logins::issue_all_tokens(dir).await?;
     if let Some(provider) = &mut provider {
-        oidc::register(dir, choices, provider).await?;
+        oidc::register(dir, settings, provider).await?;
     }
 
-    let lake = lake_config(dir, choices, join_token_for(&mut admin, dir, Plane::Lake).await?);
+    let lake = lake_config(dir, settings, join_token_for(&mut admin, dir, Plane::Lake).await?);
     state_files::write_toml(&config_path(dir, Plane::Lake), &lake)?;
     planes.start(dir, Plane::Lake).await?;
     let node = |kind| (admin.clone(), kind);
@@ -164,7 +164,7 @@ async fn start_services(
     )
     .await?;
 
-    let edge = edge_config(dir, choices, join_token_for(&mut admin, dir, Plane::Edge).await?);
+    let edge = edge_config(dir, settings, join_token_for(&mut admin, dir, Plane::Edge).await?);
     state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
     planes.start(dir, Plane::Edge).await?;
     print_progress(&format!("edge: classifying the columns of {database}"));
@@ -181,13 +181,13 @@ async fn start_services(
     )
     .await?;
 
-    let targets = SampleTargets { dir, settings: choices, database: &database, tokens: &tokens };
+    let targets = SampleTargets { dir, settings, database: &database, tokens: &tokens };
     // The roles of the other sample principals may not exist yet.
     let (administrator, auditor) = (targets.edge_target("ADMIN")?, targets.lake_target("AUDITOR")?);
     let edge = || ready::check_accepts_queries(&administrator, PeerRole::Edge);
     ready::poll_until("the edge", || planes.check_running(dir), edge).await?;
-    if choices.database_url.is_none() {
-        harden(&PrivatePostgres::new(dir, choices), &administrator).await?;
+    if settings.database_url.is_none() {
+        harden(&PrivatePostgres::new(dir, settings), &administrator).await?;
     }
     let lake = || ready::check_accepts_queries(&auditor, PeerRole::Lake);
     ready::poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
@@ -413,18 +413,18 @@ impl SampleTargets<'_> {
     }
 
     fn build_env_file(&self, run: RunFile) -> Result<EnvFile> {
-        let Self { dir, settings: choices, .. } = self;
+        let Self { dir, settings, .. } = self;
         let mut env = EnvFile::default();
-        env.set("WRIT_CONTROL_PLANE", control_plane_url(choices));
-        env.set("WRIT_CONSOLE", format!("http://{}", choices.console_addr()));
-        env.set("WRIT_API_URL", format!("http://{}/api/v1", choices.http_addr()));
-        env.set("WRIT_MCP_URL", format!("http://{}/mcp", choices.mcp_addr()));
-        env.set("WRIT_EDGE", format!("{HOST}:{}", choices.edge_addr().port()));
-        env.set("WRIT_LAKE", format!("{HOST}:{}", choices.lake_sql_addr().port()));
+        env.set("WRIT_CONTROL_PLANE", control_plane_url(settings));
+        env.set("WRIT_CONSOLE", format!("http://{}", settings.console_addr()));
+        env.set("WRIT_API_URL", format!("http://{}/api/v1", settings.http_addr()));
+        env.set("WRIT_MCP_URL", format!("http://{}/mcp", settings.mcp_addr()));
+        env.set("WRIT_EDGE", format!("{HOST}:{}", settings.edge_addr().port()));
+        env.set("WRIT_LAKE", format!("{HOST}:{}", settings.lake_sql_addr().port()));
         env.set("WRIT_CA", ca_file(dir).display());
-        let direct = match &choices.database_url {
+        let direct = match &settings.database_url {
             Some(url) => url.clone(),
-            None => PrivatePostgres::new(dir, choices).direct_target()?.url(),
+            None => PrivatePostgres::new(dir, settings).direct_target()?.url(),
         };
         env.set("WRIT_DIRECT_URL", direct);
         env.set("PGSERVICEFILE", services_file(dir).display());
@@ -437,11 +437,11 @@ impl SampleTargets<'_> {
         env.set("WRIT_DATA_DIR", dir.display());
         env.set(
             "WRIT_METRICS",
-            Plane::ALL.map(|plane| choices.metrics_addr(plane).to_string()).join(","),
+            Plane::ALL.map(|plane| settings.metrics_addr(plane).to_string()).join(","),
         );
         if let Some(pid) = run.identity_provider {
-            env.set("WRIT_OIDC_ISSUER", oidc::issuer_url(choices));
-            env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", choices.http_addr()));
+            env.set("WRIT_OIDC_ISSUER", oidc::issuer_url(settings));
+            env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", settings.http_addr()));
             env.set("WRIT_SCIM_TOKEN", oidc::scim_secret(dir)?);
             env.set("WRIT_PID_OIDC", pid);
         }

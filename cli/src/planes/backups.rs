@@ -87,14 +87,14 @@ pub(crate) async fn restore(
     let restored =
         restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
     let restored = restored.map_err(|e| Failure::other(e.to_string()))?;
-    let RestoreSummary { cluster, last, at, epoch, recovered_events: later, unproven } = restored;
+    let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } = restored;
     let (at, dir) = (format_time(at.0), config.data_dir.display());
     let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
         serde_json::json!({ "source": source, "first_event": first, "last_event": last })
     });
     let value = serde_json::json!({
         "data_dir": config.data_dir, "cluster": cluster, "last_event": last.0, "at": at, "epoch": epoch.0,
-        "events_from_lake": later, "unproven": missing,
+        "events_from_lake": recovered_events, "unproven": missing,
     });
     let came = match (&lake, &unproven) {
         (None, _) => format!(
@@ -102,11 +102,11 @@ pub(crate) async fn restore(
         ),
         (Some(_), None) => {
             format!(
-                "{later} events were recovered from the lake: nothing that was recorded is missing"
+                "{recovered_events} events were recovered from the lake: nothing that was recorded is missing"
             )
         }
         (Some(_), Some(UnprovenEvents { source, first, last })) => format!(
-            "{later} events were recovered from the lake. The lake also has events {first} to {last} of {source}, but nothing proves that this control plane made them: review them with `writ audit sql`, and repeat the legitimate changes"
+            "{recovered_events} events were recovered from the lake. The lake also has events {first} to {last} of {source}, but nothing proves that this control plane made them: review them with `writ audit sql`, and repeat the legitimate changes"
         ),
     };
     let text = format!(

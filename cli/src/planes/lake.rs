@@ -155,14 +155,14 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
             Failure::other(format!("{error}; run the same command again to resume"))
         })?;
     }
-    let ErasureCounts { erasable, legacy: earlier, approvals } = tally;
-    let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": earlier, "approvals": approvals });
+    let ErasureCounts { erasable, legacy, approvals } = tally;
+    let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": legacy, "approvals": approvals });
     print_result(settings.format, &describe_erasure(tally, *yes), &json);
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
 fn describe_erasure(
-    ErasureCounts { erasable, legacy: earlier, approvals }: ErasureCounts,
+    ErasureCounts { erasable, legacy, approvals }: ErasureCounts,
     is_done: bool,
 ) -> String {
     let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };

@@ -249,10 +249,10 @@ fn mcp_config(file: &EdgeFile) -> Result<Option<writ_edge_proxy::mcp::McpConfig>
             .as_ref()
             .map_or(Ok(None), |_| Err(Failure::usage("mcp_url needs mcp_listen")));
     };
-    let files = (file.mcp_cert_file.clone(), file.mcp_key_file.clone());
+    let tls_files = (file.mcp_cert_file.clone(), file.mcp_key_file.clone());
     let http = ListenerOptions {
         prefix: "mcp",
-        tls_files: files,
+        tls_files,
         is_plaintext: file.mcp_plaintext,
         trusted_proxies: file.trusted_proxies.clone(),
     }

@@ -216,10 +216,10 @@ pub(crate) async fn start_step_up(
     };
     // The content security policy does not let a form redirect to another site.
     let refresh = (header::REFRESH, format!("0; url={}", login.url));
-    let browser = user.console.random_secret();
+    let step_up_cookie = user.console.random_secret();
     let cookie =
-        (header::SET_COOKIE, user.console.set_cookie(STEP_UP_COOKIE, &browser, LOGIN_VALID));
-    *user.session.pending_vote.lock() = Some(PendingVote { login, step_up_cookie: browser, vote });
+        (header::SET_COOKIE, user.console.set_cookie(STEP_UP_COOKIE, &step_up_cookie, LOGIN_VALID));
+    *user.session.pending_vote.lock() = Some(PendingVote { login, step_up_cookie, vote });
     Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
 }
 

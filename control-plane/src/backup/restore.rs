@@ -92,9 +92,9 @@ impl ClaimedDataDir {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
         let path = dir.join(MARK);
-        let mark = OpenOptions::new().write(true).create_new(!resumes).open(&path);
-        let mark = mark.map_err(io_error_at(&path))?;
-        match mark.try_lock() {
+        let marker = OpenOptions::new().write(true).create_new(!resumes).open(&path);
+        let marker = marker.map_err(io_error_at(&path))?;
+        match marker.try_lock() {
             // A restore that has just finished removes its marker before it releases the lock.
             Ok(()) if is_unfinished(dir) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => {
@@ -102,7 +102,7 @@ impl ClaimedDataDir {
             }
             Err(TryLockError::Error(error)) => return Err(io_error_at(&path)(error)),
         }
-        let target = Self { dir: dir.to_owned(), marker: mark };
+        let target = Self { dir: dir.to_owned(), marker };
         if resumes {
             // Discard the files of a restore that was killed.
             target.clear().map_err(io_error_at(dir))?;
@@ -222,10 +222,9 @@ pub async fn restore(
     }
     if let Some(lake) = lake {
         let end = LogEnd { links: last, epoch: state.epoch };
-        let own =
+        let identity =
             MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
-        let nodes =
-            PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity: own };
+        let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
         let taken = recover_events(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
         unproven = taken.map_err(failed)?;
@@ -243,13 +242,14 @@ pub async fn restore(
     let _ = crate::marker_files::record_backup_at(data_dir, made_at);
     // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
     let _ = crate::marker_files::declare_restore(data_dir);
-    let (cluster, at, later) = (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
+    let (cluster, at, recovered_events) =
+        (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
     Ok(RestoreSummary {
         cluster,
         last: state.last,
         at,
         epoch: state.epoch,
-        recovered_events: later,
+        recovered_events,
         unproven,
     })
 }

@@ -117,10 +117,10 @@ pub(crate) struct SubscriptionServices<'s> {
 impl Subscription {
     pub(crate) fn new(
         service: &SubscriptionServices<'_>,
-        who: Subscriber,
+        subscriber: Subscriber,
         sender: FrameSender,
     ) -> Self {
-        let oldest = service.leader.state().epoch;
+        let min_epoch = service.leader.state().epoch;
         Self {
             leader: Arc::clone(service.leader),
             keys: Arc::clone(service.keys),
@@ -129,11 +129,11 @@ impl Subscription {
             publisher: Arc::clone(service.publisher),
             store: Arc::clone(service.store),
             data_dir: Arc::clone(service.data_dir),
-            feed: service.publisher.subscribe(who.environment.as_ref()),
-            subscriber: who,
+            feed: service.publisher.subscribe(subscriber.environment.as_ref()),
+            subscriber,
             sender,
             key_version: service.keys.get().version(),
-            progress: SubscriptionProgress { min_epoch: oldest, ..SubscriptionProgress::default() },
+            progress: SubscriptionProgress { min_epoch, ..SubscriptionProgress::default() },
         }
     }
 

@@ -369,7 +369,7 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<Self::ListEventsStream>, Status> {
         let caller = auth::caller(&request)?;
         let reader = caller.id().clone();
-        let reading = self.stream_limiter.acquire(&reader)?;
+        let permit = self.stream_limiter.acquire(&reader)?;
         let right = self.stream_authorization(caller, &READERS);
         let v1::ListEventsRequest { from, follow } = request.into_inner();
         let store = Arc::clone(&self.store);
@@ -378,7 +378,7 @@ impl AdminService for AdminRpcs {
             from: EventSeq(from),
             follow,
             reader,
-            permit: reading,
+            permit,
         };
         let stop = self.stop.clone();
         Ok(Response::new(watch_streams::stream_events(log, self.leader.watch(), right, stop)))

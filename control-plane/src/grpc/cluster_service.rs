@@ -94,12 +94,11 @@ impl ClusterHandler {
 
     /// Checks that node `id` responds and has caught up with the log, so that it could lead.
     fn check_caught_up(&self, id: u64) -> Result<(), Status> {
-        let ReplicationProgress { lag: behind, is_silent } =
-            replication_progress(self.leader.raft(), id);
-        match is_silent || behind > BEHIND_MAX {
+        let ReplicationProgress { lag, is_silent } = replication_progress(self.leader.raft(), id);
+        match is_silent || lag > BEHIND_MAX {
             false => Ok(()),
             true => Err(Status::failed_precondition(format!(
-                "node {id} is unreachable or has not caught up ({behind} log entries behind); check that it is running, and try again"
+                "node {id} is unreachable or has not caught up ({lag} log entries behind); check that it is running, and try again"
             ))),
         }
     }

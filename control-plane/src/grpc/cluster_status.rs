@@ -18,7 +18,7 @@ impl AdminHandler {
             self.shipping.borrow().clone();
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         let members = metrics.membership_config.nodes().map(|(id, node)| {
-            let ReplicationProgress { lag: behind, is_silent } =
+            let ReplicationProgress { lag, is_silent } =
                 replication_progress(self.leader.raft(), *id);
             let (address, voter) = (node.addr.clone(), voters.contains(id));
             let said = self.leader.peers().last_report(*id);
@@ -29,7 +29,7 @@ impl AdminHandler {
                 address,
                 voter,
                 unresponsive: is_silent,
-                entries_behind: behind,
+                entries_behind: lag,
                 clock_ahead_ms,
                 level,
             }

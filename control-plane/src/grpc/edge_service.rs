@@ -66,16 +66,9 @@ impl EdgeHandler {
         let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
-        let Self { leader, keys, fleet, connections: lines, publisher, store, data_dir, .. } = self;
-        let services = SubscriptionServices {
-            leader,
-            keys,
-            fleet,
-            connections: lines,
-            publisher,
-            store,
-            data_dir,
-        };
+        let Self { leader, keys, fleet, connections, publisher, store, data_dir, .. } = self;
+        let services =
+            SubscriptionServices { leader, keys, fleet, connections, publisher, store, data_dir };
         let subscription = Subscription::new(&services, who, sender);
         let stop = self.stop.clone();
         let incoming = request.into_inner();

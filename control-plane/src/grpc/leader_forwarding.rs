@@ -499,14 +499,14 @@ impl LeaderForwarder {
         }
         let stamp = self.connector.stamp();
         let channel = self.connector.channel(id, &address).map_err(Status::unavailable)?;
-        let requests = Arc::new(());
-        let place = Arc::clone(&requests);
+        let in_flight = Arc::new(());
+        let place = Arc::clone(&in_flight);
         open.push(ForwardingChannel {
             node_id: id,
             address,
             channel: channel.clone(),
             stamp,
-            in_flight: requests,
+            in_flight,
         });
         Ok((channel, place))
     }

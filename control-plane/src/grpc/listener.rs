@@ -46,12 +46,12 @@ pub(crate) struct ListenerTls {
 impl ListenerTls {
     /// Issues this node's certificate for `host_names`. The listener accepts clients without a
     /// certificate, and rejects clients with an invalid one.
-    pub(crate) fn new(node: PeerConnector, host_names: Vec<String>) -> Result<Self, CaError> {
+    pub(crate) fn new(connector: PeerConnector, host_names: Vec<String>) -> Result<Self, CaError> {
         let failed = |e: rustls::Error| CaError::Authority(e.to_string());
-        let (made, keys) = (node.stamp(), node.keys.get());
-        let subject = CertificateSubject::ControlPlane(node.identity.id);
+        let (stamp, keys) = (connector.stamp(), connector.keys.get());
+        let subject = CertificateSubject::ControlPlane(connector.identity.id);
         let own =
-            keys.own_issuer.ca.issue_own_certificate(&subject, &host_names, (node.clock)())?;
+            keys.own_issuer.ca.issue_own_certificate(&subject, &host_names, (connector.clock)())?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -62,12 +62,7 @@ impl ListenerTls {
         config.alpn_protocols = vec![b"h2".to_vec()];
         // No client resumes sessions, and issuing tickets would slow a fleet-wide reconnect.
         config.send_tls13_tickets = 0;
-        Ok(Self {
-            connector: node,
-            host_names,
-            acceptor: TlsAcceptor::from(Arc::new(config)),
-            stamp: made,
-        })
+        Ok(Self { connector, host_names, acceptor: TlsAcceptor::from(Arc::new(config)), stamp })
     }
 
     fn acceptor(&mut self) -> &TlsAcceptor {

@@ -35,11 +35,14 @@ impl SessionVisibility {
 }
 
 fn session_visibility(state: &ControlState, who: &PrincipalId) -> SessionVisibility {
-    let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut owned_databases: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for database in state.databases.values().filter(|it| state.is_admin_or_owner(who, it)) {
-        own.entry(database.environment.clone()).or_default().push(database.name.to_string());
+        owned_databases
+            .entry(database.environment.clone())
+            .or_default()
+            .push(database.name.to_string());
     }
-    SessionVisibility { sees_all: state.is_member(who, &APPROVAL_READERS), owned_databases: own }
+    SessionVisibility { sees_all: state.is_member(who, &APPROVAL_READERS), owned_databases }
 }
 
 /// Returns the edges to query: the named one, or all if `name` is empty.

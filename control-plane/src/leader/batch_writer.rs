@@ -148,14 +148,14 @@ fn decide_one(
         let next = Arc::make_mut(&mut next);
         sealed.iter().try_for_each(|envelope| next.apply(envelope))?;
     }
-    let awaited = match &waiting.submission.command {
+    let awaited_approval = match &waiting.submission.command {
         Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => {
             next.pending_change(change.digest, waiting.submission.at).map(|it| it.id.clone())
         }
         _ => None,
     };
     Ok((
-        CommandOutcome { events, last: next.last, epoch: next.epoch, awaited_approval: awaited },
+        CommandOutcome { events, last: next.last, epoch: next.epoch, awaited_approval },
         sealed,
         next,
     ))
@@ -277,7 +277,7 @@ impl BatchWriter {
         decided: DecidedBatch,
         is_last: bool,
     ) -> Option<Vec<QueuedCommand>> {
-        let DecidedBatch { batch, head, commands, independent_count: certain } = decided;
+        let DecidedBatch { batch, head, commands, independent_count } = decided;
         let written = match batch.events.is_empty() && batch.answered.is_empty() {
             true => Ok(ApplyOutcome::Done),
             false => {
@@ -296,7 +296,8 @@ impl BatchWriter {
             Err(error) => Some(error),
         };
         for (number, (waiting, answer)) in commands.into_iter().enumerate() {
-            let stands = number < certain && answer.as_ref().map_or(true, |o| o.events.is_empty());
+            let stands =
+                number < independent_count && answer.as_ref().map_or(true, |o| o.events.is_empty());
             let answer = match &failure {
                 Some(error) if !stands => Err(error.clone()),
                 _ => answer,

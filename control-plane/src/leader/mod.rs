@@ -53,41 +53,33 @@ impl LeaderHandle {
     /// Starts the writer task for `node` and returns the handle that submits commands to it.
     #[must_use]
     pub fn start(node: RaftNode, clock: Clock, check_policies: PolicyPort) -> Self {
-        let RaftNode {
-            raft,
-            state,
-            prepared,
-            last_unverified: _,
-            dedup: answered,
-            peer_level: known_to_all,
-            peers: contact,
-            store,
-        } = node;
+        let RaftNode { raft, state, prepared, last_unverified: _, dedup, peer_level, peers, store } =
+            node;
         let log_clock = Arc::new(LogClock::new(clock.clone()));
         let (queue, commands) = mpsc::channel(WAITING_COMMANDS_MAX);
-        let standing = cluster_view::spawn_watcher(&raft, contact.clone());
+        let view = cluster_view::spawn_watcher(&raft, peers.clone());
         let writer = BatchWriter {
-            peer_level: known_to_all,
+            peer_level,
             raft: raft.clone(),
             state: state.clone(),
             clock: Arc::clone(&log_clock),
             prepared,
-            outcomes: OutcomeLookup { dedup: answered, store },
+            outcomes: OutcomeLookup { dedup, store },
         };
         tokio::spawn(writer.run(commands));
-        let compiles = tokio::sync::Mutex::default();
-        let refused = RefusalRateLimiter::default();
+        let compile_lock = tokio::sync::Mutex::default();
+        let refusal_limiter = RefusalRateLimiter::default();
         Self {
             raft,
-            peers: contact,
-            view: standing,
+            peers,
+            view,
             state,
             clock,
             log_clock,
             check_policies,
-            compile_lock: compiles,
+            compile_lock,
             queue,
-            refusal_limiter: refused,
+            refusal_limiter,
             signatures: SignatureCache::default(),
         }
     }
@@ -226,14 +218,14 @@ impl LeaderHandle {
         actor: ActorName,
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
-        let key =
-            |request: &RequestId| command.is_deduplicated().then(|| request.next_dedup_key(&actor));
-        let request = REQUEST.try_with(key).ok().flatten();
+        let key = |dedup_key: &RequestId| {
+            command.is_deduplicated().then(|| dedup_key.next_dedup_key(&actor))
+        };
+        let dedup_key = REQUEST.try_with(key).ok().flatten();
         let submission = Submission { actor, at: self.log_time(), command };
-        let policies = self.compile_policies(&submission).await?;
-        let (answer, answered) = oneshot::channel();
-        let waiting =
-            QueuedCommand { submission, policy_check: policies, dedup_key: request, reply: answer };
+        let policy_check = self.compile_policies(&submission).await?;
+        let (reply, answered) = oneshot::channel();
+        let waiting = QueuedCommand { submission, policy_check, dedup_key, reply };
         self.queue.try_send(waiting).map_err(|refused| {
             SubmitError::Unavailable(match refused {
                 TrySendError::Full(_) => format!("{WAITING_COMMANDS_MAX} commands are waiting"),

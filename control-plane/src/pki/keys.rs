@@ -67,15 +67,15 @@ fn vault_seeds<'a>(generations: impl Iterator<Item = &'a Arc<KeyGeneration>>) ->
 impl KeySet {
     fn new(
         in_use: KeysInUse,
-        all: Vec<Arc<KeyGeneration>>,
+        generations: Vec<Arc<KeyGeneration>>,
         random: &RandomSource,
     ) -> Result<Self, KeysError> {
-        let find = |id: &String| all.iter().find(|keys| keys.token.id == *id);
-        let current = in_use.current.as_ref().map_or(all.last(), find);
+        let find = |id: &String| generations.iter().find(|keys| keys.token.id == *id);
+        let current = in_use.current.as_ref().map_or(generations.last(), find);
         let missing = || KeysError::Missing(in_use.current.clone().unwrap_or_default());
         let current = current.ok_or_else(missing)?;
         let trusted = || std::iter::once(current).chain(in_use.overlapping.iter().filter_map(find));
-        let every_seed = vault_seeds(std::iter::once(current).chain(&all));
+        let every_seed = vault_seeds(std::iter::once(current).chain(&generations));
         let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
         Ok(Self {
             current: Arc::clone(current),
@@ -88,7 +88,7 @@ impl KeySet {
             member_verifier: client_verifier(std::iter::once(current))?,
             fleet_verifier: client_verifier(trusted())?,
             in_use,
-            generations: all,
+            generations,
         })
     }
 

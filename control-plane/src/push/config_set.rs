@@ -107,16 +107,17 @@ impl ConfigSet {
     ) -> Self {
         let resources = encode_resources(keys, environment, &state, before);
         let summaries = resources.iter().map(|(key, resource)| (&**key, resource.digest));
-        let mark = ConfigSetVersion { epoch: state.epoch, root: root_hash_from_digests(summaries) };
-        let steps =
+        let version =
+            ConfigSetVersion { epoch: state.epoch, root: root_hash_from_digests(summaries) };
+        let deltas =
             before.map(|before| before.next_delta_history(&state, &resources)).unwrap_or_default();
         let environment = environment.cloned();
         Self {
-            version: mark,
+            version,
             state,
             environment,
             resources,
-            deltas: steps,
+            deltas,
             message_cache: tokio::sync::Mutex::default(),
         }
     }
@@ -141,8 +142,8 @@ impl ConfigSet {
         let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));
         let gone = self.resources.keys().filter(|key| !resources.contains_key(*key));
         let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
-        let ended = state.principals_revoked_since(&self.state).cloned().collect();
-        let step = ConfigSetDelta { from: self.version, changed, revoked_principals: ended };
+        let revoked_principals = state.principals_revoked_since(&self.state).cloned().collect();
+        let step = ConfigSetDelta { from: self.version, changed, revoked_principals };
         let mut steps: Vec<Arc<ConfigSetDelta>> =
             self.deltas.iter().cloned().chain([Arc::new(step)]).collect();
         let mut bytes: usize = steps.iter().map(|step| step.size_bytes()).sum();

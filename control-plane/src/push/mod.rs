@@ -202,10 +202,10 @@ impl ConfigPublisher {
         mut recent: VecDeque<Arc<ControlState>>,
     ) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
-        let ConfigFeed { set: before, is_idle: unheard, .. } = feed.unwrap_or_default();
+        let ConfigFeed { set: before, is_idle, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
         let made = before.as_ref().map(|set| set.version().epoch);
-        recent.retain(|missed| unheard && Some(missed.epoch) > made);
+        recent.retain(|missed| is_idle && Some(missed.epoch) > made);
         let is_sync = before.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
         let (keys, of) = (Arc::clone(&self.keys), environment.clone());
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.

@@ -37,17 +37,17 @@ impl ClusterView {
     pub(crate) fn from_raft(raft: &Raft, contact: &PeerTracker) -> Self {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let (own, members) = (metrics.id, &metrics.membership_config);
+        let (own_id, members) = (metrics.id, &metrics.membership_config);
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let decides_alone = voters.iter().eq([&own]);
+        let decides_alone = voters.iter().eq([&own_id]);
         // By then the others have elected a new leader, or cannot elect one.
-        let is_cut_off = |leader: u64| match leader == own {
+        let is_cut_off = |leader: u64| match leader == own_id {
             true => !decides_alone && time_since_quorum_ack(raft) > Some(CUT_OFF_AFTER),
             // Raft still names it as the leader, but requests forwarded to it would hang.
             false => contact.time_since_append(leader) > CUT_OFF_AFTER,
         };
         Self {
-            own_id: own,
+            own_id,
             leader: metrics.current_leader.filter(|leader| !is_cut_off(*leader)),
             term: metrics.vote.leader_id.term,
             nodes: members.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),

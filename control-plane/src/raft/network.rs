@@ -65,8 +65,8 @@ pub struct PeerNetwork {
 }
 
 impl PeerNetwork {
-    pub(crate) fn new(nodes: PeerConnector) -> Self {
-        Self { connector: nodes, channels: Arc::default() }
+    pub(crate) fn new(connector: PeerConnector) -> Self {
+        Self { connector, channels: Arc::default() }
     }
 
     fn client(

@@ -109,7 +109,7 @@ pub(crate) async fn start(
             _ => OpenError::Replay(error),
         })?;
     let (state, prepared) = (machine.watch(), machine.prepared_slot());
-    let (unchecked, answered) = (machine.last_unverified(), machine.dedup_cache());
+    let (last_unverified, dedup) = (machine.last_unverified(), machine.dedup_cache());
     let (own, log) = (nodes.identity.clone(), LogStore::new(Arc::clone(&store)));
     let settings = Arc::new(raft_config()?);
     let network = PeerNetwork::new(nodes);
@@ -119,12 +119,12 @@ pub(crate) async fn start(
         let members = BTreeMap::from([(own.id, BasicNode { addr: address.clone() })]);
         raft.initialize(members).await.map_err(open_error)?;
     }
-    let known_to_all = PeerFeatureLevel::default();
+    let peer_level = PeerFeatureLevel::default();
     // Query Raft's state directly, because its metrics lag.
     let voters =
         |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
     if raft.with_raft_state(voters).await.map_err(open_error)? != [own.id] {
-        known_to_all.set(0);
+        peer_level.set(0);
     } else {
         // This is the only voter, so it need not wait for an election timeout.
         raft.trigger().elect(false).await.map_err(open_error)?;
@@ -140,29 +140,20 @@ pub(crate) async fn start(
             moved.await.map_err(open_error)?;
         }
     }
-    let contact = PeerTracker::default();
+    let peers = PeerTracker::default();
     tokio::spawn(fast_failover::monitor_leader(
         raft.clone(),
         network.clone(),
-        contact.clone(),
+        peers.clone(),
         LEASE,
     ));
     tokio::spawn(peer_probes::probe_peers(
         raft.clone(),
         network,
-        contact.clone(),
-        known_to_all.clone(),
+        peers.clone(),
+        peer_level.clone(),
     ));
-    Ok(RaftNode {
-        raft,
-        state,
-        prepared,
-        last_unverified: unchecked,
-        dedup: answered,
-        peer_level: known_to_all,
-        peers: contact,
-        store,
-    })
+    Ok(RaftNode { raft, state, prepared, last_unverified, dedup, peer_level, peers, store })
 }
 
 /// Takes a snapshot and purges the Raft log, so that a new node receives the whole event log as a

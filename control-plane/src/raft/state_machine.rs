@@ -80,9 +80,9 @@ impl EventStateMachine {
         };
         // Discard the events of a snapshot transfer that was interrupted.
         end.map_or(Ok(()), |end| store.delete_events_after(end))?;
-        let answered = DedupCache::default();
+        let dedup = DedupCache::default();
         if membership.nodes().count() > 1 {
-            answered.add(&read_dedup_entries(&store, applied)?);
+            dedup.add(&read_dedup_entries(&store, applied)?);
         }
         let checkpoint = StateCheckpoint::new(store.path());
         let mut state =
@@ -92,8 +92,8 @@ impl EventStateMachine {
                 }
                 ControlState::default()
             });
-        let unchecked = state.last;
-        checkpoint.set_position(unchecked);
+        let last_unverified = state.last;
+        checkpoint.set_position(last_unverified);
         loop {
             let page = store.events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
             if page.is_empty() {
@@ -108,16 +108,7 @@ impl EventStateMachine {
         }
         let (state, _) = watch::channel(Arc::new(state));
         let prepared = PreparedStateSlot::default();
-        Ok(Self {
-            store,
-            prepared,
-            checkpoint,
-            last_unverified: unchecked,
-            dedup: answered,
-            applied,
-            membership,
-            state,
-        })
+        Ok(Self { store, prepared, checkpoint, last_unverified, dedup, applied, membership, state })
     }
 
     /// Returns a receiver of the current state and its changes.
@@ -267,8 +258,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
         let (last_log_id, last_membership, _) = codec::decode_applied(position)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let last = EventSeq(u64::from_be_bytes(*last));
-        let (store, answered) = (Arc::clone(&self.store), self.dedup.to_bytes());
-        Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, dedup_entries: answered } }))
+        let (store, dedup_entries) = (Arc::clone(&self.store), self.dedup.to_bytes());
+        Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, dedup_entries } }))
     }
 }
 
@@ -352,8 +343,8 @@ impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
         // The log before it may be purged once this returns.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
-        let (store, answered) = (Arc::clone(&self.store), self.dedup.to_bytes());
-        let snapshot = SnapshotRef { store, last: self.last, dedup_entries: answered };
+        let (store, dedup_entries) = (Arc::clone(&self.store), self.dedup.to_bytes());
+        let snapshot = SnapshotRef { store, last: self.last, dedup_entries };
         Ok(Snapshot { meta, snapshot })
     }
 }

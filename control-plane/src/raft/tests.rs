@@ -168,15 +168,15 @@ fn network(dir: &Path) -> PeerNetwork {
     let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::standard();
     let keys =
         ControlPlaneKeys::load_or_generate(&dir.join("keys"), clock(), &random).expect("keys");
-    let own = MemberIdentity { id: 1, log: "one".to_owned(), recorded_as: 1 };
-    PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, identity: own })
+    let identity = MemberIdentity { id: 1, log: "one".to_owned(), recorded_as: 1 };
+    PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, identity })
 }
 
 async fn start_node(dir: &Path) -> RaftNode {
     let store = Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"));
     let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
     let (state, prepared) = (machine.watch(), machine.prepared_slot());
-    let (unchecked, answered) = (machine.last_unverified(), machine.dedup_cache());
+    let (last_unverified, dedup) = (machine.last_unverified(), machine.dedup_cache());
     let settings = openraft::Config { max_in_snapshot_log_to_keep: 0, ..Default::default() };
     let settings = Arc::new(settings.validate().expect("valid"));
     let log = LogStore::new(Arc::clone(&store));
@@ -188,17 +188,8 @@ async fn start_node(dir: &Path) -> RaftNode {
     let wait = raft.wait(Some(std::time::Duration::from_secs(20)));
     wait.current_leader(1, "leads").await.expect("a leader");
     raft.ensure_linearizable(openraft::raft::ReadPolicy::ReadIndex).await.expect("caught up");
-    let (known_to_all, contact) = (PeerFeatureLevel::default(), super::PeerTracker::default());
-    RaftNode {
-        raft,
-        state,
-        prepared,
-        last_unverified: unchecked,
-        dedup: answered,
-        peer_level: known_to_all,
-        peers: contact,
-        store,
-    }
+    let (peer_level, peers) = (PeerFeatureLevel::default(), super::PeerTracker::default());
+    RaftNode { raft, state, prepared, last_unverified, dedup, peer_level, peers, store }
 }
 
 fn add_group_batch(state: &ControlState, name: &str) -> EventBatch {

@@ -61,19 +61,13 @@ wire_struct!(LoginRole { name, superuser, valid_until });
 
 impl CanonicalCodec for ServerRoles {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self {
-            target: place,
-            main_login: own,
-            limited_roles: limited,
-            roles,
-            omitted_count: left_out,
-        } = self;
-        place.put(out);
-        own.put(out);
+        let Self { target, main_login, limited_roles, roles, omitted_count } = self;
+        target.put(out);
+        main_login.put(out);
         roles.put(out);
-        left_out.put(out);
-        if !limited.is_empty() {
-            limited.put(out);
+        omitted_count.put(out);
+        if !limited_roles.is_empty() {
+            limited_roles.put(out);
         }
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {

@@ -199,8 +199,8 @@ fn arb_body() -> impl Strategy<Value = RecordBody> {
             RecordBody::ServerSessions(server_sessions(counted, is_last))
         }),
         (proptest::collection::vec(".*", 0..3), proptest::collection::vec(".*", 0..3)).prop_map(
-            |(names, limited)| RecordBody::ServerRoles(ServerRoles {
-                limited_roles: limited,
+            |(names, limited_roles)| RecordBody::ServerRoles(ServerRoles {
+                limited_roles,
                 ..server_roles(names)
             })
         ),

@@ -58,11 +58,11 @@ impl From<&StatementProfile> for EncodedStatement {
         let details: Vec<String> = details.collect();
         text.put(&mut quotes);
         details.put(&mut quotes);
-        let says_nothing = text == TextValue::Redacted && details.iter().all(String::is_empty);
+        let is_fully_redacted = text == TextValue::Redacted && details.iter().all(String::is_empty);
         Self {
             stripped: encode_length_prefixed(&bare),
             detachable: quotes.into(),
-            is_fully_redacted: says_nothing,
+            is_fully_redacted,
         }
     }
 }
@@ -268,10 +268,10 @@ impl SaltedDigest {
             }
         };
         let digest = sha256(&[&salt, &intent.profile.detachable, head.bytes(), values]);
-        let mut border = [0; DIGEST_BYTES + SALT_BYTES];
+        let mut digest_and_salt = [0; DIGEST_BYTES + SALT_BYTES];
         let both = digest.iter().chain(&salt);
-        border.iter_mut().zip(both).for_each(|(to, from)| *to = *from);
-        Some(Self { digest_and_salt: border })
+        digest_and_salt.iter_mut().zip(both).for_each(|(to, from)| *to = *from);
+        Some(Self { digest_and_salt })
     }
 }
 
@@ -322,7 +322,7 @@ pub fn encode_detachable_intent(
     out: &mut Vec<u8>,
 ) {
     let bare = &*intent.profile.stripped;
-    let Some(SaltedDigest { digest_and_salt: border }) = seal else {
+    let Some(SaltedDigest { digest_and_salt }) = seal else {
         return put_intent(header, intent, (bare, intent.binds), out);
     };
     let binds = match intent.binds {
@@ -333,7 +333,7 @@ pub fn encode_detachable_intent(
     let begun = detachable::begin_record(out);
     put_intent(header, intent, (bare, binds), out);
     detachable::patch_hashed_length(begun, out);
-    out.extend_from_slice(border);
+    out.extend_from_slice(digest_and_salt);
     out.extend_from_slice(&intent.profile.detachable);
     put_binds(intent.binds, out);
 }

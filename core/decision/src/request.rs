@@ -162,7 +162,7 @@ impl DecisionRequest<'_> {
         unverified_calls::make_reasons_approvable(self, text, &mut facts);
         let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
-        let (rewritten, written_back) = match rewrite {
+        let (rewritten, mask_write_backs) = match rewrite {
             Ok(found) => {
                 facts.opaque.extend(found.masked_definitions);
                 (masking.is_precaution, masking.costs_disabled) =
@@ -218,7 +218,7 @@ impl DecisionRequest<'_> {
             rewritten,
             masking,
             qualified: qualified.flatten(),
-            mask_write_backs: written_back,
+            mask_write_backs,
         }
     }
 }

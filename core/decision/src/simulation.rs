@@ -251,12 +251,12 @@ impl<'a> SimulatedSession<'a> {
                 );
             }
         };
-        let SimulatedCatalog { catalog, known, sensitive, renames: former, names } = database;
+        let SimulatedCatalog { catalog, known, sensitive, renames, names } = database;
         let names = &NameContext {
             role: self.role.clone().unwrap_or_else(|| names.role.clone()),
             ..names.clone()
         };
-        let shared = ClassifiedCatalog { catalog, known, sensitive, renames: former };
+        let shared = ClassifiedCatalog { catalog, known, sensitive, renames };
         DecisionRequest { policy: self.policy_context(), names, catalog, sensitive, masks, shared }
             .decide(sql)
     }

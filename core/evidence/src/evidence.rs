@@ -168,7 +168,11 @@ struct ResultsFile<'e> {
 }
 
 impl Evidence {
-    pub(crate) fn new(setup: ExportOptions, seals: CheckpointRange, folded: FoldOutput) -> Self {
+    pub(crate) fn new(
+        options: ExportOptions,
+        checkpoints: CheckpointRange,
+        folded: FoldOutput,
+    ) -> Self {
         let FoldOutput {
             tables,
             days,
@@ -176,15 +180,16 @@ impl Evidence {
             roots,
             size,
             counts,
-            redacted_counts: unproven,
+            redacted_counts,
             unknown_leavers,
             first_record,
             events_missing,
             uncounted_databases,
         } = folded;
         let can_run =
-            |check: &&TestDefinition| setup.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
-        let doubts = seals.integrity_errors(&roots, size, &streams, &setup.settings);
+            |check: &&TestDefinition| options.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
+        let integrity_errors =
+            checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
         let is_reconciled = uncounted_databases.is_empty()
             && tables
                 .server_sessions
@@ -192,31 +197,32 @@ impl Evidence {
                 .all(|row| checks::is_reconcilable(row) && row.unsure == 0);
         let outcome = |check: &TestDefinition| {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
-            TestResult::new(check, &tables, has_evidence && doubts.is_empty())
+            TestResult::new(check, &tables, has_evidence && integrity_errors.is_empty())
         };
         let results = CHECKS
             .iter()
             .filter(can_run)
-            .filter(|it| checks::sessions::applies_to_framework(it, setup.framework))
+            .filter(|it| checks::sessions::applies_to_framework(it, options.framework))
             .map(outcome)
             .collect();
-        let not_shown = CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
-            id: check.id,
-            title: check.title,
-            why: "No termination list was provided",
-            elsewhere: "HR system; export again with --leavers FILE",
-        });
-        let not_shown = not_shown.collect();
+        let skipped_tests =
+            CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
+                id: check.id,
+                title: check.title,
+                why: "No termination list was provided",
+                elsewhere: "HR system; export again with --leavers FILE",
+            });
+        let skipped_tests = skipped_tests.collect();
         Self {
-            options: setup,
-            checkpoints: seals,
+            options,
+            checkpoints,
             tables,
             results,
             days,
-            skipped_tests: not_shown,
-            integrity_errors: doubts,
+            skipped_tests,
+            integrity_errors,
             counts,
-            redacted_counts: unproven,
+            redacted_counts,
             unknown_leavers,
             first_record,
             events_missing,

@@ -115,8 +115,8 @@ pub(crate) struct OmittedRecords {
 }
 
 impl OmittedRecords {
-    pub(crate) fn new(borders: BTreeSet<u64>) -> Self {
-        Self { boundaries: borders, subtrees: Vec::new() }
+    pub(crate) fn new(boundaries: BTreeSet<u64>) -> Self {
+        Self { boundaries, subtrees: Vec::new() }
     }
 
     /// Adds the next leaf.

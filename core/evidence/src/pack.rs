@@ -218,17 +218,17 @@ pub struct PackWriter<'p> {
 impl<'p> PackWriter<'p> {
     /// Starts a pack. A verifier will be able to compute the Merkle root at each size in `borders`.
     pub fn new(
-        setup: &'p ExportOptions,
-        seals: &'p CheckpointRange,
+        options: &'p ExportOptions,
+        checkpoints: &'p CheckpointRange,
         mut borders: BTreeSet<u64>,
         mut create: FileFactory<'p>,
     ) -> Result<Self, PackError> {
-        let fold = RecordFold::new(setup, seals, BTreeSet::new());
-        borders.insert(seals.start_index());
+        let fold = RecordFold::new(options, checkpoints, BTreeSet::new());
+        borders.insert(checkpoints.start_index());
         let records = GzEncoder::new(HashingWriter::new(create(RECORDS)?), Compression::fast());
         Ok(Self {
-            options: setup,
-            checkpoints: seals,
+            options,
+            checkpoints,
             create_file: create,
             records,
             omitted: OmittedRecords::new(borders),
@@ -282,11 +282,9 @@ impl<'p> PackWriter<'p> {
     /// Writes the generated files and the manifest.
     pub fn finish(mut self) -> Result<Evidence, PackError> {
         self.flush_omitted()?;
-        let Self {
-            options: setup, checkpoints: seals, create_file: mut create, records, fold, ..
-        } = self;
+        let Self { options, checkpoints, create_file: mut create, records, fold, .. } = self;
         let mut files = vec![records.finish()?.finish(RECORDS)?];
-        let evidence = Evidence::new(setup.clone(), seals.clone(), fold.finish());
+        let evidence = Evidence::new(options.clone(), checkpoints.clone(), fold.finish());
         for name in evidence.file_names() {
             let mut file = HashingWriter::new(create(&name)?);
             if name.ends_with(".gz") {
@@ -298,7 +296,7 @@ impl<'p> PackWriter<'p> {
             }
             files.push(file.finish(&name)?);
         }
-        let manifest = Manifest::new(setup, seals, files).render();
+        let manifest = Manifest::new(options, checkpoints, files).render();
         // The manifest is written last, so an interrupted export is not a valid pack.
         for (name, text) in [(MANIFEST_HASH, &manifest_hash(&manifest)), (MANIFEST, &manifest)] {
             let mut file = create(name)?;

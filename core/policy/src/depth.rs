@@ -63,8 +63,8 @@ impl BracketDepth {
     }
 
     fn on_join_operator(&mut self) {
-        let (joins, terms, before) = (self.joins + 1, self.term_depth(), self.earlier_max);
-        *self = Self { joins, terms, earlier_max: before, ..Self::default() };
+        let (joins, terms, earlier_max) = (self.joins + 1, self.term_depth(), self.earlier_max);
+        *self = Self { joins, terms, earlier_max, ..Self::default() };
     }
 
     fn on_separator(&mut self) {

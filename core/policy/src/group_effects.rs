@@ -78,7 +78,7 @@ impl MembershipEffect {
     fn for_rule(rule: &Policy, group: &str) -> Self {
         let Ok(rule) = rule.to_json() else { return Self::UNKNOWN };
         let scope = &rule["principal"];
-        let to_true = [scope, &scope["in"]].iter().any(|it| it["entity"]["id"] == group);
+        let may_become_true = [scope, &scope["in"]].iter().any(|it| it["entity"]["id"] == group);
         let of_condition = |it: &Value| {
             let effect = Self::for_expression(&it["body"], group);
             if it["kind"] == "when" { effect } else { effect.negated() }
@@ -88,7 +88,7 @@ impl MembershipEffect {
             .into_iter()
             .flatten()
             .map(of_condition)
-            .fold(Self { may_become_true: to_true, may_become_false: false }, Self::union)
+            .fold(Self { may_become_true, may_become_false: false }, Self::union)
     }
 }
 
@@ -97,15 +97,16 @@ impl Policies {
     #[must_use]
     pub fn may_restrict(&self, group: &GroupName) -> bool {
         let restricts = |rule: &Policy| {
-            let MembershipEffect { may_become_true: to_true, may_become_false: to_false } =
+            let MembershipEffect { may_become_true, may_become_false } =
                 MembershipEffect::for_rule(rule, group.as_str());
             // The groups that this rule excludes get more from `pack.people`.
-            let to_false = to_false && rule.annotation("id") != Some("pack.analysts");
+            let may_become_false =
+                may_become_false && rule.annotation("id") != Some("pack.analysts");
             match rule.effect() {
-                Effect::Forbid => to_true,
+                Effect::Forbid => may_become_true,
                 Effect::Permit => {
-                    to_false
-                        || (to_true
+                    may_become_false
+                        || (may_become_true
                             && LIMITS
                                 .iter()
                                 .chain(&crate::session_terms::ANNOTATIONS)

@@ -110,17 +110,17 @@ fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Mask
         .relation(&column.schema, &column.relation)
         .and_then(|columns| columns.get(&column.column))
         .map(|mask| (mask.kind.clone(), masks.may_match(column), masks.may_compute(column)));
-    let MaskDecision { kind, may_match: matches, may_compute: computes } = hidden;
-    let (kind, matches, computes) = match before {
+    let MaskDecision { kind, may_match, may_compute } = hidden;
+    let (kind, may_match, may_compute) = match before {
         Some((other, matched, computed)) => {
-            (other.combine(kind), matched && matches, computed && computes)
+            (other.combine(kind), matched && may_match, computed && may_compute)
         }
-        None => (kind, matches, computes),
+        None => (kind, may_match, may_compute),
     };
-    masks.set_may_compute(column, computes);
+    masks.set_may_compute(column, may_compute);
     let mask = ColumnMask { kind, tag: tag.clone() };
     masks.insert(&column.schema, &column.relation, &column.column, mask);
-    masks.set_may_match(column.clone(), matches);
+    masks.set_may_match(column.clone(), may_match);
 }
 
 /// The masking decision for one column and tag.
@@ -153,9 +153,9 @@ fn decide_column_mask(
         }
         Ok(true)
     };
-    let matches = asker.policies.permits_match && all_may(MATCH)?;
-    let computes = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK)?;
-    Ok(Some(MaskDecision { kind, may_match: matches, may_compute: computes }))
+    let may_match = asker.policies.permits_match && all_may(MATCH)?;
+    let may_compute = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK)?;
+    Ok(Some(MaskDecision { kind, may_match, may_compute }))
 }
 
 /// Returns the combination of the masks of all denials, or `None` if no principal is denied.

@@ -131,7 +131,7 @@ fn parse_field(line: &str) -> FieldSpec {
     let arguments = macro_arguments(line);
     let argument = |at: usize| (*arguments.get(at).expect("an argument")).to_owned();
     // The message comes first, then what sort of thing it is, then three names of the field.
-    let (name, sort) = match macro_name {
+    let (name, kind) = match macro_name {
         "WRITE_INT_FIELD" => (1, FieldKind::Plain("i32")),
         "WRITE_UINT_FIELD" => (1, FieldKind::Plain("u32")),
         "WRITE_UINT64_FIELD" => (1, FieldKind::Plain("u64")),
@@ -148,7 +148,7 @@ fn parse_field(line: &str) -> FieldSpec {
         "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, FieldKind::Unsupported),
         other => panic!("{other}: unknown field type in libpg_query's sources"),
     };
-    FieldSpec { name: argument(name), c_name: argument(name + 2), kind: sort }
+    FieldSpec { name: argument(name), c_name: argument(name + 2), kind }
 }
 
 /// `case T_X: OUT_NODE(Message, …, field); break;`

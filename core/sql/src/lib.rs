@@ -200,21 +200,21 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
         (facts, AnalysisExtras::default())
     });
     let AnalysisExtras {
-        has_own_definitions: defines_for_itself,
-        reads_bound_setting: asks_settings,
+        has_own_definitions,
+        reads_bound_setting,
         code_reads,
-        proposed: offered,
-        qualifiers: qualified,
+        proposed,
+        qualifiers,
     } = more;
     Analysis {
         text: text.to_owned(),
         facts,
-        has_own_definitions: defines_for_itself,
-        reads_bound_setting: asks_settings,
+        has_own_definitions,
+        reads_bound_setting,
         code_reads,
-        proposed: offered,
+        proposed,
         is_shortened: false,
-        qualifiers: qualified,
+        qualifiers,
     }
 }
 
@@ -257,16 +257,16 @@ fn collect_facts(
         &walk.script.created.changed_names,
     );
     walk.collector.facts.defined.code.extend(rebound);
-    let qualified = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
-    let qualified =
-        qualified.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
+    let qualifiers = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
+    let qualifiers =
+        qualifiers.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
     routines::skipped_calls::refuse_if_any(&walk.code, tree, &mut walk.collector);
     let more = AnalysisExtras {
         has_own_definitions: walk.script.has_earlier_ddl(&walk.resolver),
         reads_bound_setting: walk.collector.reads_bound_setting,
         code_reads: std::mem::take(&mut walk.code.code_reads),
         proposed: std::mem::take(&mut walk.collector.proposed),
-        qualifiers: qualified,
+        qualifiers,
     };
     walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted;
     Ok((!walk.resolver.too_deep).then(|| (walk.into_facts(), more)))
@@ -515,7 +515,7 @@ impl Analysis {
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
         syntax_tree::parse::with_enough_stack(&self.text, REWRITE_LEVELS, || {
             let mut tree = syntax_tree::parse::parse(&text)?;
-            let computed_on = match expects {
+            let mask_computations = match expects {
                 true => lineage::masked_in_computations(&tree, catalog, names, masks),
                 false => Vec::new(),
             };
@@ -536,9 +536,9 @@ impl Analysis {
                 if self.facts.statements > 1 {
                     return Err(OpaqueReason::Rewrite(DEFINITION_NOT_ALONE.to_owned()));
                 }
-                let defined_over = std::mem::take(&mut walk.collector.masked_definitions);
+                let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
                 return Ok(Some(RewriteOutcome {
-                    masked_definitions: defined_over,
+                    masked_definitions,
                     ..RewriteOutcome::default()
                 }));
             }
@@ -548,8 +548,8 @@ impl Analysis {
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
-            let lost_costs = side_channels::strip_leaking_options(&mut tree, tells, expects);
-            let written_back = std::mem::take(&mut walk.rewriter.write_backs);
+            let costs_disabled = side_channels::strip_leaking_options(&mut tree, tells, expects);
+            let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
             let is_precaution = !expects
                 && !tells
                 && !masking::mask_write_back::writes_masked_columns(masks, &self.facts);
@@ -557,14 +557,8 @@ impl Analysis {
                 mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
             let rewrite =
                 Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
-            let outcome =
-                RewriteOutcome { rewrite, write_backs: written_back, ..RewriteOutcome::default() };
-            Ok(Some(RewriteOutcome {
-                is_precaution,
-                mask_computations: computed_on,
-                costs_disabled: lost_costs,
-                ..outcome
-            }))
+            let outcome = RewriteOutcome { rewrite, write_backs, ..RewriteOutcome::default() };
+            Ok(Some(RewriteOutcome { is_precaution, mask_computations, costs_disabled, ..outcome }))
         })
     }
 }

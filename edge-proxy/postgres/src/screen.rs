@@ -110,16 +110,16 @@ impl ScreeningPlan {
 fn plan_columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScreening>> {
     let columns = frame::read_row_description(description)?;
     let look = |column: DescribedColumn| {
-        let DescribedColumn { table, column, type_oid: kind, is_binary } = column;
-        match kind {
+        let DescribedColumn { table, column, type_oid, is_binary } = column;
+        match type_oid {
             _ if !screen.covers_column(table, column) => ColumnScreening::Not,
-            kind if UNSCREENED_TYPES.contains(&kind) => ColumnScreening::Not,
-            kind if JSON_TYPES.contains(&kind) => ColumnScreening::Json,
-            kind if is_binary && ARRAY_TYPES.contains(&kind) => ColumnScreening::Elements,
+            type_oid if UNSCREENED_TYPES.contains(&type_oid) => ColumnScreening::Not,
+            type_oid if JSON_TYPES.contains(&type_oid) => ColumnScreening::Json,
+            type_oid if is_binary && ARRAY_TYPES.contains(&type_oid) => ColumnScreening::Elements,
             RECORD_TYPE if is_binary => ColumnScreening::Fields,
             // The binary format of a user-defined type is unknown. Assume a composite type, which
             // is encoded like a record.
-            kind if is_binary && kind >= FIRST_USER_OID => ColumnScreening::Fields,
+            type_oid if is_binary && type_oid >= FIRST_USER_OID => ColumnScreening::Fields,
             _ => ColumnScreening::Text,
         }
     };

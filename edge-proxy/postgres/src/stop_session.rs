@@ -22,13 +22,13 @@ pub(crate) fn parse_stop_request(text: &str) -> Option<StopRequest> {
     let call = call.trim_start().to_ascii_lowercase();
     let call = call.strip_prefix("select")?.strip_prefix([' ', '\n'])?.trim_start();
     let (name, number) = call.strip_prefix("pg_catalog.").unwrap_or(call).split_once('(')?;
-    let ends = match name {
+    let terminates = match name {
         "pg_cancel_backend" => false,
         "pg_terminate_backend" => true,
         _ => return None,
     };
     let process_id = number.trim().parse().ok().filter(|id| *id >= FIRST_PROCESS_ID)?;
-    Some(StopRequest { process_id, terminates: ends })
+    Some(StopRequest { process_id, terminates })
 }
 
 fn function_name(stop: StopRequest) -> &'static str {
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn stop_call_is_recognized_only_as_the_entire_statement() {
-        let stop = |process_id, ends| Some(StopRequest { process_id, terminates: ends });
+        let stop = |process_id, terminates| Some(StopRequest { process_id, terminates });
         for (text, expected) in [
             ("SELECT pg_cancel_backend(7000000)", stop(7_000_000, false)),
             ("select\n pg_catalog.pg_terminate_backend( 7000000 );\n", stop(7_000_000, true)),

@@ -46,10 +46,11 @@ pub fn from_sql_comment(text: &[u8]) -> Option<TraceContext> {
 fn parse_traceparent(value: &str) -> Option<TraceContext> {
     let mut parts = value.split('-');
     let version: [u8; 1] = decode_hex(parts.next()?)?;
-    let (trace, span) = (decode_hex(parts.next()?)?, decode_hex(parts.next()?)?);
+    let (trace_id, span_id) = (decode_hex(parts.next()?)?, decode_hex(parts.next()?)?);
     let [flags]: [u8; 1] = decode_hex(parts.next()?)?;
-    let known = version == [0] && trace != [0; 16] && span != [0; 8] && parts.next().is_none();
-    known.then_some(TraceContext { trace_id: trace, span_id: span, sampled: flags & 1 == 1 })
+    let known =
+        version == [0] && trace_id != [0; 16] && span_id != [0; 8] && parts.next().is_none();
+    known.then_some(TraceContext { trace_id, span_id, sampled: flags & 1 == 1 })
 }
 
 /// Decodes exactly `N` bytes of lower-case hex.

@@ -74,8 +74,8 @@ impl ServerCensus {
         database: Database,
         credentials: Arc<CredentialSources>,
     ) -> Self {
-        let (before, asked, roles) = Default::default();
-        Self { ports, database, credentials, opened_history: before, last_polled: asked, roles }
+        let (opened_history, last_polled, roles) = Default::default();
+        Self { ports, database, credentials, opened_history, last_polled, roles }
     }
 
     /// Queries the server and records the result, if a census is due.
@@ -134,7 +134,7 @@ impl ServerCensus {
     async fn record_roles(
         &mut self,
         upstream: &mut UpstreamConnection,
-        place: ServerDatabase,
+        target: ServerDatabase,
         now: Timestamp,
     ) -> Result<(), DatabaseReadError> {
         let rows = run_query(upstream, ROLES).await?;
@@ -147,7 +147,7 @@ impl ServerCensus {
         let limited =
             LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
         let roles = ServerRoles {
-            target: place,
+            target,
             limited_roles: limited.map(|login| login.username.clone()).collect(),
             main_login: rows
                 .iter()

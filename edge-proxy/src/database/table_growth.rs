@@ -200,9 +200,8 @@ mod tests {
 
     #[test]
     fn an_empty_column_is_sampled_again_after_any_write_and_always_on_a_standby() {
-        let at = Instant::now() - AGAIN_AFTER;
-        let full =
-            SampleSchedule { sampled_at: at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
+        let sampled_at = Instant::now() - AGAIN_AFTER;
+        let full = SampleSchedule { sampled_at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
         let partly_empty = SampleSchedule { has_empty_column: true, ..full };
         let (same, one_more) = (rows(5_000, 5_000), rows(5_001, 5_001));
         assert!(

@@ -28,8 +28,8 @@ pub(crate) enum PresentedCredential {
 }
 
 impl VerifiedIdentity {
-    pub(crate) fn new(by: PresentedCredential, method: LoginMethod) -> Self {
-        Self { method, credential: by }
+    pub(crate) fn new(credential: PresentedCredential, method: LoginMethod) -> Self {
+        Self { method, credential }
     }
 
     #[cfg(test)]

@@ -228,28 +228,23 @@ impl LoginService {
         key_bytes: usize,
     ) -> Result<RegisteredSession, ClientRefusal> {
         let (events, incoming) = mailbox();
-        let mut key = vec![0; key_bytes];
-        (self.random)(&mut key);
-        let key = Secret::new(key);
-        let at = (self.services.clock)();
+        let mut cancel_key = vec![0; key_bytes];
+        (self.random)(&mut cancel_key);
+        let cancel_key = Secret::new(cancel_key);
+        let opened_at = (self.services.clock)();
         let reach = SessionHandle {
-            cancel_key: key.clone(),
+            cancel_key: cancel_key.clone(),
             identity: Arc::clone(&admitted.identity),
             profile: Arc::new(profile.clone()),
-            opened_at: at,
+            opened_at,
             events: events.clone(),
         };
         let newest = || self.databases.config();
-        let place = self.sessions.register(reach, &newest).ok_or_else(revoked_refusal)?;
+        let registration = self.sessions.register(reach, &newest).ok_or_else(revoked_refusal)?;
         if let Some(event) = self.drain.missed_event() {
             let _ = events.send(event);
         }
-        Ok(RegisteredSession {
-            registration: place,
-            cancel_key: key,
-            opened_at: at,
-            events: (events, incoming),
-        })
+        Ok(RegisteredSession { registration, cancel_key, opened_at, events: (events, incoming) })
     }
 
     /// Records the start of a session, and returns its supervisor, which enforces `terms` and the end of its delegation.
@@ -261,27 +256,27 @@ impl LoginService {
         tls: bool,
         trace: &mut LoginTrace,
     ) -> (RecordedSession, SessionSupervisor) {
-        let AdmittedLogin { identity: proven, slot, guards, .. } = admitted;
-        let RegisteredSession { registration: place, opened_at: at, events, .. } = registered;
+        let AdmittedLogin { identity, slot, guards, .. } = admitted;
+        let RegisteredSession { registration, opened_at, events, .. } = registered;
         let (authentication, controls) =
-            (proven.method().as_str().to_owned(), recorded_controls(terms, &proven));
+            (identity.method().as_str().to_owned(), recorded_controls(terms, &identity));
         trace.finish_opened(profile, &authentication, tls);
         self.services.journal.record_session_opened(
-            at,
+            opened_at,
             SessionOpened { session: profile.clone(), authentication, tls, epoch, controls },
         );
         self.services.metrics.sessions.add(1);
         self.services.metrics.sessions_opened.add(1);
         self.services.metrics.login.observe_since(trace.started_at());
-        let ending = proven.delegation().map(|it| self.end_with_delegation(it, events.0.clone()));
+        let ending = identity.delegation().map(|it| self.end_with_delegation(it, events.0.clone()));
         let buffers = BufferShare::new(self.limits.buffers());
         let mut supervisor = SessionSupervisor::new(Arc::clone(&self.services), events, buffers);
-        supervisor.start_time_limits(terms, at);
+        supervisor.start_time_limits(terms, opened_at);
         (
             RecordedSession {
                 id: profile.session.clone(),
-                opened_at: at,
-                _registration: place,
+                opened_at,
+                _registration: registration,
                 _guards: (guards, slot, ending),
             },
             supervisor,

@@ -88,7 +88,7 @@ fn to_live_session(
         ..v1::LiveSession::default()
     };
     let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
-    let ActivitySnapshot { state: doing, statement_count: statements, text } = activity;
+    let ActivitySnapshot { state: doing, statement_count, text } = activity;
     let (state, since, request) = match doing {
         SessionState::Idle => (v1::SessionState::Idle, None, None),
         SessionState::InTransaction => (v1::SessionState::InTransaction, None, None),
@@ -101,7 +101,7 @@ fn to_live_session(
     row.set_state(state);
     row.since_micros = since.unwrap_or_default().0;
     row.approval = request.map(ToString::to_string).unwrap_or_default();
-    row.statements = *statements;
+    row.statements = *statement_count;
     if shows_text {
         row.statement_text.clone_from(text);
     }
@@ -131,11 +131,11 @@ mod tests {
     use crate::open_sessions::registry::SessionEvent;
     use crate::open_sessions::registry::testing::register_session;
 
-    fn report_activity(event: Option<SessionEvent>, doing: SessionState, text: &str) {
+    fn report_activity(event: Option<SessionEvent>, state: SessionState, text: &str) {
         let Some(SessionEvent::Describe(tell)) = event else { panic!("{event:?}") };
         let session: SessionId = text.parse().expect("an id");
         let activity =
-            ActivitySnapshot { state: doing, statement_count: 3, text: format!("text of {text}") };
+            ActivitySnapshot { state, statement_count: 3, text: format!("text of {text}") };
         tell.send(ActivityReport { session, activity, held_since: Some(Timestamp(8)) })
             .expect("awaited");
     }

@@ -174,7 +174,7 @@ impl SessionRegistry {
             .then_some(place)
     }
 
-    fn insert_session(self: &Arc<Self>, reach: SessionHandle) -> SessionRegistration {
+    fn insert_session(self: &Arc<Self>, handle: SessionHandle) -> SessionRegistration {
         let mut open = self.open.lock();
         let process_id = loop {
             let id =
@@ -183,18 +183,18 @@ impl SessionRegistry {
                 break id;
             }
         };
-        open.insert(process_id, RegistryEntry { handle: reach, cancels: new_cancel_limiter() });
+        open.insert(process_id, RegistryEntry { handle, cancels: new_cancel_limiter() });
         SessionRegistration { sessions: Arc::clone(self), process_id }
     }
 
     /// Cancels the running statement of the session with this key. A wrong key is silently ignored.
     pub fn cancel(&self, request: &CancelRequest, now: Timestamp) -> CancelDelivery {
         let open = self.open.lock();
-        let Some(RegistryEntry { handle: reach, cancels }) = open.get(&request.process_id) else {
+        let Some(RegistryEntry { handle, cancels }) = open.get(&request.process_id) else {
             return CancelDelivery::InVain;
         };
         // Compare the whole key in constant time. A prefix must not match.
-        let (key, given) = (reach.cancel_key.expose(), request.key.expose());
+        let (key, given) = (handle.cancel_key.expose(), request.key.expose());
         if aws_lc_rs::constant_time::verify_slices_are_equal(key, given).is_err() {
             return CancelDelivery::InVain;
         }
@@ -203,7 +203,7 @@ impl SessionRegistry {
             return CancelDelivery::TooMany;
         }
         let (done, over) = oneshot::channel();
-        let _ = reach.events.send(SessionEvent::Cancel(done));
+        let _ = handle.events.send(SessionEvent::Cancel(done));
         CancelDelivery::Told(over)
     }
 
@@ -225,7 +225,7 @@ impl SessionRegistry {
         now: Timestamp,
     ) -> bool {
         let open = self.open.lock();
-        let Some(RegistryEntry { handle: reach, cancels }) =
+        let Some(RegistryEntry { handle, cancels }) =
             open.get(&stop.process_id).filter(|open| open.handle.identity.depends_on(principal))
         else {
             return false;
@@ -234,20 +234,20 @@ impl SessionRegistry {
             let (by, reason) = (principal.to_string(), "pg_terminate_backend".to_owned());
             let next_step = "connect again";
             let killed = TerminationNotice { by, reason, event: None, next_step };
-            return reach.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
+            return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
         }
         // If the rate limit is exceeded, an earlier request is already cancelling the statement.
         !cancels.take_now(now)
-            || reach.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()
+            || handle.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()
     }
 
     /// Ends the sessions of `principal`, those that act on its behalf, and those that use a token
     /// that it issued.
     pub fn revoke(&self, principal: &PrincipalId) {
-        for RegistryEntry { handle: reach, .. } in
+        for RegistryEntry { handle, .. } in
             self.open.lock().values().filter(|o| o.handle.identity.depends_on(principal))
         {
-            let _ = reach.events.send(SessionEvent::Revoked);
+            let _ = handle.events.send(SessionEvent::Revoked);
         }
     }
 
@@ -342,8 +342,8 @@ impl SessionRegistry {
 
     /// Sends an event to every session.
     pub fn broadcast(&self, event: impl Fn() -> SessionEvent) {
-        for RegistryEntry { handle: reach, .. } in self.open.lock().values() {
-            let _ = reach.events.send(event());
+        for RegistryEntry { handle, .. } in self.open.lock().values() {
+            let _ = handle.events.send(event());
         }
     }
 
@@ -497,10 +497,10 @@ mod tests {
     fn principal_can_cancel_or_terminate_only_its_own_sessions() {
         let sessions = Arc::new(SessionRegistry::default());
         let (place, mut incoming) = register_session(&sessions, "user:ada", "a");
-        let mut stops = |who: &str, process_id, ends| {
+        let mut stops = |who: &str, process_id, terminates| {
             let who: PrincipalId = who.parse().expect("an id");
             (
-                sessions.stop_own_session(&who, StopRequest { process_id, terminates: ends }, NOW),
+                sessions.stop_own_session(&who, StopRequest { process_id, terminates }, NOW),
                 incoming.try_recv(),
             )
         };

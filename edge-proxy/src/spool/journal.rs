@@ -78,8 +78,8 @@ impl SpoolJournal {
             facts: WrittenFacts::default(),
             has_started: AtomicBool::new(false),
         };
-        let (class, share) = (Arc::default(), SpoolQuota::default());
-        Self { common: Arc::new(common), statement_metrics: class, quota: share, trace: None }
+        let (statement_metrics, quota) = (Arc::default(), SpoolQuota::default());
+        Self { common: Arc::new(common), statement_metrics, quota, trace: None }
     }
 
     /// Returns the span sink, if tracing is enabled.
@@ -92,12 +92,12 @@ impl SpoolJournal {
     #[must_use]
     pub fn for_session(&self, profile: &SessionProfile) -> Self {
         let common = Arc::clone(&self.common);
-        let class =
+        let statement_metrics =
             Arc::new(common.metrics.statement_metrics(&profile.database, &profile.principal));
-        let share = common.quotas.for_session(profile);
+        let quota = common.quotas.for_session(profile);
         let trace =
             common.telemetry.as_ref().map(|telemetry| Box::new(telemetry.trace_session(profile)));
-        Self { common, statement_metrics: class, quota: share, trace }
+        Self { common, statement_metrics, quota, trace }
     }
 
     /// Returns the session's trace, if tracing is enabled.
@@ -448,18 +448,18 @@ mod tests {
         let clock: Clock = Arc::new(|| Timestamp(1));
         let records = journal.server_record_sink(&clock);
         let said = || {
-            let place = ServerDatabase {
+            let target = ServerDatabase {
                 database: "shop".parse().expect("an id"),
                 environment: "prod".parse().expect("an id"),
                 server: "db:5432/shop".into(),
             };
-            let (own, limited, roles, left_out) = Default::default();
+            let (main_login, limited_roles, roles, omitted_count) = Default::default();
             RecordBody::ServerRoles(ServerRoles {
-                target: place,
-                main_login: own,
-                limited_roles: limited,
+                target,
+                main_login,
+                limited_roles,
                 roles,
-                omitted_count: left_out,
+                omitted_count,
             })
         };
         spool.set_lake_format_version(SERVER_VERSION);

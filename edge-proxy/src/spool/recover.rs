@@ -177,19 +177,13 @@ impl RecoveryScan<'_> {
         }
         let fresh = last.seq == 0;
         let clean_at = remembered.and_then(|state| state.clean_at);
-        let recovered = SpoolRecoveryReport {
+        let report = SpoolRecoveryReport {
             last_seq: last.seq,
             clean: clean_at == Some(last.seq) && self.torn_bytes == 0,
             torn_bytes: self.torn_bytes,
             fresh,
         };
-        Ok(RecoveryScanResult {
-            segments: self.segments,
-            active: self.active,
-            last,
-            acked,
-            report: recovered,
-        })
+        Ok(RecoveryScanResult { segments: self.segments, active: self.active, last, acked, report })
     }
 
     fn delete_all_segments(&mut self) -> Result<(), SpoolError> {

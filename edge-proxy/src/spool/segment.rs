@@ -213,13 +213,13 @@ impl UnplacedSegment {
         if last.seq > before.seq {
             self.writer.publish_recovered(end);
         }
-        let (held, active) = self.into_parts(before, last.seq, end, index);
-        SegmentScan { indexed: held, active, last, torn_bytes: torn as u64 }
+        let (indexed, active) = self.into_parts(before, last.seq, end, index);
+        SegmentScan { indexed, active, last, torn_bytes: torn as u64 }
     }
 
     fn into_parts(
         self,
-        before: ChainState,
+        chain_before: ChainState,
         last_seq: u64,
         end: usize,
         index: Vec<usize>,
@@ -227,10 +227,7 @@ impl UnplacedSegment {
         let Self { path, file, writer } = self;
         let (map, bytes) = (writer.reader(), writer.len() as u64);
         let segment = Arc::new(Segment { path, file, map, bytes, synced: AtomicUsize::new(0) });
-        (
-            IndexedSegment { segment, chain_before: before, last_seq, index },
-            ActiveSegment { writer, end },
-        )
+        (IndexedSegment { segment, chain_before, last_seq, index }, ActiveSegment { writer, end })
     }
 
     /// Removes the file.

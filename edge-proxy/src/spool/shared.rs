@@ -93,16 +93,17 @@ impl SpoolCore {
             lock,
             state,
             state_file,
-            segments: mut held,
+            mut segments,
             active,
             last,
             acked,
             next_index,
-            report: recovered,
+            report,
         } = recover::lock_and_recover(&config)?;
         let SpoolConfig { dir, source, bytes_max, segment_bytes } = config;
-        let used = held.iter().map(|held| held.segment.bytes).sum();
-        let supply = SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
+        let used = segments.iter().map(|segments| segments.segment.bytes).sum();
+        let allocator =
+            SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
         let active = match active {
             Some(active) => active,
             None => {
@@ -110,37 +111,31 @@ impl SpoolCore {
                     path: dir.clone(),
                     source: io::Error::other(full),
                 };
-                let (first, active) = supply.take_segment().map_err(disk)?.activate(last, &source);
-                held.push_back(first);
+                let (first, active) =
+                    allocator.take_segment().map_err(disk)?.activate(last, &source);
+                segments.push_back(first);
                 active
             }
         };
-        let (durable, durable_seen) = watch::channel(0);
-        let lake_takes = AtomicU8::new(state.lake_format_version());
-        let inner = SpoolState {
-            last,
-            acked,
-            clean_at: None,
-            segments: held,
-            active,
-            state,
-            stopped: None,
-        };
+        let (durable, durable_receiver) = watch::channel(0);
+        let lake_format_version = AtomicU8::new(state.lake_format_version());
+        let inner =
+            SpoolState { last, acked, clean_at: None, segments, active, state, stopped: None };
         let shared = Self {
             source,
             renamed: OnceLock::new(),
             dir,
             sync,
-            allocator: supply,
+            allocator,
             state_file,
             inner: Mutex::new(inner),
             appended: AppendNotifier::default(),
             commit_signal: WorkSignal::default(),
             maintenance_signal: WorkSignal::default(),
             durable: Mutex::new(Some(durable)),
-            durable_receiver: durable_seen,
+            durable_receiver,
             durability_waiters: DurabilityNotifier::default(),
-            lake_format_version: lake_takes,
+            lake_format_version,
             _lock: lock,
         };
         shared.appended.set(last.seq);
@@ -150,7 +145,7 @@ impl SpoolCore {
             .and_then(|()| shared.sync.sync(&shared.state_file))
             .map_err(shared.file_error())?;
         shared.maintenance_signal.notify();
-        Ok((shared, recovered))
+        Ok((shared, report))
     }
 
     fn file_error(&self) -> impl FnOnce(io::Error) -> SpoolError {

@@ -85,12 +85,12 @@ pub(crate) struct SessionSupervisor {
 
 impl SessionSupervisor {
     pub(crate) fn new(
-        shared: Arc<SessionServices>,
+        services: Arc<SessionServices>,
         (events, incoming): (EventSender, EventReceiver),
         buffers: BufferShare,
     ) -> Self {
         Self {
-            services: shared,
+            services,
             events,
             incoming,
             buffers,

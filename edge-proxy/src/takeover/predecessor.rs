@@ -34,8 +34,8 @@ pub struct HandoverDescriptors {
 impl HandoverDescriptors {
     /// Creates the set with only the serving lock.
     #[must_use]
-    pub fn new(serving: File) -> Self {
-        Self { listeners: Vec::new(), serving_lock: serving }
+    pub fn new(serving_lock: File) -> Self {
+        Self { listeners: Vec::new(), serving_lock }
     }
 
     /// Adds a listening socket.
@@ -66,14 +66,14 @@ impl TakeoverServer {
     /// Creates the server for this edge. `position` returns this process's current readiness.
     pub fn new(
         edge: String,
-        holdings: HandoverDescriptors,
+        descriptors: HandoverDescriptors,
         position: Arc<dyn Fn() -> EdgeReadiness + Send + Sync>,
     ) -> Self {
-        let holdings = Mutex::new(Some(Arc::new(holdings)));
+        let descriptors = Mutex::new(Some(Arc::new(descriptors)));
         Self {
             edge,
             readiness: position,
-            descriptors: holdings,
+            descriptors,
             takeover_permit: Semaphore::new(1),
             allowed_uid: geteuid().as_raw(),
         }
@@ -81,8 +81,8 @@ impl TakeoverServer {
 
     /// Accepts takeovers from a different OS user instead.
     #[cfg(test)]
-    pub(super) fn with_allowed_uid(self, user: u32) -> Self {
-        Self { allowed_uid: user, ..self }
+    pub(super) fn with_allowed_uid(self, allowed_uid: u32) -> Self {
+        Self { allowed_uid, ..self }
     }
 
     /// Serves the control socket until a process has taken over, and returns the connection to it.

@@ -42,18 +42,11 @@ impl LoginTrace {
     #[must_use]
     pub fn begin(telemetry: Option<&Telemetry>, client: SocketAddr) -> Self {
         let trace = telemetry.and_then(|telemetry| {
-            let place = telemetry.sample_span_ids(None)?;
+            let ids = telemetry.sample_span_ids(None)?;
             let now = telemetry.now();
             let (telemetry, client) = (telemetry.clone(), client.ip());
-            let parts = Vec::new();
-            Some(Box::new(SampledLogin {
-                telemetry,
-                ids: place,
-                client,
-                began: now,
-                last: now,
-                phases: parts,
-            }))
+            let phases = Vec::new();
+            Some(Box::new(SampledLogin { telemetry, ids, client, began: now, last: now, phases }))
         });
         Self { began: Instant::now(), trace }
     }
@@ -67,7 +60,7 @@ impl LoginTrace {
     /// Ends `step` and starts the next one.
     pub fn finish_step(&mut self, step: LoginTraceStep) {
         let Some(trace) = &mut self.trace else { return };
-        let what = match step {
+        let kind = match step {
             LoginTraceStep::Tls => PhaseKind::Tls,
             LoginTraceStep::Authentication => PhaseKind::Authentication,
             LoginTraceStep::Connection => PhaseKind::Connection,
@@ -75,7 +68,7 @@ impl LoginTrace {
         let now = trace.telemetry.now();
         trace
             .phases
-            .push(TimedPhase { kind: what, interval: TimeInterval { from: trace.last, to: now } });
+            .push(TimedPhase { kind, interval: TimeInterval { from: trace.last, to: now } });
         trace.last = now;
     }
 
@@ -98,17 +91,17 @@ impl LoginTrace {
 
     fn finish_trace(&mut self, how: impl FnOnce(&mut LoginSpanData)) {
         let Some(trace) = self.trace.take() else { return };
-        let SampledLogin { telemetry, ids: place, client, began, phases: parts, .. } = *trace;
-        let when = TimeInterval { from: began, to: telemetry.now() };
+        let SampledLogin { telemetry, ids, client, began, phases, .. } = *trace;
+        let interval = TimeInterval { from: began, to: telemetry.now() };
         let mut facts = LoginSpanData {
-            ids: place,
+            ids,
             client,
             session: None,
             method: None,
             tls: false,
             sqlstate: None,
-            interval: when,
-            phases: parts,
+            interval,
+            phases,
         };
         how(&mut facts);
         telemetry.queue_for_export(FinishedOperation::Login(Box::new(facts)));

@@ -102,11 +102,11 @@ impl SessionTrace {
     }
 
     fn end_current_wait(&mut self, to: Timestamp) {
-        if let Some((what, from)) = self.current_wait.take()
+        if let Some((kind, from)) = self.current_wait.take()
             && self.finished_waits.len() < PARTS_MAX
         {
             self.finished_waits
-                .push(TimedPhase { kind: what, interval: TimeInterval { from, to: to.max(from) } });
+                .push(TimedPhase { kind, interval: TimeInterval { from, to: to.max(from) } });
         }
     }
 
@@ -114,21 +114,21 @@ impl SessionTrace {
     pub fn record_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) {
         self.end_current_wait(at);
         let arrived = self.arrived.take().unwrap_or(at);
-        let mut parts = std::mem::take(&mut self.finished_waits);
+        let mut phases = std::mem::take(&mut self.finished_waits);
         if self.pending.len() >= OPEN_MAX {
             return self.telemetry.count_dropped_spans(1);
         }
         let context = trace_context::from_sql_comment(intent.text);
-        let Some(place) = self.telemetry.sample_span_ids(context.as_ref()) else { return };
-        parts.retain(|part| part.interval.to >= arrived);
+        let Some(ids) = self.telemetry.sample_span_ids(context.as_ref()) else { return };
+        phases.retain(|part| part.interval.to >= arrived);
         let decided = self.telemetry.now();
-        parts.push(decision_phase(arrived.max(self.last_outcome.min(at)), decided, &parts));
+        phases.push(decision_phase(arrived.max(self.last_outcome.min(at)), decided, &phases));
         self.pending.push_back(PendingStatementSpan {
-            ids: place,
+            ids,
             id: intent.statement.to_owned(),
             arrived,
             decided,
-            phases: parts,
+            phases,
             decision: intent.decision_label,
             effect: intent.effect,
             protocol: intent.protocol,

@@ -65,7 +65,7 @@ impl TracingSettings {
     /// disabled. The error names the invalid setting.
     pub fn from_env(
         endpoint: Option<String>,
-        people: bool,
+        include_identities: bool,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, String> {
         let said = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
@@ -112,7 +112,7 @@ impl TracingSettings {
                 said("OTEL_TRACES_SAMPLER_ARG"),
             )?,
             resource,
-            include_identities: people,
+            include_identities,
             ..Self::new(endpoint)
         };
         settings.collector_endpoint()?;

@@ -153,23 +153,26 @@ impl FunctionEntry {
         let mut all = Vec::new();
         for signature in signatures {
             let (names, rest) = signature.split_once('(')?;
-            let (types, gives) = rest.split_once(") ")?;
-            let takes = types
+            let (types, return_type) = rest.split_once(") ")?;
+            let param_types = types
                 .trim_end_matches("...")
                 .split_terminator(", ")
                 .map(SignatureType::from_name)
                 .collect::<Option<Vec<_>>>()?;
             let is_operator = !names.starts_with(char::is_alphabetic);
             for name in names.split(if is_operator { ' ' } else { '|' }) {
-                let (takes, repeats, gives) =
-                    (takes.clone(), types.ends_with("..."), SignatureType::from_name(gives)?);
+                let (param_types, is_variadic, return_type) = (
+                    param_types.clone(),
+                    types.ends_with("..."),
+                    SignatureType::from_name(return_type)?,
+                );
                 all.push((
                     name.to_owned(),
                     FunctionOverload {
                         name: format!("{name}({types})"),
-                        param_types: takes,
-                        is_variadic: repeats,
-                        return_type: gives,
+                        param_types,
+                        is_variadic,
+                        return_type,
                         entry: *self,
                     },
                 ));

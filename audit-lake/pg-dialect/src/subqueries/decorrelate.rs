@@ -315,7 +315,7 @@ impl Decorrelator<'_> {
                 Expr::Column(column)
             }
         };
-        let round = Some((
+        let iteration = Some((
             it.name.clone(),
             last.clone().project(last.schema().columns().into_iter().map(shown))?.build()?,
         ));
@@ -324,7 +324,7 @@ impl Decorrelator<'_> {
             &CorrelationDomain {
                 plan: domain.plan.clone(),
                 columns: domain.columns.clone(),
-                iteration: round,
+                iteration,
             },
         )?;
         first.to_recursive_query(it.name.clone(), later.build()?, it.is_distinct)?.build()

@@ -32,15 +32,15 @@ impl SelectList {
         let read: HashSet<&Expr> = from.column_exprs().collect();
         let taken: Vec<String> =
             from.column_exprs().filter_map(scope::plan_column_name).cloned().collect();
-        let mut fields = Vec::new();
+        let mut plan_names = Vec::new();
         for (at, ScopeColumn { name, value }) in columns.iter().enumerate() {
             let kept = scope::plan_column_name(value).filter(|own| {
-                display_name(own) == name && read.contains(value) && !fields.contains(*own)
+                display_name(own) == name && read.contains(value) && !plan_names.contains(*own)
             });
-            fields
+            plan_names
                 .push(kept.cloned().unwrap_or_else(|| scope::unique_column_name(name, at, &taken)));
         }
-        Self { columns, plan_names: fields }
+        Self { columns, plan_names }
     }
 
     /// Returns the alias for item `at`, or `None` if it is an input column that keeps its name.

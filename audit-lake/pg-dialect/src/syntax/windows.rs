@@ -21,10 +21,10 @@ const NAMED_MAX: usize = 64;
 pub(super) fn inline_named_windows(
     named: &[NamedWindowDefinition],
     part: &mut impl VisitMut,
-    sizes: &mut TreeBudget,
+    budget: &mut TreeBudget,
 ) -> Result<()> {
     check_limit(named.len(), NAMED_MAX, "windows in one WINDOW clause")?;
-    part.visit(&mut WindowInliner { named, budget: sizes, subquery_depth: 0 })
+    part.visit(&mut WindowInliner { named, budget, subquery_depth: 0 })
         .break_value()
         .map_or(Ok(()), Err)
 }

@@ -75,12 +75,12 @@ pub(super) struct ExprContext<'t> {
 impl TypeResolver {
     pub(super) fn new(
         engine: SessionState,
-        scene: StatementContext,
+        statement: StatementContext,
         parameters: Vec<QueryParameter>,
     ) -> Self {
         Self {
             engine,
-            statement: scene,
+            statement,
             parameters: Mutex::new(parameters),
             changes: Mutex::default(),
             settings: Mutex::default(),
@@ -391,10 +391,10 @@ impl ExprContext<'_> {
     fn dispatch_call(
         self,
         function: &'static FunctionOverload,
-        gives: PgType,
+        return_type: PgType,
         arguments: Vec<Expr>,
     ) -> Expr {
-        let described = CallDescriptor { function, return_type: gives, zone: self.zone() };
+        let described = CallDescriptor { function, return_type, zone: self.zone() };
         functions::dispatch_udf(function.entry.grows)
             .call([lit(described.encode())].into_iter().chain(arguments).collect())
     }

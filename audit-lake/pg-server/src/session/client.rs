@@ -47,10 +47,10 @@ pub(super) struct ClientConnection {
 }
 
 impl ClientConnection {
-    pub(super) fn new(link: MessageStream, questions: QueryReporter) -> Self {
+    pub(super) fn new(stream: MessageStream, reporter: QueryReporter) -> Self {
         let mut context = DecodeContext::new(ProtocolVersion::PROTOCOL3_0);
         context.awaiting_frontend_ssl = false;
-        Self { stream: link, context, permit: None, reporter: questions }
+        Self { stream, context, permit: None, reporter }
     }
 
     /// Reads the startup message. Returns `None` if the client disconnects.

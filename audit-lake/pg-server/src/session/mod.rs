@@ -87,9 +87,9 @@ struct Session {
 }
 
 impl SqlSessions {
-    pub(crate) fn new(venue: RunnerLocation) -> Self {
-        let (people, running) = Default::default();
-        Self { runners: venue, quotas: people, running, next_number: Arc::new(AtomicI32::new(1)) }
+    pub(crate) fn new(runners: RunnerLocation) -> Self {
+        let (quotas, running) = Default::default();
+        Self { runners, quotas, running, next_number: Arc::new(AtomicI32::new(1)) }
     }
 
     /// Serves one connection until it ends. It carries either a session or a cancel request.
@@ -114,17 +114,12 @@ impl SqlSessions {
         auditor: AuditorHeader,
         gone: CancellationToken,
     ) -> io::Result<()> {
-        let (venue, turns) = (self.runners.clone(), self.quotas.quota_for(&auditor.responsible));
-        let (asking, ending) = Default::default();
-        let asker = QueryDispatcher {
-            runners: venue,
-            quota: turns,
-            read_flag: asking,
-            ending,
-            disconnected: gone.clone(),
-        };
+        let (runners, quota) = (self.runners.clone(), self.quotas.quota_for(&auditor.responsible));
+        let (read_flag, ending) = Default::default();
+        let dispatcher =
+            QueryDispatcher { runners, quota, read_flag, ending, disconnected: gone.clone() };
         let mut client =
-            ClientConnection::new(link, QueryReporter::new(Arc::clone(&asker.read_flag)));
+            ClientConnection::new(link, QueryReporter::new(Arc::clone(&dispatcher.read_flag)));
         let Some(startup) = client.read_startup().await? else {
             return Ok(());
         };
@@ -147,13 +142,13 @@ impl SqlSessions {
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
         let (user, scope) = (auditor.principal.clone(), auditor.scope.describe());
-        let who = SessionIdentity { user, scope, database, session: number };
+        let identity = SessionIdentity { user, scope, database, session: number };
         let (reported, transaction, statements, portals) = Default::default();
         Session {
             client,
             auditor,
-            identity: who,
-            dispatcher: asker,
+            identity,
+            dispatcher,
             cancel,
             settings,
             reported,

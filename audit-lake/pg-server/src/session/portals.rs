@@ -190,10 +190,10 @@ impl Session {
         let zone = Some(self.settings.zone())
             .filter(|zone| *zone != PgTimeZone::UTC)
             .map_or("", |_| self.settings.get("TimeZone"));
-        let asked = QueryReport::new(&statement.text, &values, zone);
+        let report = QueryReport::new(&statement.text, &values, zone);
         let mut portal = Portal {
             statement: Arc::clone(&statement),
-            report: asked,
+            report,
             formats,
             rows: None,
             changes: Vec::new(),
@@ -391,7 +391,7 @@ impl Session {
         // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
         self.client.reporter.begin_statement(portal.report.clone());
         self.client.reporter.mark_lake_read();
-        let (statement, asked, life) = (
+        let (statement, report, lifetime) = (
             Arc::clone(&portal.statement),
             portal.report.clone(),
             if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor },
@@ -401,11 +401,11 @@ impl Session {
             name.to_owned(),
             Portal {
                 statement,
-                report: asked,
+                report,
                 formats: FormatCodes(vec![is_binary.into()]),
                 rows,
                 changes,
-                lifetime: life,
+                lifetime,
                 reservation: None,
             },
         )

@@ -87,9 +87,10 @@ pub(super) struct PersonQuota {
 
 impl Default for QuotaRegistry {
     fn default() -> Self {
-        let (each, kept_bytes) = Default::default();
-        let [heard, sent] = [HEARD_BYTES_MAX.1, SENT_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
-        Self { by_person: each, retained_bytes: kept_bytes, received: heard, sent }
+        let (by_person, retained_bytes) = Default::default();
+        let [received, sent] =
+            [HEARD_BYTES_MAX.1, SENT_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
+        Self { by_person, retained_bytes, received, sent }
     }
 }
 

@@ -167,8 +167,8 @@ impl RunnerConnection {
                 }
             }
         };
-        let held = Some((MessageStream::new(stream), lease));
-        Ok(Self { inner: held, dispatcher: asker.clone(), is_busy: false })
+        let inner = Some((MessageStream::new(stream), lease));
+        Ok(Self { inner, dispatcher: asker.clone(), is_busy: false })
     }
 
     /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
@@ -278,8 +278,9 @@ impl Drop for RunnerConnection {
         let (Some((link, lease)), was_interrupted) = (self.inner.take(), self.is_busy) else {
             return;
         };
-        let QueryDispatcher { ending, disconnected: gone, .. } = self.dispatcher.clone();
-        let is_urgent = move || was_interrupted || ending.is_closed() || gone.is_cancelled();
+        let QueryDispatcher { ending, disconnected, .. } = self.dispatcher.clone();
+        let is_urgent =
+            move || was_interrupted || ending.is_closed() || disconnected.is_cancelled();
         self.dispatcher.ending.spawn(async move {
             let closed = link.close();
             let Some(lease) = lease else { return drop(closed.await) };
@@ -304,25 +305,25 @@ impl Drop for LakeReadGuard<'_> {
 
 impl RemoteQuery {
     pub(super) async fn plan(
-        asker: &QueryDispatcher,
-        mut question: PlanRequest,
+        dispatcher: &QueryDispatcher,
+        mut request: PlanRequest,
     ) -> Result<(Self, PlanSummary)> {
-        let (call, outline) = RunnerConnection::open_and_plan(asker, &question).await?;
+        let (call, outline) = RunnerConnection::open_and_plan(dispatcher, &request).await?;
         if let Some(moment) = &outline.moment {
-            question.sees = SnapshotChoice::Pinned(Some(moment.clone()));
+            request.sees = SnapshotChoice::Pinned(Some(moment.clone()));
         }
-        let _kept = asker
+        let _reservation = dispatcher
             .quota
-            .reserve_retained(OPEN_BYTES + question.size_bytes() + outline.size_bytes())?;
-        let (columns, asker) = (outline.columns.clone(), asker.clone());
+            .reserve_retained(OPEN_BYTES + request.size_bytes() + outline.size_bytes())?;
+        let (columns, dispatcher) = (outline.columns.clone(), dispatcher.clone());
         Ok((
             Self {
                 columns,
-                request: question,
-                dispatcher: asker,
+                request,
+                dispatcher,
                 connection: Some(call),
                 has_begun: false,
-                _reservation: _kept,
+                _reservation,
             },
             outline,
         ))

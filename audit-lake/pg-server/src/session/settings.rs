@@ -157,8 +157,8 @@ impl SessionSettings {
 
     /// Returns the approximate size of a copy in bytes, including shadowed values.
     pub(super) fn size_bytes(&self) -> usize {
-        let Self { startup: first, session, local } = self;
-        let all = [first, session, local].into_iter().flatten();
+        let Self { startup, session, local } = self;
+        let all = [startup, session, local].into_iter().flatten();
         size_of::<Self>()
             + all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>()
     }

@@ -92,11 +92,11 @@ async fn derive_rows(
         parts.insert(table, collect_into_batch(records.sql(&sql).await?).await?);
     }
     let open = collect_into_batch(all.sql(&left).await?).await?;
-    let is_aside = total_record_bytes(&open) > OPEN_BYTES_MAX;
+    let is_set_aside = total_record_bytes(&open) > OPEN_BYTES_MAX;
     let newest = collect_into_batch(new.sql(NEWEST).await?).await?;
     let newest = as_timestamp_microsecond_array(newest.column(0))?;
     let newest = newest.iter().flatten().next().unwrap_or_default();
-    Ok(DerivedRows { parts, open, is_set_aside: is_aside, newest })
+    Ok(DerivedRows { parts, open, is_set_aside, newest })
 }
 
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.

@@ -89,9 +89,9 @@ fn write_usage(file: &File, place: usize, what: SharedResource, bytes: u64) {
 impl LedgerSlot {
     /// Opens the slot with a name that [`ResourceLedger::slot_name`] returned.
     pub fn open(name: &str) -> io::Result<Self> {
-        let (place, path) = name.split_once(' ').unwrap_or_default();
-        let place = place.parse().map_err(io::Error::other)?;
-        Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, index: place })
+        let (index, path) = name.split_once(' ').unwrap_or_default();
+        let index = index.parse().map_err(io::Error::other)?;
+        Ok(Self { file: OpenOptions::new().read(true).write(true).open(path)?, index })
     }
 
     /// Returns the slot's index in the ledger.

@@ -51,9 +51,9 @@ impl PartitionReader {
     ) -> Result<Self> {
         let store =
             context.runtime_env().object_store(ObjectStoreUrl::parse(scan.definition.url)?)?;
-        let turn = TimeSlice::new(context.session_config().batch_size());
+        let time_slice = TimeSlice::new(context.session_config().batch_size());
         let (files, rows) = (files.into_iter(), Box::new(std::iter::empty()));
-        Ok(Self { scan, context, store, time_slice: turn, files, groups: VecDeque::new(), rows })
+        Ok(Self { scan, context, store, time_slice, files, groups: VecDeque::new(), rows })
     }
 
     /// Returns the next batch of matching rows.

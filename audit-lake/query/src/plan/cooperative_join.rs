@@ -77,12 +77,12 @@ impl ExecutionStrategy for SlicedProbe {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let input = input.execute(partition, context)?;
-        let (rest, handed_on) = (None, None);
+        let (rest, last_slice) = (None, None);
         Ok(Box::pin(SliceStream {
             input,
             rest,
             rows: FIRST_ROWS,
-            last_slice: handed_on,
+            last_slice,
             last_yield: Instant::now(),
         }))
     }

@@ -165,12 +165,9 @@ fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transforme
     let bound = |call: Arc<ScalarUDF>, args: Vec<Expr>| {
         let is_series = call.name() == functions::GROWING
             && args.first().and_then(Expr::as_literal).is_some_and(functions::is_series);
-        let unfolded = is_series.then(|| Signature::variadic_any(Volatility::Volatile));
-        let func = Arc::new(ScalarUDF::from(SizeLimitedUdf {
-            call,
-            bytes_max,
-            volatile_signature: unfolded,
-        }));
+        let volatile_signature = is_series.then(|| Signature::variadic_any(Volatility::Volatile));
+        let func =
+            Arc::new(ScalarUDF::from(SizeLimitedUdf { call, bytes_max, volatile_signature }));
         Transformed::yes(Expr::ScalarFunction(ScalarFunction { func, args }))
     };
     let is_long = may_be_long(&expr, schema);

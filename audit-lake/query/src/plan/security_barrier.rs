@@ -94,8 +94,8 @@ impl TableProvider for SecurityBarrier {
         state.config_mut().options_mut().execution.time_zone = None;
         // The outer optimizer has not chosen build sides for these joins.
         state.config_mut().options_mut().optimizer.join_reordering = true;
-        let behind = self.0.scan(&state, projection, &filters, limit).await?;
-        Ok(Arc::new(BarrierExec { input: behind, hints: Vec::new() }))
+        let input = self.0.scan(&state, projection, &filters, limit).await?;
+        Ok(Arc::new(BarrierExec { input, hints: Vec::new() }))
     }
 }
 
@@ -221,8 +221,8 @@ impl ExecutionPlan for BarrierExec {
         let hints: Vec<_> = filters.filter(is_column_dynamic_filter).collect();
         let mut taken = FilterPushdownPropagation::all_unsupported(offered);
         if !hints.is_empty() {
-            let behind = push_down_hints(Arc::clone(&self.input), hints.clone(), config)?;
-            taken.updated_node = Some(Arc::new(Self { input: behind, hints }) as _);
+            let input = push_down_hints(Arc::clone(&self.input), hints.clone(), config)?;
+            taken.updated_node = Some(Arc::new(Self { input, hints }) as _);
         }
         Ok(taken)
     }

@@ -281,14 +281,14 @@ pub(crate) fn covering_checkpoints(
     let seals_fewer = move |signed: &Result<SignedCheckpoint, StoreError>| {
         signed.as_ref().is_ok_and(|signed| signed.content.tree_size < records)
     };
-    let mut parts = list_checkpoint_files(lake)?;
+    let mut files = list_checkpoint_files(lake)?;
     let begins_before = |part: &CheckpointFileRange| {
         let first = read_file(&part.path).ok().and_then(|mut reading| reading.next());
         first.is_some_and(|first| seals_fewer(&first))
     };
-    let last = parts.partition_point(begins_before);
-    let parts = parts.split_off(last.saturating_sub(1)).into();
-    let all = CheckpointIter { lake: lake.to_owned(), next: 0, files: parts, current_file: None };
+    let last = files.partition_point(begins_before);
+    let files = files.split_off(last.saturating_sub(1)).into();
+    let all = CheckpointIter { lake: lake.to_owned(), next: 0, files, current_file: None };
     Ok(all.skip_while(seals_fewer))
 }
 

@@ -35,8 +35,8 @@ impl LogFollower {
     /// Opens the existing lake in `directory`. `key` is its public checkpoint key.
     pub fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
         let records = directory.join(table::DIRECTORY);
-        let seen = Mutex::new(FollowerState::load(&records)?);
-        Ok(Self { directory: directory.to_owned(), key, state: seen })
+        let state = Mutex::new(FollowerState::load(&records)?);
+        Ok(Self { directory: directory.to_owned(), key, state })
     }
 
     /// Reads any new commits.

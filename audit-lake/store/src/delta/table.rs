@@ -317,8 +317,8 @@ impl RecordsTable {
             return None;
         }
         self.snapshot = self.log.version;
-        let merged = self.replaced_files.iter().map(|(_, path)| path.clone()).collect();
-        Some(DeltaLog { replaced_files: merged, ..self.log.clone() })
+        let replaced_files = self.replaced_files.iter().map(|(_, path)| path.clone()).collect();
+        Some(DeltaLog { replaced_files, ..self.log.clone() })
     }
 
     /// Returns the table's directory.

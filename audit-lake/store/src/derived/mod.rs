@@ -328,8 +328,9 @@ pub fn derive_next_part(
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.drop_parts_before(first);
     let from = derived.end();
-    let is_late = patience.is_some_and(|DeriveTimes { started_at: begun, now }| {
-        derived.parts.last().map_or(begun, |part| part.newest) < now.saturating_sub(WAIT_MAX_US)
+    let is_late = patience.is_some_and(|DeriveTimes { started_at, now }| {
+        derived.parts.last().map_or(started_at, |part| part.newest)
+            < now.saturating_sub(WAIT_MAX_US)
     });
     let all = || files.last().map(DataFile::end).filter(|end| is_late && *end > from);
     let Some(end) = next_step_end(files, from, bytes).or_else(all) else {
@@ -345,8 +346,7 @@ pub fn derive_next_part(
         None => Vec::new(),
     };
     let open = OpenRecords { records, has_set_aside: derived.aside > 0 };
-    let DerivedRows { parts, open, is_set_aside: is_aside, newest } =
-        derive(lake, files, from..end, open)?;
+    let DerivedRows { parts, open, is_set_aside, newest } = derive(lake, files, from..end, open)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
     let put = |(table, rows): (DerivedTable, RecordBatch)| {
@@ -362,7 +362,7 @@ pub fn derive_next_part(
     });
     let schema = open.schema();
     derived.open.push(put((DerivedTable::Open, open))?.1);
-    if is_aside {
+    if is_set_aside {
         derived.aside += 1;
         derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
@@ -532,10 +532,10 @@ pub async fn derive_continuously(
     derive: Deriver,
     stop: CancellationToken,
 ) {
-    let (mut bytes, mut pause, begun) = (STEP_BYTES, STEP_EVERY, clock().0);
+    let (mut bytes, mut pause, started_at) = (STEP_BYTES, STEP_EVERY, clock().0);
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
-        let patience = DeriveTimes { started_at: begun, now: clock().0 };
+        let patience = DeriveTimes { started_at, now: clock().0 };
         let next = move || {
             let is_more = derive_next_part(
                 &lake.directory,

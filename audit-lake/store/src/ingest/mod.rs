@@ -145,24 +145,17 @@ impl IngestHandle {
     async fn enqueue(
         &self,
         source: &str,
-        serves: Option<EnvironmentName>,
-        framed: Vec<ChainedRecord>,
-        patience: Duration,
+        environment: Option<EnvironmentName>,
+        records: Vec<ChainedRecord>,
+        max_delay: Duration,
     ) -> Result<PendingCommit, IngestError> {
         let (reply, answer) = oneshot::channel();
-        let bytes: usize = framed.iter().map(|frame| frame.bytes.len()).sum();
+        let bytes: usize = records.iter().map(|frame| frame.bytes.len()).sum();
         let kib = u32::try_from(bytes / 1024).unwrap_or(u32::MAX).min(QUEUE_KIB_MAX);
         let room = Arc::clone(&self.queue_capacity).acquire_many_owned(kib).await;
-        let _room = room.map_err(|_| IngestError::Stopping)?;
+        let _queue_permit = room.map_err(|_| IngestError::Stopping)?;
         let source = source.to_owned();
-        let append = QueuedAppend {
-            source,
-            environment: serves,
-            records: framed,
-            max_delay: patience,
-            reply,
-            _queue_permit: _room,
-        };
+        let append = QueuedAppend { source, environment, records, max_delay, reply, _queue_permit };
         self.appends.send(append).await.map_err(|_| IngestError::Stopping)?;
         Ok(PendingCommit(answer))
     }
@@ -261,27 +254,18 @@ pub struct WriterParts {
 pub fn create_writer(
     parts: WriterParts,
 ) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
-    let WriterParts {
-        table,
-        position,
-        shared,
-        sources: known,
-        checkpoints: sealing,
-        clock,
-        intervals: cadence,
-        ..
-    } = parts;
+    let WriterParts { table, position, shared, sources, checkpoints, clock, intervals, .. } = parts;
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
-    let room = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
-    let ingest = IngestHandle { appends, queue_capacity: room, shared: Arc::clone(&shared) };
+    let queue_capacity = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
+    let ingest = IngestHandle { appends, queue_capacity, shared: Arc::clone(&shared) };
     let unsealed = shared.status().unsealed_records > 0;
     let writer = IngestWriter {
         table,
         shared,
-        checkpoints: sealing,
+        checkpoints,
         clock,
-        intervals: cadence,
-        sources: known,
+        intervals,
+        sources,
         rewrite: RewriteTask::default(),
         retention: parts.retention,
         maintenance: None,
@@ -343,15 +327,8 @@ impl IngestWriter {
     }
 
     fn handle_append(&mut self, append: QueuedAppend) {
-        let QueuedAppend {
-            source,
-            environment: serves,
-            records: framed,
-            max_delay: patience,
-            reply,
-            _queue_permit: _room,
-        } = append;
-        match self.validate_and_stage(&source, serves, framed) {
+        let QueuedAppend { source, environment, records, max_delay, reply, _queue_permit } = append;
+        match self.validate_and_stage(&source, environment, records) {
             Err(error) => {
                 tracing::warn!(%source, %error, "batch refused");
                 // A sender that went away will ship again.
@@ -365,7 +342,7 @@ impl IngestWriter {
         } else if self.rows.len() >= COMMIT_RECORDS_MAX || self.rows_bytes.has_reached_limit() {
             run_blocking(|| self.commit());
         } else {
-            let due = Instant::now() + self.intervals.commit.min(patience);
+            let due = Instant::now() + self.intervals.commit.min(max_delay);
             self.commit_at = Some(self.commit_at.map_or(due, |at| at.min(due)));
         }
         self.shared.set_pending(self.rows.len());
@@ -579,13 +556,13 @@ impl IngestWriter {
     fn start_retention_if_due(&mut self) {
         let at = (self.clock)();
         if self.rewrite.is_idle()
-            && let Some((before, rule)) = self.retention.cutoff_if_due(at)
+            && let Some((cutoff, rule)) = self.retention.cutoff_if_due(at)
         {
             self.rewrite.start_retention(RetentionJob {
                 table: self.table.directory().to_owned(),
                 files: self.shared.files(),
                 start_position: self.table.start_position(),
-                cutoff: before,
+                cutoff,
                 rule,
                 lake: self.checkpoints.lake.clone(),
                 at,

@@ -83,11 +83,11 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
     let Some(groups) = CopyableRowGroups::from_files(&paths)? else {
         return write(directory, records, read(directory, run));
     };
-    let long =
+    let long_values =
         run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::combine);
     let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
     create_data_file(directory, records, |path| {
-        Ok(WrittenFile { long_values: long, record_bytes, ..groups.copy_to_file(path)? })
+        Ok(WrittenFile { long_values, record_bytes, ..groups.copy_to_file(path)? })
     })
 }
 
@@ -182,17 +182,17 @@ pub(crate) fn write_batches(
         schema,
         Some(writer_properties(is_few)?),
     )?;
-    let (mut record_bytes, mut long) = (0, LongValueSizes::default());
+    let (mut record_bytes, mut long_values) = (0, LongValueSizes::default());
     for part in parts {
         let part = part?;
         record_bytes += total_record_bytes(&part);
-        long = long.combine(LongValueSizes::from_batch(&part));
+        long_values = long_values.combine(LongValueSizes::from_batch(&part));
         writer.write(&pad_empty_buffers(&part)?)?;
         if writer.memory_size() > GROUP_BYTES_MAX {
             writer.flush()?;
         }
     }
-    Ok(WrittenFile { long_values: long, record_bytes, ..writer.into_inner()?.finish(path)? })
+    Ok(WrittenFile { long_values, record_bytes, ..writer.into_inner()?.finish(path)? })
 }
 
 /// The row groups of files with the same schema that are large enough to be copied without

@@ -67,8 +67,8 @@ pub struct RetentionScheduler {
 
 impl RetentionScheduler {
     /// Creates a scheduler that applies `rule`. The first check is due immediately.
-    pub fn new(rule: RetentionConfig, calendar: RetentionClock, uptime: Uptime) -> Self {
-        Self { rule, clock: calendar, uptime, last_check: None }
+    pub fn new(rule: RetentionConfig, clock: RetentionClock, uptime: Uptime) -> Self {
+        Self { rule, clock, uptime, last_check: None }
     }
 
     /// Returns the retention clock.

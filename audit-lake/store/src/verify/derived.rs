@@ -103,8 +103,8 @@ impl<'a> DerivedVerifier<'a> {
                 .map_err(|reason| (stored.path.clone(), reason))
         });
         let open = open.transpose()?.into_iter().collect();
-        let are_aside = first.is_some_and(|part| part.aside > 0);
-        Ok(Self { lake, files, from: said.begin, open, has_set_aside: are_aside })
+        let has_set_aside = first.is_some_and(|part| part.aside > 0);
+        Ok(Self { lake, files, from: said.begin, open, has_set_aside })
     }
 
     /// Compares a part, step by step. Fails only if it cannot be derived again.
@@ -124,13 +124,13 @@ impl<'a> DerivedVerifier<'a> {
         for end in &part.steps {
             let records = self.open.pop().into_iter().collect();
             let open = OpenRecords { records, has_set_aside: self.has_set_aside };
-            let DerivedRows { parts, open, is_set_aside: is_aside, .. } =
+            let DerivedRows { parts, open, is_set_aside, .. } =
                 derive(self.lake, &self.files, self.from..*end, open)?;
             self.from = *end;
             let none = RecordBatch::new_empty(open.schema());
             self.open.push(open);
-            self.open.extend(is_aside.then_some(none));
-            self.has_set_aside |= is_aside;
+            self.open.extend(is_set_aside.then_some(none));
+            self.has_set_aside |= is_set_aside;
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
                 let read = || FileComparison {

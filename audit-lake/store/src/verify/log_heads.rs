@@ -75,15 +75,14 @@ impl LogHeadVerifier {
     /// Reports the remaining heads, whose events are missing. Unless `all` records were read, a
     /// head with no events read may just be older.
     pub(super) fn finish(mut self, all: bool) -> Vec<Finding> {
-        for (source, PendingLogHead { event, last_read: read, .. }) in
-            std::mem::take(&mut self.by_source)
+        for (source, PendingLogHead { event, last_read, .. }) in std::mem::take(&mut self.by_source)
         {
-            match read {
-                Some(read) if read < event => {
+            match last_read {
+                Some(last_read) if last_read < event => {
                     self.report_bad_head(
                         source,
                         format!(
-                            "it proves event {event}, but the last event in the lake is {read}"
+                            "it proves event {event}, but the last event in the lake is {last_read}"
                         ),
                     );
                 }

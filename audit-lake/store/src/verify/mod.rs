@@ -159,7 +159,7 @@ impl Default for VerifyOptions<'_> {
 pub fn verify_lake(
     lake: &Path,
     keys: &[PublicKey],
-    VerifyOptions { external: kept, since, progress }: VerifyOptions<'_>,
+    VerifyOptions { external, since, progress }: VerifyOptions<'_>,
     derive: crate::derived::Deriver,
 ) -> Result<VerifyReport, VerifyError> {
     if keys.is_empty() {
@@ -180,7 +180,7 @@ pub fn verify_lake(
             "the log has no such commit, but a lake would start from this snapshot".to_owned();
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
-    seals.finish_loading((lake, log.checkpoint), keys, kept)?;
+    seals.finish_loading((lake, log.checkpoint), keys, external)?;
     let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),

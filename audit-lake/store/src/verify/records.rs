@@ -54,18 +54,18 @@ struct RecordVerifier<'a> {
 pub(super) fn verify_files(
     table: &Path,
     log: &DeltaLog,
-    (seals, heads): (&TrustedCheckpoints, LogHeadVerifier),
+    (checkpoints, heads): (&TrustedCheckpoints, LogHeadVerifier),
     (from, progress): (u64, ProgressCallback<'_>),
     report: &mut VerifyReport,
 ) -> u64 {
     let files: Vec<&CommittedFile> = log.files.values().collect();
-    let (skipped, position) = find_start_position(log, seals, &files, from);
-    let (begun, said, diverged) = (position.frontier.size(), position.clone(), Vec::new());
+    let (skipped, position) = find_start_position(log, checkpoints, &files, from);
+    let (begun, committed, diverged) = (position.frontier.size(), position.clone(), Vec::new());
     let mut walk = RecordVerifier {
         log,
-        checkpoints: seals,
+        checkpoints,
         position,
-        committed: said,
+        committed,
         sealed: 0,
         diverged,
         heads,
@@ -82,7 +82,7 @@ pub(super) fn verify_files(
         },
     );
     let RecordVerifier { position, sealed, diverged, heads, report, .. } = walk;
-    seals.check_final_count(position.frontier.size(), &mut report.findings);
+    checkpoints.check_final_count(position.frontier.size(), &mut report.findings);
     report.findings.extend(diverged);
     report.findings.extend(heads.finish(begun == 0));
     report.sealed = sealed;

@@ -46,8 +46,8 @@ impl Files {
         writ_lake_store::checkpoints::keys::load_public(&path).expect("public key")
     }
 
-    pub fn config(&self, cadence: CommitIntervals) -> StorageConfig {
-        StorageConfig { intervals: cadence, ..StorageConfig::new(self.lake(), self.key_path()) }
+    pub fn config(&self, intervals: CommitIntervals) -> StorageConfig {
+        StorageConfig { intervals, ..StorageConfig::new(self.lake(), self.key_path()) }
     }
 
     pub async fn open(&self) -> Lake {

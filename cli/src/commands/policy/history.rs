@@ -193,7 +193,7 @@ impl PolicyHistory {
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let history = PolicyHistory::load(&mut client::connect(settings).await?).await?;
     let row = |(number, pair): (usize, &[PolicyVersion])| {
-        let (before, PolicyVersion { applied_at: at, applied_by: by, approved_by, files, epoch }) =
+        let (before, PolicyVersion { applied_at, applied_by, approved_by, files, epoch }) =
             (&pair[0].files, &pair[1]);
         let changes = changed_files(before, files).into_iter().map(|(name, texts)| match texts {
             (None, _) => format!("added {name}"),
@@ -201,7 +201,7 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
             _ => format!("changed {name}"),
         });
         let changes: Vec<String> = changes.collect();
-        json!({ "version": number, "at": format_time(*at), "by": by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
+        json!({ "version": number, "at": format_time(*applied_at), "by": applied_by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
     };
     let list: Vec<Value> = (1..).zip(history.versions.windows(2)).map(row).collect();
     let columns = [

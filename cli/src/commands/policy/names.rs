@@ -120,7 +120,7 @@ impl KnownNames {
 
     /// Returns a message for each unknown name, with its position and the nearest known name.
     pub(super) fn unknown_name_messages(&self, files: &[PolicyFile]) -> Vec<String> {
-        let describe = |PolicyReference { kind, name, location: place }| {
+        let describe = |PolicyReference { kind, name, location }| {
             let edits = |known: &&String| strsim::damerau_levenshtein(known, &name);
             let near = self
                 .names_of_kind(kind)
@@ -128,10 +128,10 @@ impl KnownNames {
                 .filter(|it| edits(it) <= EDITS_MAX.min(name.len() / 2));
             let near = near.map(|it| format!("; did you mean \"{it}\"?")).unwrap_or_default();
             match kind {
-                Kind::TagPattern => format!("{place}: no tag matches \"{name}\""),
-                Kind::ColumnOfAnyDatabase => format!("{place}: unknown column \"{name}\"{near}"),
+                Kind::TagPattern => format!("{location}: no tag matches \"{name}\""),
+                Kind::ColumnOfAnyDatabase => format!("{location}: unknown column \"{name}\"{near}"),
                 other => format!(
-                    "{place}: unknown {} \"{name}\"{near}",
+                    "{location}: unknown {} \"{name}\"{near}",
                     format!("{other:?}").to_lowercase()
                 ),
             }

@@ -73,7 +73,7 @@ impl PlanReport {
     pub(super) fn new(
         period: DurationMs,
         (current, proposed): (&Policies, &Policies),
-        replaces: String,
+        active_digest: String,
     ) -> Self {
         let (before, after) = (current.rule_sources(), proposed.rule_sources());
         let mut rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -87,16 +87,7 @@ impl PlanReport {
             rules.entry(kind).or_default().push(id.to_string());
         }
         let (statements, changed, changes, skipped, warnings) = Default::default();
-        Self {
-            period,
-            active_digest: replaces,
-            rules,
-            statements,
-            changed,
-            changes,
-            skipped,
-            warnings,
-        }
+        Self { period, active_digest, rules, statements, changed, changes, skipped, warnings }
     }
 
     pub(super) fn add(

@@ -43,11 +43,11 @@ pub(crate) async fn run(
     asked: VisibilityQuery,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let VisibilityQuery { principal: who, database, column, policies } = asked;
+    let VisibilityQuery { principal, database, column, policies } = asked;
     let database = installation::fetch_database(&mut admin, &database).await?;
     let known = installation::fetch_classifications(&mut admin, &database).await?;
     let policies = files::compile(&files::read_or_fetch_active(&mut admin, &policies).await?)?;
-    let actor = resolve_actor(&installation::fetch_identities(&mut admin).await?.0, &who);
+    let actor = resolve_actor(&installation::fetch_identities(&mut admin).await?.0, &principal);
     let actor = actor
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));

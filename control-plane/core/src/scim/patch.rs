@@ -73,7 +73,7 @@ fn parse_operation<'a>(
     value: &'a Value,
 ) -> Result<Option<PatchOperation<'a>>, Refusal> {
     let invalid = |_| scim_refusal("invalidPath", format!("invalid path {path:?}"));
-    let (attribute, filter, part) = match path.parse().map_err(invalid)? {
+    let (attribute, filter, sub_attribute) = match path.parse().map_err(invalid)? {
         PatchPath::Attr(path) => (path.clone(), None, path.sub_attr),
         PatchPath::Value(path) => (path.attr, Some(path.filter), path.sub_attr),
     };
@@ -82,7 +82,7 @@ fn parse_operation<'a>(
         action,
         attribute: attribute.name,
         filter,
-        sub_attribute: part,
+        sub_attribute,
         value,
     }))
 }

@@ -164,8 +164,8 @@ impl<'a> RolePlan<'a> {
     fn compare_privileges(self) -> impl Iterator<Item = Comparison<'a>> {
         self.readable.0.iter().filter_map(move |relation| {
             let wanted = self.desired_access(relation, self.privileges.of_main.get(&relation.oid)?);
-            let held = self.privileges.of_role.get(&relation.oid).cloned().unwrap_or_default();
-            Some(Comparison { relation, granted: held, wanted })
+            let granted = self.privileges.of_role.get(&relation.oid).cloned().unwrap_or_default();
+            Some(Comparison { relation, granted, wanted })
         })
     }
 

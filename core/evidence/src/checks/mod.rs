@@ -609,6 +609,6 @@ pub const CHECKS: &[TestDefinition] = &[
 /// Returns a test's SQL file: the title, the population query and the item query.
 #[must_use]
 pub fn render_sql_file(check: &TestDefinition) -> String {
-    let TestDefinition { title, count_sql: cases, sql, .. } = check;
-    format!("-- {title}\n{cases};\n{sql};\n")
+    let TestDefinition { title, count_sql, sql, .. } = check;
+    format!("-- {title}\n{count_sql};\n{sql};\n")
 }

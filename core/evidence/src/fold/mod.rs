@@ -131,14 +131,14 @@ pub(crate) struct RecordFold<'s> {
 impl<'s> RecordFold<'s> {
     /// Creates a fold that also keeps the Merkle root at each size in `borders`.
     pub(crate) fn new(
-        setup: &'s ExportOptions,
+        options: &'s ExportOptions,
         seals: &CheckpointRange,
         mut borders: BTreeSet<u64>,
     ) -> Self {
         borders.extend([seals.start_index(), seals.end_index()]);
-        let leavers = setup.leavers.as_deref().unwrap_or_default();
+        let leavers = options.leavers.as_deref().unwrap_or_default();
         Self {
-            options: setup,
+            options,
             start_index: seals.start_index(),
             tree: MerkleTree::default(),
             root_sizes: borders,
@@ -151,7 +151,7 @@ impl<'s> RecordFold<'s> {
             statements: statements::StatementFold::default(),
             sessions: sessions::SessionFold::new(LeaverIndex::from_leavers(
                 leavers,
-                setup.settings.period_end,
+                options.settings.period_end,
             )),
             streams: streams::StreamFold::default(),
             failed_logins: Vec::new(),
@@ -279,15 +279,13 @@ impl<'s> RecordFold<'s> {
 
     /// Builds the tables.
     pub(crate) fn finish(self) -> FoldOutput {
-        let Self {
-            options: setup, mut events, mut names, statements, mut sessions, streams, ..
-        } = self;
+        let Self { options, mut events, mut names, statements, mut sessions, streams, .. } = self;
         let (mut refused, mut reads, mut servers) = (self.failed_logins, self.reads, self.servers);
         // Several nodes may ship the same event, and a restored log ships its events again.
         events.sort_by_key(|event| (event.at, event.body.event_seq));
         events.dedup_by_key(|event| event.body.hash);
         let events_missing = first_event_gap(&events);
-        let settings = &setup.settings;
+        let settings = &options.settings;
         let lives = accounts::account_histories(&events);
         let accounts = accounts::account_rows(&lives, &sessions, settings, &mut names);
         let (approvals, approval_uses) = approvals::approval_rows(&events, settings, &mut names);
@@ -321,7 +319,7 @@ impl<'s> RecordFold<'s> {
             server_roles: servers.role_rows(&mut names),
             record_reads: reads,
         };
-        let days = (setup.framework == Framework::Fedramp).then(|| {
+        let days = (options.framework == Framework::Fedramp).then(|| {
             let known = days::DailyHistory { accounts: lives, sessions, streams: &streams, edges };
             known.daily_results(&tables, &mut names)
         });

@@ -190,9 +190,8 @@ impl ServerReadings {
             }
             before = Some(reading);
             let (opened, opened_max) = opened_count_bounds(&by_process, reading, &gone);
-            let (least, most) = (counted - opened_max, counted - opened);
-            let beyond =
-                BypassBounds { at: reading.at, counted, opened, lower: least, upper: most };
+            let (lower, upper) = (counted - opened_max, counted - opened);
+            let beyond = BypassBounds { at: reading.at, counted, opened, lower, upper };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
         segments.iter_mut().for_each(|segment| tighten_bounds(segment));

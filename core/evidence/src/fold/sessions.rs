@@ -22,15 +22,9 @@ pub(super) struct SessionFold<'s> {
 }
 
 impl<'s> SessionFold<'s> {
-    pub(super) fn new(gone: LeaverIndex<'s>) -> Self {
-        let (open, used, of_leavers) = Default::default();
-        Self {
-            rows: Vec::new(),
-            open,
-            last_use_by_day: used,
-            leavers: gone,
-            leaver_sessions: of_leavers,
-        }
+    pub(super) fn new(leavers: LeaverIndex<'s>) -> Self {
+        let (open, last_use_by_day, leaver_sessions) = Default::default();
+        Self { rows: Vec::new(), open, last_use_by_day, leavers, leaver_sessions }
     }
 
     pub(super) fn on_session_opened(

@@ -84,12 +84,12 @@ pub(crate) fn write_document(
 ) -> io::Result<()> {
     let (last, setup) = (&evidence.checkpoints.last.content, &evidence.options);
     let settings = &setup.settings;
-    let pack = format!(
+    let namespace = format!(
         "{} {} {} {} {}",
         last.lake, last.root, settings.period_start, settings.period_end, setup.made_at
     );
-    let pack = NameUuid::from_url(&format!("{NAMESPACE} {pack}"));
-    let documents = DocumentBuilder { evidence, files, namespace: pack };
+    let namespace = NameUuid::from_url(&format!("{NAMESPACE} {namespace}"));
+    let documents = DocumentBuilder { evidence, files, namespace };
     let document = match name {
         CATALOG => documents.build_catalog(),
         COMPONENT => documents.component_definition(),

@@ -46,8 +46,8 @@ struct TextSpan {
 
 type RichText = Vec<TextSpan>;
 
-fn styled_span(tone: TextStyle, text: impl Into<String>) -> TextSpan {
-    TextSpan { style: tone, text: text.into(), link: None }
+fn styled_span(style: TextStyle, text: impl Into<String>) -> TextSpan {
+    TextSpan { style, text: text.into(), link: None }
 }
 
 fn plain_text(text: impl Into<String>) -> RichText {

@@ -91,8 +91,8 @@ fn item_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock {
     if rows.is_empty() {
         return ContentBlock::Paragraph(plain_text("No items."));
     }
-    let head = &["Test", "User", "Time (UTC)", "Object"];
-    ContentBlock::Table(ReportTable { header: head, width_percents: &[30, 18, 20, 32], rows })
+    let header = &["Test", "User", "Time (UTC)", "Object"];
+    ContentBlock::Table(ReportTable { header, width_percents: &[30, 18, 20, 32], rows })
 }
 
 fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
@@ -118,8 +118,8 @@ fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
         TableRow { id: Some(outcome.id), cells }
     };
     let rows = evidence.results_of_kind(kind).map(test).collect();
-    let head = &["Test performed", "Population", "Result"];
-    ContentBlock::Table(ReportTable { header: head, width_percents: &[56, 22, 22], rows })
+    let header = &["Test performed", "Population", "Result"];
+    ContentBlock::Table(ReportTable { header, width_percents: &[56, 22, 22], rows })
 }
 
 fn unknown_leavers_note(evidence: &Evidence) -> Option<ContentBlock> {
@@ -168,14 +168,14 @@ fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
             control_results_cell(evidence, control),
         ])
     };
-    let head = &["Control", "Objective for database access", "Tests"];
+    let header = &["Control", "Objective for database access", "Tests"];
     let rows = controls.shown.iter().map(control).collect();
     let about = "The results support an assessment of each control but do not replace it. They apply only to databases accessed through Writ.";
     Section {
         title: format!("Mapping to {}", controls.title),
         blocks: vec![
             muted_paragraph(about),
-            ContentBlock::Table(ReportTable { header: head, width_percents: &[16, 32, 52], rows }),
+            ContentBlock::Table(ReportTable { header, width_percents: &[16, 32, 52], rows }),
         ],
     }
 }

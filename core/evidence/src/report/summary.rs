@@ -123,11 +123,11 @@ fn describe_completeness(evidence: &Evidence) -> RichText {
 /// Compares the databases' own connection counts with Writ's.
 fn describe_direct_access(evidence: &Evidence) -> RichText {
     let counts = match evidence.connection_totals() {
-        Some(ConnectionTotals { counted_by_server: counted, opened_by_edges: through, .. }) => {
+        Some(ConnectionTotals { counted_by_server, opened_by_edges, .. }) => {
             format!(
                 " in the test for connections that bypassed Writ. On reconciled days, the databases counted {} connections and Writ opened {}.",
-                format_thousands(counted),
-                format_thousands(through)
+                format_thousands(counted_by_server),
+                format_thousands(opened_by_edges)
             )
         }
         None => " in the test for connections that bypassed Writ. No day could be reconciled."

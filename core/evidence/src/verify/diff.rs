@@ -25,14 +25,14 @@ pub(super) struct FileComparer<'f> {
 
 impl<'f> FileComparer<'f> {
     pub(super) fn new(stored: LineReader<'f>) -> Self {
-        let (begun, found) = (Vec::new(), Vec::new());
+        let (partial_line, differences) = (Vec::new(), Vec::new());
         Self {
             stored,
             unmatched_line: None,
             line_number: 0,
-            partial_line: begun,
+            partial_line,
             missing: None,
-            differences: found,
+            differences,
         }
     }
 

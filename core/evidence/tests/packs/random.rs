@@ -166,19 +166,19 @@ fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
         }),
         7 => return lake.record_failed_login(dice.pick(TEXTS)),
         _ => {
-            let (name, own) = (dice.pick(SERVERS), dice.pick(TEXTS).to_owned());
-            let (place, names) = (random_database(dice, name), dice.pick_texts());
+            let (name, main_login) = (dice.pick(SERVERS), dice.pick(TEXTS).to_owned());
+            let (target, names) = (random_database(dice, name), dice.pick_texts());
             let role = |name: &str| LoginRole {
                 name: name.to_owned(),
                 superuser: dice.one_in(2),
                 valid_until: dice.one_in(2).then_some(Timestamp(i64::MAX)),
             };
-            let limited = names.iter().skip(1).map(|name| (*name).to_owned()).collect();
+            let limited_roles = names.iter().skip(1).map(|name| (*name).to_owned()).collect();
             let roles = names.into_iter().map(role).collect();
             RecordBody::ServerRoles(ServerRoles {
-                target: place,
-                main_login: own,
-                limited_roles: limited,
+                target,
+                main_login,
+                limited_roles,
                 roles,
                 omitted_count: 0,
             })

@@ -60,9 +60,9 @@ const UTF8: EncodingSpec = EncodingSpec {
 const fn supported_spec(
     name: &'static str,
     by: &'static Encoding,
-    others: &'static [&'static str],
+    aliases: &'static [&'static str],
 ) -> EncodingSpec {
-    EncodingSpec { name, decoder: EncodingDecoder::Of(by), aliases: others }
+    EncodingSpec { name, decoder: EncodingDecoder::Of(by), aliases }
 }
 
 const fn unsupported_spec(name: &'static str) -> EncodingSpec {

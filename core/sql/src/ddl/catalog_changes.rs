@@ -244,7 +244,7 @@ impl ScriptEffects {
         &mut self,
         relation: &pb::RangeVar,
         if_absent: bool,
-        hooked: bool,
+        has_write_hooks: bool,
         resolver: &mut NameResolver<'_>,
         collector: &mut FactCollector,
         clause: &ClauseContext,
@@ -287,11 +287,11 @@ impl ScriptEffects {
         // If a view of this name is still there after all, IF NOT EXISTS leaves it in place.
         let was_hooked = self.created.had_write_hooks(&relation.relname)
             || resolver.names.temp_with_code.contains(&relation.relname);
-        let hooked = hooked || if_absent && was_hooked;
+        let has_write_hooks = has_write_hooks || if_absent && was_hooked;
         self.created.insert(
             &schema,
             &relation.relname,
-            CreatedRelation { content, has_write_hooks: hooked },
+            CreatedRelation { content, has_write_hooks },
         );
         collector.record_shadowing(&schema, &relation.relname, resolver, clause);
     }

@@ -98,11 +98,11 @@ pub(crate) fn trace_view_definition(
 }
 
 impl<'a> LineagePass<'a> {
-    fn new(catalog: &'a Catalog, names: &'a NameContext, into: ViewExpansion) -> Self {
+    fn new(catalog: &'a Catalog, names: &'a NameContext, expansion: ViewExpansion) -> Self {
         Self {
             catalog,
             names,
-            expansion: into,
+            expansion,
             masks: None,
             found: Lineage::default(),
             depth: 0,
@@ -227,9 +227,9 @@ impl<'a> LineagePass<'a> {
     fn trace_select_clauses(
         &mut self,
         select: &'a pb::SelectStmt,
-        around: Option<&LineageScope<'a, '_>>,
+        outer: Option<&LineageScope<'a, '_>>,
     ) -> Option<Vec<TracedColumn>> {
-        let mut scope = LineageScope { items: Vec::new(), outer: around, ctes: Vec::new() };
+        let mut scope = LineageScope { items: Vec::new(), outer, ctes: Vec::new() };
         self.trace_ctes(select.with_clause.as_ref(), &mut scope);
         if let (Some(left), Some(right)) = (&select.larg, &select.rarg) {
             let columns = self.trace_set_operation(select, left, right, &scope)?;

@@ -14,7 +14,7 @@ impl<'a> LineagePass<'a> {
     pub(super) fn trace_write(
         &mut self,
         node: &'a Node,
-        around: Option<&LineageScope<'a, '_>>,
+        outer: Option<&LineageScope<'a, '_>>,
     ) -> Option<Vec<TracedColumn>> {
         let (relation, with) = match &node.node {
             Some(NodeEnum::InsertStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
@@ -24,7 +24,7 @@ impl<'a> LineagePass<'a> {
             _ => return None,
         };
         let target = relation?;
-        let mut scope = LineageScope { items: Vec::new(), outer: around, ctes: Vec::new() };
+        let mut scope = LineageScope { items: Vec::new(), outer, ctes: Vec::new() };
         self.trace_ctes(with, &mut scope);
         let item = self.trace_range_var(target, &scope);
         let relation = match item.columns {

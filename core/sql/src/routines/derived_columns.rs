@@ -140,22 +140,17 @@ fn add_trigger_sources(
     let tokens = tokenize(text);
     let variables = declared_words(&tokens);
     let all = mentioned_columns(catalog, relation, &tokens, &tokens);
-    let sources_of = |made_of: &[String]| match uses_variables(&variables, made_of) {
+    let sources_of = |source_tokens: &[String]| match uses_variables(&variables, source_tokens) {
         true => all.clone(),
-        false => mentioned_columns(catalog, relation, made_of, made_of),
+        false => mentioned_columns(catalog, relation, source_tokens, source_tokens),
     };
-    let (arguments, followed) = (hook.arguments.as_slice(), &FunctionWriteCache::default());
-    let code = TriggerBodyScan {
-        catalog,
-        trigger_table: relation,
-        arguments,
-        tokens: &tokens,
-        cache: followed,
-    };
-    for StoredColumns { columns, source_tokens: made_of, by_name } in code.written_columns() {
+    let (arguments, cache) = (hook.arguments.as_slice(), &FunctionWriteCache::default());
+    let code =
+        TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens, cache };
+    for StoredColumns { columns, source_tokens, by_name } in code.written_columns() {
         // Keep only the trigger's own relation: another named relation may be the audit table
         // itself.
-        let mut sources = sources_of(made_of);
+        let mut sources = sources_of(source_tokens);
         sources.retain(|from| from.relation == relation.oid);
         for column in columns.iter().filter(|column| column.relation != relation.oid) {
             let namesake = same_named_column(catalog, *column, relation).filter(|_| by_name);
@@ -164,8 +159,8 @@ fn add_trigger_sources(
             found.extend(pairs.map(|from| DerivedColumn { column: *column, from: *from }));
         }
     }
-    for TriggerAssignment { target, tokens: made_of } in assignments_to_new(&tokens) {
-        let sources = sources_of(made_of);
+    for TriggerAssignment { target, tokens: source_tokens } in assignments_to_new(&tokens) {
+        let sources = sources_of(source_tokens);
         let targets =
             relation.columns.iter().filter(|c| target.is_none_or(|t| t == c.name.to_lowercase()));
         for column in targets.map(|c| at(c.number)) {

@@ -164,7 +164,7 @@ pub(crate) fn analyze_body(
 
 /// Guesses the writes of a body from its words.
 fn guess_writes_from_words(
-    (_, own, arguments): TriggerCall<'_>,
+    (_, trigger_table, arguments): TriggerCall<'_>,
     text: &str,
     catalog: &Catalog,
 ) -> Vec<(u32, BTreeSet<String>)> {
@@ -172,7 +172,7 @@ fn guess_writes_from_words(
     let followed = audit_triggers::FunctionWriteCache::default();
     let code = audit_triggers::TriggerBodyScan {
         catalog,
-        trigger_table: own,
+        trigger_table,
         arguments,
         tokens: &tokens,
         cache: &followed,

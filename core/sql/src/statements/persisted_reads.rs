@@ -65,12 +65,11 @@ impl Visitor for CopySourceFinder<'_> {
 
 /// Returns true if an INSERT copies data from existing rows.
 pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
-    let given = match rows.as_ref().and_then(|rows| rows.node.as_ref()) {
+    let reads_values_list = match rows.as_ref().and_then(|rows| rows.node.as_ref()) {
         Some(NodeEnum::SelectStmt(select)) => client_values::wrapped_values_list(select).is_some(),
         _ => false,
     };
-    let mut sources =
-        CopySourceFinder { assigned_column: None, reads_values_list: given, found: false };
+    let mut sources = CopySourceFinder { assigned_column: None, reads_values_list, found: false };
     rows.into_iter().for_each(|rows| rows.children(&mut sources));
     sources.found
 }
@@ -80,9 +79,9 @@ pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
 pub(crate) fn set_list_copies_data(targets: &mut [Node], alone: bool) -> bool {
     targets.iter_mut().any(|target| {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return true };
-        let own = alone.then_some(target.name.as_str());
+        let assigned_column = alone.then_some(target.name.as_str());
         let mut sources =
-            CopySourceFinder { assigned_column: own, reads_values_list: false, found: false };
+            CopySourceFinder { assigned_column, reads_values_list: false, found: false };
         target.val.children(&mut sources);
         sources.found
     })

@@ -120,7 +120,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             kinds,
             touched,
             objects,
-            approver_view: shown,
+            approver_view,
             impact,
         } = content;
         let binding = self.grant_binding(self.engine.basis(self.decision));
@@ -136,7 +136,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             kinds,
             touched,
             objects,
-            approver_view: shown,
+            approver_view,
             purpose,
             impact,
         })

@@ -197,14 +197,14 @@ impl<S: Default> SessionUsage<S> {
             rows_left = tighter_limit(rows_left, rest(cursor.limits.rows_max, cursor.rows));
             bytes_left = tighter_limit(bytes_left, rest(cursor.limits.bytes_max, cursor.bytes));
         }
-        let left = accounts.remaining(&limits.budgets, now);
+        let balances = accounts.remaining(&limits.budgets, now);
         self.meter = Some(Box::new(StatementMeter {
             number: run.number,
             stage: MeterStage::Counting,
             limits,
             rows_left,
             bytes_left,
-            balances: left,
+            balances,
             rows_affected: 0,
             cursors: names,
             rows: 0,

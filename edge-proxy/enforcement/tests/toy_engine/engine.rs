@@ -152,8 +152,8 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     }
     fn plan_hold(&mut self, decision: &ToyDecision, _: bool) -> HoldPlan {
         let statement = String::from_utf8_lossy(&decision.text).into_owned();
-        let shown = ApproverView { statement, values: String::new() };
-        HoldPlan { purpose: ApprovalPurpose::Waits, approver_view: shown, expires_after: None }
+        let approver_view = ApproverView { statement, values: String::new() };
+        HoldPlan { purpose: ApprovalPurpose::Waits, approver_view, expires_after: None }
     }
     fn basis(&self, decision: &ToyDecision) -> BasisDigest {
         BasisDigest([decision.policy.epoch.0.to_le_bytes()[0]; 32])

@@ -318,14 +318,14 @@ pub fn parse_partial_catalog(
         relations.into_iter().map(relation_from_row).collect::<Result<Vec<_>, _>>()?;
     let functions = functions.into_iter().map(function_from_row).collect::<Result<Vec<_>, _>>()?;
     let mut behind = behind.map(implicit_code::ImplicitCodeJson::into_model).transpose()?;
-    let unread =
+    let omitted =
         locked_definitions::fill_omitted_definitions(&mut relations, behind.as_mut(), before);
     let catalog = Catalog::new(server_version_num, relations, functions);
     let catalog = match behind {
         Some(behind) => catalog.with_implicit_code(behind),
         None => catalog,
     };
-    Ok(ParsedCatalog { catalog, omitted: unread, created_oids: own, has_fixed_snapshot: fixed })
+    Ok(ParsedCatalog { catalog, omitted, created_oids: own, has_fixed_snapshot: fixed })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes it so")]
@@ -389,9 +389,9 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, Catal
         serde_json::from_str(&decode_hex_column(2, *search_path)?).map_err(json_error)?;
     // Most databases have no schema named after the role.
     let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
-    let mut missing = writ_sql::parse_search_path(&decode_hex_column(5, *setting)?)
+    let mut missing_schemas = writ_sql::parse_search_path(&decode_hex_column(5, *setting)?)
         .ok_or(CatalogError::Text { column: 5 })?;
-    missing.retain(|schema| !implicit(schema) && !search_path.contains(schema));
+    missing_schemas.retain(|schema| !implicit(schema) && !search_path.contains(schema));
     let login =
         login.map_or(Ok(DEFAULT_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
     let mut login_path =
@@ -405,7 +405,7 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, Catal
         standard_conforming_strings: decode_text_column(3, *strings)? == "on",
         temp_relations: serde_json::from_str(&decode_hex_column(4, *temp_relations)?)
             .map_err(json_error)?,
-        missing_schemas: missing,
+        missing_schemas,
         login_path,
         temp_with_code: serde_json::from_str(&decode_hex_column(6, *temp_active)?)
             .map_err(json_error)?,

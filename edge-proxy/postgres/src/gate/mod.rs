@@ -135,16 +135,11 @@ impl PostgresDecision {
 
     /// Returns this decision with the rewrite of another one on the same statement.
     pub(crate) fn with_sql_of(&self, other: &Self) -> Self {
-        let (written_back, parameters) = (other.mask_write_backs.clone(), other.parameters.clone());
+        let (mask_write_backs, parameters) =
+            (other.mask_write_backs.clone(), other.parameters.clone());
         let (rewritten, same) =
             (other.rewritten.clone(), self.copy_with_text(&self.text, None, self.profile.clone()));
-        Self {
-            rewritten,
-            qualified: other.qualified.clone(),
-            mask_write_backs: written_back,
-            parameters,
-            ..same
-        }
+        Self { rewritten, qualified: other.qualified.clone(), mask_write_backs, parameters, ..same }
     }
 
     #[inline]

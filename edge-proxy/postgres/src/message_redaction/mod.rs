@@ -88,16 +88,16 @@ fn normalize_name(name: &str) -> String {
 #[must_use]
 pub fn redact_message(
     text: &str,
-    hidden: &RedactionRules,
-    detect: &dyn ValueDetector,
+    rules: &RedactionRules,
+    detector: &dyn ValueDetector,
 ) -> Option<String> {
     if text.is_empty() {
         return None;
     }
-    if hidden.redacts_all || text.len() > TEXT_BYTES_MAX {
+    if rules.redacts_all || text.len() > TEXT_BYTES_MAX {
         return Some(MARKER.to_owned());
     }
-    MessageRedactor { rules: hidden, detector: detect, depth: 0 }.redact(text)
+    MessageRedactor { rules, detector, depth: 0 }.redact(text)
 }
 
 /// Replaces everything between pairs of `quote` with [`MARKER`]. Returns `None` if nothing is

@@ -21,8 +21,8 @@ pub(super) struct CacheBudget {
 
 impl CacheBudget {
     /// Creates a budget of `bytes_max` bytes whose usage also counts towards `shared_usage`.
-    pub(super) fn new(bytes_max: usize, of_all: SharedCacheUsage) -> Self {
-        Self { bytes: 0, bytes_max, shared_usage: of_all }
+    pub(super) fn new(bytes_max: usize, shared_usage: SharedCacheUsage) -> Self {
+        Self { bytes: 0, bytes_max, shared_usage }
     }
 
     /// Returns true if `more` bytes fit in the budget.

@@ -65,10 +65,10 @@ impl PolicyGate {
         let visible = |column: &'a Column| {
             let (schema, relation) = (relation.schema.clone(), relation.name.clone());
             let place = ColumnRef { schema, relation, column: column.name.clone() };
-            let masked = masks.get(&column.name).map(|mask| mask.tag.clone());
+            let mask_tag = masks.get(&column.name).map(|mask| mask.tag.clone());
             VisibleColumn {
                 column,
-                mask_tag: masked,
+                mask_tag,
                 is_untrusted: self.evaluator.sensitive_columns().is_untrusted(&place),
             }
         };

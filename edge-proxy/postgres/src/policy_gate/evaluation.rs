@@ -332,9 +332,9 @@ fn matches_cached_decision(
         rewritten: None,
         masking,
         qualified: _,
-        mask_write_backs: written_back,
-        may_leak_via_constraint: asks_constraints,
-        guess_count: tries,
+        mask_write_backs,
+        may_leak_via_constraint,
+        guess_count,
         frees_keys,
     } = decided
     else {
@@ -343,8 +343,9 @@ fn matches_cached_decision(
     *known.policy == *decision
         && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
             == *masking
-        && written_back.is_empty()
-        && known.guesses_per_row == masks.guesses_per_row(facts).max(u32::from(*asks_constraints))
+        && mask_write_backs.is_empty()
+        && known.guesses_per_row
+            == masks.guesses_per_row(facts).max(u32::from(*may_leak_via_constraint))
         && (known.sqlstate, known.values_tested, known.leaks_after_commit)
-            == (*sqlstate, *tries, *frees_keys)
+            == (*sqlstate, *guess_count, *frees_keys)
 }

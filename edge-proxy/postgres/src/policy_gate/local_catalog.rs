@@ -32,11 +32,11 @@ impl SessionLocalCatalog {
     ) -> Result<Self, String> {
         let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
         let shared = &state.catalog;
-        let ParsedCatalog { catalog, created_oids: own, has_fixed_snapshot: is_fixed, .. } =
+        let ParsedCatalog { catalog, created_oids, has_fixed_snapshot, .. } =
             parse_partial_catalog(text, Some(shared)).map_err(|e| e.to_string())?;
         // Relations that other sessions have just created are treated as unclassified, as in the
         // shared catalog.
-        let is_own = |relation: &Relation| own.contains(&relation.oid);
+        let is_own = |relation: &Relation| created_oids.contains(&relation.oid);
         let is_new = |relation: &&Relation| {
             holds_rows(relation.kind)
                 && !is_own(relation)
@@ -47,7 +47,7 @@ impl SessionLocalCatalog {
         let is_closed = |relation: &Relation| {
             relation.definition.as_deref().is_some_and(|text| text.starts_with(LEFT_OUT))
         };
-        let has_more =
+        let has_new_tables =
             catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
         let carried = state.known_columns.follow_renames(shared, &catalog);
         let known = carried.as_ref().unwrap_or(&state.known_columns);
@@ -57,9 +57,9 @@ impl SessionLocalCatalog {
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,
-            has_new_tables: has_more,
+            has_new_tables,
             shared,
-            snapshot_at: is_fixed.then_some(read.transaction_start),
+            snapshot_at: has_fixed_snapshot.then_some(read.transaction_start),
         })
     }
 

@@ -130,18 +130,18 @@ pub struct PolicyGate {
 impl PolicyGate {
     /// Creates a gate if the client may connect, or returns the denial.
     pub fn connect(
-        current: Arc<dyn DatabaseStateSource>,
+        source: Arc<dyn DatabaseStateSource>,
         client: ConnectingClient,
         names: SessionNames,
         now: Timestamp,
     ) -> Result<Self, Denial> {
-        let state = current.state().ok_or_else(database_removed_denial)?;
+        let state = source.state().ok_or_else(database_removed_denial)?;
         let authorization =
-            Authorization::connect(state.policy_inputs(), client, current.ledger(), now)?;
-        let detect = current.detector();
+            Authorization::connect(state.policy_inputs(), client, source.ledger(), now)?;
+        let detector = source.detector();
         let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
-            source: current,
+            source,
             changes: refresh::InputChanges::default(),
             shape: StatementShape::default(),
             default_path: Arc::default(),
@@ -158,7 +158,7 @@ impl PolicyGate {
                 local_catalog: None,
                 stale: StaleInputs::default(),
                 earlier: None,
-                detector: detect,
+                detector,
                 connection: ConnectionDetails::default(),
             },
         };

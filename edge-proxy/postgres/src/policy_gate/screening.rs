@@ -43,10 +43,10 @@ impl StatementEvaluator {
         if columns.is_empty() {
             return None;
         }
-        let hidden = self.masked_tags(&columns, detect, now);
-        (!hidden.is_empty()).then_some(ScreeningRules {
+        let masked_tags = self.masked_tags(&columns, detect, now);
+        (!masked_tags.is_empty()).then_some(ScreeningRules {
             tables,
-            masked_tags: hidden,
+            masked_tags,
             adds_costs: false,
         })
     }

@@ -29,11 +29,7 @@ pub(super) fn build_decision(
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
     } = decided;
     let DecisionOutcome {
-        mask_write_backs: written_back,
-        may_leak_via_constraint: asks_constraints,
-        guess_count: tries,
-        frees_keys,
-        ..
+        mask_write_backs, may_leak_via_constraint, guess_count, frees_keys, ..
     } = decided;
 
     let mut profile = StatementProfile {
@@ -66,16 +62,16 @@ pub(super) fn build_decision(
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
     merge_writes(&mut profile.writes, recorded_relations(by_triggers, masks, sensitive));
     PostgresDecision {
-        guesses_per_row: masks.guesses_per_row(&facts).max(u32::from(asks_constraints)),
+        guesses_per_row: masks.guesses_per_row(&facts).max(u32::from(may_leak_via_constraint)),
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),
         screening: None,
-        values_tested: tries,
+        values_tested: guess_count,
         leaks_after_commit: frees_keys,
         parameters: writ_sql::ParameterValues::Unknown,
         row_estimate: None,
-        mask_write_backs: written_back.into(),
+        mask_write_backs: mask_write_backs.into(),
         stop_request: None,
         ascii: LazyAsciiSql::default(),
         common: StatementDecision {

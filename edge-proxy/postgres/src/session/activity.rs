@@ -14,15 +14,11 @@ impl<G: Gate> Session<G> {
     /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
-        let (doing, decision) =
+        let (state, decision) =
             current_activity(&self.protocol.replies, &self.lease, &self.enforcer);
         let shown = decision.and_then(recorded_text);
         let text = shown.map_or_else(String::new, |text| truncate_text(text, text_bytes_max));
-        ActivitySnapshot {
-            state: doing,
-            statement_count: self.enforcer.recorder.statement_count(),
-            text,
-        }
+        ActivitySnapshot { state, statement_count: self.enforcer.recorder.statement_count(), text }
     }
 }
 

@@ -100,11 +100,11 @@ pub fn read_row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
         take_cstr(&mut rest)?;
         let table = u32::from_be_bytes(take_array(&mut rest)?);
         let column = i16::from_be_bytes(take_array(&mut rest)?);
-        let kind = u32::from_be_bytes(take_array(&mut rest)?);
+        let type_oid = u32::from_be_bytes(take_array(&mut rest)?);
         // Size and modifier.
         take_array::<6>(&mut rest)?;
         let is_binary = u16::from_be_bytes(take_array(&mut rest)?) == BINARY;
-        columns.push(DescribedColumn { table, column, type_oid: kind, is_binary });
+        columns.push(DescribedColumn { table, column, type_oid, is_binary });
     }
     Some(columns)
 }

@@ -191,7 +191,7 @@ impl ClientAcceptor {
         if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
             return None;
         }
-        let (served, rate) = (Arc::clone(&admitted.database), admitted.slot.rate_limiter());
+        let (database, rate) = (Arc::clone(&admitted.database), admitted.slot.rate_limiter());
         let terms = (&terms, gate.state().config.epoch);
         let (recorded, supervisor) =
             self.login.open((admitted, entered), &profile, terms, origin.0.is_tls, &mut login);
@@ -208,8 +208,7 @@ impl ClientAcceptor {
                 .semantic_settings()
                 .for_each(|(name, value)| core.note_startup_setting(name, value));
         }
-        let parts =
-            SessionTaskParts { session: core, client: stream, link, main_login, database: served };
+        let parts = SessionTaskParts { session: core, client: stream, link, main_login, database };
         Some((SessionTask::new(parts, supervisor), recorded))
     }
 

@@ -91,21 +91,21 @@ impl Authenticator {
         metrics: Arc<EdgeMetrics>,
         timeout: std::time::Duration,
     ) -> Self {
-        let mut mock_salts = [0; KEY_BYTES];
-        random(&mut mock_salts);
+        let mut mock_salt_key = [0; KEY_BYTES];
+        random(&mut mock_salt_key);
         let number = || {
             let mut bytes = [0; 8];
             random(&mut bytes);
             u64::from_ne_bytes(bytes)
         };
-        let attempts = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
-        let mock_salts = Secret::new(mock_salts);
+        let throttle = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
+        let mock_salt_key = Secret::new(mock_salt_key);
         Self {
             clock,
             random,
             metrics,
-            throttle: attempts,
-            mock_salt_key: mock_salts,
+            throttle,
+            mock_salt_key,
             signatures: SignatureCache::default(),
             timeout,
         }
@@ -129,7 +129,7 @@ impl Authenticator {
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
-        newest: CurrentConfigFn<'_>,
+        current_config: CurrentConfigFn<'_>,
         (address, link): (IpAddr, &ChannelBindingData),
     ) -> Result<VerifiedIdentity, ClientRefusal> {
         let user = startup.get("user").unwrap_or_default();
@@ -138,7 +138,7 @@ impl Authenticator {
             authenticator: self,
             stream,
             user,
-            current_config: newest,
+            current_config,
             channel_binding: link,
             address,
         };

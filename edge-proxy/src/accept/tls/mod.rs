@@ -36,18 +36,13 @@ impl ServerTls {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| e.to_string())?;
         let leaf = chain.first().ok_or("the edge has no certificate")?;
-        let link = channel_binding_hash(leaf)
+        let channel_binding = channel_binding_hash(leaf)
             .map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
             .map_err(|e| e.to_string())?;
-        let plain = build_acceptor(chain.clone(), key.clone_key(), false)?;
-        let asking = build_acceptor(chain, key, true)?;
-        Ok(Self {
-            without_client_cert: plain,
-            with_client_cert: asking,
-            channel_binding: link,
-            identity,
-        })
+        let without_client_cert = build_acceptor(chain.clone(), key.clone_key(), false)?;
+        let with_client_cert = build_acceptor(chain, key, true)?;
+        Ok(Self { without_client_cert, with_client_cert, channel_binding, identity })
     }
 
     /// Returns the acceptor. If `asks` is true, it requests an optional client certificate.

@@ -149,7 +149,7 @@ impl ApprovalClient {
         goes_on: bool,
         data_dir: &std::path::Path,
     ) -> Self {
-        let begun = Arc::new(OnceCell::new_with(goes_on.then_some(())));
+        let restart_reported = Arc::new(OnceCell::new_with(goes_on.then_some(())));
         let estimates = InFlightEstimates::default();
         Self {
             control_plane,
@@ -157,7 +157,7 @@ impl ApprovalClient {
             clock,
             background,
             estimates,
-            restart_reported: begun,
+            restart_reported,
             deployments: Arc::new(deployments::FollowedDeployments {
                 running: Default::default(),
                 directory: data_dir.join("deployments"),
@@ -190,11 +190,11 @@ impl ApprovalClient {
         rows_estimate: impl Future<Output = Option<f64>> + Send + 'static,
         news: ApprovalNotifier,
     ) -> Box<ApprovalHandle> {
-        let (wish, wishes) = watch::channel(WatchInstruction::Follow);
+        let (instruction, wishes) = watch::channel(WatchInstruction::Follow);
         let asking = Box::new(ApprovalHandle {
             number: ask.number,
             key: ask.statement_id.clone(),
-            instruction: wish,
+            instruction,
         });
         let approvals = self.clone();
         let rows_estimate =

@@ -124,7 +124,7 @@ impl DatabaseRegistry {
     #[must_use]
     pub fn new(
         classify: ColumnClassifierFn,
-        detect: Arc<dyn ValueDetector>,
+        detector: Arc<dyn ValueDetector>,
         report: ReportPort,
         metrics: Arc<EdgeMetrics>,
         credentials: Arc<CredentialSources>,
@@ -143,7 +143,7 @@ impl DatabaseRegistry {
             templates: Arc::default(),
             ledger: Arc::default(),
             classify,
-            detector: detect,
+            detector,
             report,
             dir: OnceLock::new(),
             census: OnceLock::new(),

@@ -419,28 +419,28 @@ fn can_be_sampled(relation: &Relation) -> bool {
 
 async fn classify_sample(
     relation: &Relation,
-    seen: SampleOutcome,
+    outcome: SampleOutcome,
     rows: &[ResultRow],
     counted: TableRowStats,
     classifier: &ColumnClassifierFn,
 ) -> Result<TableFindings, DatabaseReadError> {
-    let mut look = SampleSchedule::new(counted, rows.len());
+    let mut schedule = SampleSchedule::new(counted, rows.len());
     let table = table_sample(relation, rows);
     let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
     let is_unmasked = |at: &usize| findings.get(*at).is_some_and(|it| it.tag.is_none());
-    look.has_empty_column =
+    schedule.has_empty_column =
         empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
-    if seen.needs_retry() {
+    if outcome.needs_retry() {
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
             if finding.tag.is_none() {
                 *finding = unsampled_finding(relation, column, true);
-                if seen != SampleOutcome::Locked && is_key_or_flag(column) {
+                if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
                     finding.tag = None;
                 }
-                finding.reason = match seen {
+                finding.reason = match outcome {
                     SampleOutcome::Refused => "the edge's login may not read the table",
                     SampleOutcome::Hidden if relation.row_security => {
                         "row-level security hides all rows from the edge"
@@ -458,8 +458,8 @@ async fn classify_sample(
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         columns: relation.columns.clone(),
-        outcome: seen,
-        schedule: look,
+        outcome,
+        schedule,
         findings,
     })
 }

@@ -28,7 +28,7 @@ fn table(oid: u32, name: &str, columns: &[(&str, char)]) -> Relation {
     }
 }
 
-fn table_findings(relation: &Relation, seen: SampleOutcome, tag: Option<&str>) -> TableFindings {
+fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>) -> TableFindings {
     let finding = |column| ColumnClassification {
         tag: tag.filter(|_| column == &relation.columns[0]).map(|t| t.parse().expect("a tag")),
         confidence_percent: 90,
@@ -38,7 +38,7 @@ fn table_findings(relation: &Relation, seen: SampleOutcome, tag: Option<&str>) -
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         columns: relation.columns.clone(),
-        outcome: seen,
+        outcome,
         schedule: SampleSchedule::new(TableRowStats::default(), 200),
         findings: relation.columns.iter().map(finding).collect(),
     }

@@ -27,8 +27,8 @@ fn ports(written: &Arc<Mutex<Written>>) -> CensusPorts {
         }
         !written.refuses
     };
-    let (process_since, every) = (Timestamp(7), Duration::from_secs(60));
-    CensusPorts { records: Arc::new(records), process_since, interval: every }
+    let (process_since, interval) = (Timestamp(7), Duration::from_secs(60));
+    CensusPorts { records: Arc::new(records), process_since, interval }
 }
 
 fn counts(written: &Mutex<Written>) -> Vec<ServerSessions> {

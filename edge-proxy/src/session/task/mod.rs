@@ -80,8 +80,8 @@ pub(crate) type AcquireResult = Result<LeasedConnection, AcquireError<ClientRefu
 impl PooledLink {
     /// Creates the state of a session that holds no connection yet.
     #[must_use]
-    pub fn new(key: PoolKey, told: Arc<Vec<(String, String)>>) -> Self {
-        Self { key, reported_parameters: told, leased: None, acquiring: None }
+    pub fn new(key: PoolKey, reported_parameters: Arc<Vec<(String, String)>>) -> Self {
+        Self { key, reported_parameters, leased: None, acquiring: None }
     }
 }
 
@@ -128,10 +128,10 @@ pub(crate) struct SessionTask {
 impl SessionTask {
     /// Creates a session. It is boxed to keep the task's future small.
     pub(crate) fn new(parts: SessionTaskParts, supervisor: SessionSupervisor) -> Box<Self> {
-        let SessionTaskParts { session, client, link, main_login, database: served } = parts;
+        let SessionTaskParts { session, client, link, main_login, database } = parts;
         let mut journal = supervisor.services.journal.for_session(session.profile());
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
-            trace.set_server(&served.database().dbname, &cancel_key.server);
+            trace.set_server(&database.database().dbname, &cancel_key.server);
         }
         Box::new(Self {
             session,
@@ -140,7 +140,7 @@ impl SessionTask {
             main_login,
             outbox: Outbox::default(),
             supervisor,
-            database: served,
+            database,
             journal,
             dry_run: None,
             ddl_guard: None,

@@ -256,8 +256,8 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
     ports.status.send_replace(ShipStatus::Shipping);
 
     let (send, batches) = mpsc::channel(1);
-    let room = Semaphore::new(BATCHES_IN_FLIGHT_MAX);
-    let flight = InFlightBatches { permits: room, sent: Mutex::new(VecDeque::new()) };
+    let permits = Semaphore::new(BATCHES_IN_FLIGHT_MAX);
+    let flight = InFlightBatches { permits, sent: Mutex::new(VecDeque::new()) };
     // The lake may answer only after the first batch: both run at once.
     tokio::select! {
         ended = send_batches(spool, ports, from, &send, &flight) => ended,

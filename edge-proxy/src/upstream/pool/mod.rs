@@ -250,12 +250,12 @@ impl ConnectionPool {
         metrics: Arc<EdgeMetrics>,
         background: Handle,
     ) -> Self {
-        let line = PermitQueue::new(connections_max);
-        let (idle, greetings, held) = Default::default();
+        let queue = PermitQueue::new(connections_max);
+        let (idle, greetings, permits) = Default::default();
         Self {
             connections_max,
             wait_max,
-            state: Mutex::new(ConnectionPoolState { queue: line, idle, greetings, permits: held }),
+            state: Mutex::new(ConnectionPoolState { queue, idle, greetings, permits }),
             hasher: RandomState::new(),
             waiting: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
@@ -267,11 +267,15 @@ impl ConnectionPool {
     /// Returns the key for these startup parameters. Known keys are interned, so that lookups
     /// compare pointers instead of parameters.
     #[must_use]
-    pub fn intern_key(&self, principal: &PrincipalId, all: Vec<(String, String)>) -> PoolKey {
-        let hash = self.hasher.hash_one(&all);
+    pub fn intern_key(
+        &self,
+        principal: &PrincipalId,
+        parameters: Vec<(String, String)>,
+    ) -> PoolKey {
+        let hash = self.hasher.hash_one(&parameters);
         let mut shelf = self.state.lock();
-        let held = Arc::clone(shelf.permits.entry(principal.clone()).or_default());
-        let key = PoolKey(Arc::new(PoolKeyData { hash, parameters: all, permits: held }));
+        let permits = Arc::clone(shelf.permits.entry(principal.clone()).or_default());
+        let key = PoolKey(Arc::new(PoolKeyData { hash, parameters, permits }));
         shelf.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
     }
 
@@ -481,11 +485,11 @@ impl ConnectionPool {
 impl ConnectionPoolState {
     /// Evicts unused keys once there are more than `KEYS_MAX`.
     fn evict_unused_keys(&mut self) {
-        let Self { idle, greetings, permits: held, .. } = self;
+        let Self { idle, greetings, permits, .. } = self;
         if greetings.len() > KEYS_MAX {
             idle.retain(|_, of_key| !of_key.is_empty());
             greetings.retain(|key, _| idle.contains_key(key));
-            held.retain(|_, held| Arc::strong_count(held) > 1);
+            permits.retain(|_, permits| Arc::strong_count(permits) > 1);
         }
     }
 
@@ -542,9 +546,9 @@ impl IdleConnection {
 impl PooledConnection {
     /// Sends Terminate and closes the connection.
     pub async fn close(self) {
-        let PooledConnection { peer: side, cancel_key, .. } = self;
+        let PooledConnection { peer, cancel_key, .. } = self;
         let upstream = UpstreamConnection {
-            stream: side.stream,
+            stream: peer.stream,
             leftover: BytesMut::new(),
             parameters: Vec::new(),
             cancel_key,

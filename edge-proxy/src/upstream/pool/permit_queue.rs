@@ -85,10 +85,10 @@ pub(super) struct PermitQueue {
 
 impl PermitQueue {
     pub(super) fn new(connections_max: usize) -> Self {
-        let held_max = connections_max - usize::from(connections_max >= RESERVE_FROM);
+        let per_principal_max = connections_max - usize::from(connections_max >= RESERVE_FROM);
         Self {
             free: connections_max,
-            per_principal_max: held_max,
+            per_principal_max,
             waiting: VecDeque::new(),
             departed: 0,
             has_deadline_task: false,
@@ -130,17 +130,17 @@ impl PermitQueue {
     fn enqueue(
         &mut self,
         held: &Arc<PermitCount>,
-        until: Instant,
+        deadline: Instant,
         thread: usize,
     ) -> Arc<PoolWaiter> {
-        let before = self.departed.saturating_add(self.waiting.len() as u64);
-        let (turn, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
+        let fifo_position = self.departed.saturating_add(self.waiting.len() as u64);
+        let (status, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
         let place = Arc::new(PoolWaiter {
             permits: Arc::clone(held),
-            status: turn,
-            deadline: until,
+            status,
+            deadline,
             thread,
-            fifo_position: before,
+            fifo_position,
             waker,
         });
         self.waiting.push_back(Arc::clone(&place));
@@ -187,16 +187,16 @@ impl PoolWaiterGuard<'_> {
 
 impl Drop for PoolWaiterGuard<'_> {
     fn drop(&mut self) {
-        let Self { pool, waiter: place, is_done: over } = self;
-        if *over {
+        let Self { pool, waiter, is_done } = self;
+        if *is_done {
             return;
         }
         let mut shelf = pool.state.lock();
-        if place.status() == SERVED {
+        if waiter.status() == SERVED {
             // The waiter got a permit but never used it. Pass the permit on.
-            pool.release_permit(shelf, &place.permits, place.thread);
+            pool.release_permit(shelf, &waiter.permits, waiter.thread);
         } else {
-            shelf.queue.remove_waiter(place);
+            shelf.queue.remove_waiter(waiter);
             pool.update_waiting_count(&shelf);
         }
     }
@@ -220,14 +220,14 @@ impl ConnectionPool {
         }
         // Read the clock under the lock, so that the queue is sorted by deadline.
         let until = Instant::now() + self.wait_max;
-        let place = shelf.queue.enqueue(held, until, thread_number::current());
+        let waiter = shelf.queue.enqueue(held, until, thread_number::current());
         self.update_waiting_count(&shelf);
         let watched = std::mem::replace(&mut shelf.queue.has_deadline_task, true);
         drop(shelf);
         if !watched {
             self.background.spawn(enforce_deadlines(Arc::downgrade(self)));
         }
-        Some(PoolWaiterGuard { pool: self, waiter: place, is_done: false })
+        Some(PoolWaiterGuard { pool: self, waiter, is_done: false })
     }
 
     /// Times out the overdue waiters. Returns the next deadline, or `None` if the queue is empty.

@@ -47,10 +47,16 @@ const STATEMENTS_MAX: usize = 24;
 /// Returns a state with empty caches.
 fn fresh_state() -> Arc<DatabaseState> {
     static BASE: OnceLock<Arc<DatabaseState>> = OnceLock::new();
-    let DatabaseState { config, policies, database, catalog, known_columns: known, .. } =
+    let DatabaseState { config, policies, database, catalog, known_columns, .. } =
         &**BASE.get_or_init(state);
     let (config, policies, catalog) = (config.clone(), policies.clone(), catalog.clone());
-    Arc::new(DatabaseState::new(config, policies, database.clone(), catalog, (**known).clone()))
+    Arc::new(DatabaseState::new(
+        config,
+        policies,
+        database.clone(),
+        catalog,
+        (**known_columns).clone(),
+    ))
 }
 
 pub fn decisions(data: &[u8]) {

@@ -30,9 +30,9 @@ fn check_header_parsing(data: &[u8]) {
         let found = frame::scan_header(&data[..end]);
         assert_eq!(found, if end < HEADER_BYTES { FrameScan::Incomplete } else { whole });
     }
-    if let FrameScan::Frame(FrameHeader { tag, total_len: total }) = whole {
-        assert!((HEADER_BYTES..=FRAME_BYTES_MAX).contains(&total));
-        let length = u32::try_from(total - 1).expect("32 bits").to_be_bytes();
+    if let FrameScan::Frame(FrameHeader { tag, total_len }) = whole {
+        assert!((HEADER_BYTES..=FRAME_BYTES_MAX).contains(&total_len));
+        let length = u32::try_from(total_len - 1).expect("32 bits").to_be_bytes();
         assert_eq!([&[tag][..], &length].concat(), data[..HEADER_BYTES]);
     }
 }

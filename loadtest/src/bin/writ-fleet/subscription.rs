@@ -60,8 +60,8 @@ impl SubscriptionConnector {
         let mut config = config.with_client_auth_cert(chain.collect::<Result<_, _>>()?, key)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
-        let subscribe = format!("{url}/writ.v1.EdgeService/Subscribe").parse()?;
-        Ok(Self { subscribe_uri: subscribe, tls: Arc::new(config).into() })
+        let subscribe_uri = format!("{url}/writ.v1.EdgeService/Subscribe").parse()?;
+        Ok(Self { subscribe_uri, tls: Arc::new(config).into() })
     }
 
     pub(crate) async fn subscribe(&self, hello: v1::EdgeHello) -> Result<RawSubscription> {

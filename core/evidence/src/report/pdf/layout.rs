@@ -83,10 +83,10 @@ pub(super) struct LayoutBox {
 }
 
 impl LayoutBox {
-    fn new(frame: BoxStyle) -> Self {
+    fn new(style: BoxStyle) -> Self {
         Self {
-            style: frame,
-            height: frame.space_above + frame.space_below,
+            style,
+            height: style.space_above + style.space_below,
             texts: Vec::new(),
             repeated_header: None,
         }

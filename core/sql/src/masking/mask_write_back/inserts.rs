@@ -119,13 +119,12 @@ fn build_row_check(
 ) -> Option<(usize, String, Vec<Node>)> {
     let mut values = Vec::new();
     let (mut same, mut real, mut first) = (Vec::new(), Vec::new(), None);
-    for (at, (name, cell)) in columns.iter().zip(cells).enumerate() {
+    for (index, (name, cell)) in columns.iter().zip(cells).enumerate() {
         let (Some(column), Some(mask)) = (relation.column(name), masked.get(name)) else {
             continue;
         };
-        let (seen, unreadable_in) = (EvaluationSite::Anywhere, None);
-        let back =
-            MaskedAssignment { index: at, column: column.clone(), mask, site: seen, unreadable_in };
+        let (site, unreadable_in) = (EvaluationSite::Anywhere, None);
+        let back = MaskedAssignment { index, column: column.clone(), mask, site, unreadable_in };
         let shown =
             mask_expressions::redacted_text(column, mask).filter(|_| mask.kind == MaskKind::Redact);
         let (Some(shown), false) = (shown, back.is_mask_ordinary_value()) else { continue };
@@ -148,10 +147,10 @@ fn build_row_check(
             "((writ_kept.{}){as_text} IS DISTINCT FROM {constant})",
             quote_ident(name)
         ));
-        first.get_or_insert((at, value));
+        first.get_or_insert((index, value));
         values.push(cell.clone());
     }
-    let (at, value) = first?;
+    let (index, value) = first?;
     let table =
         format!("{}.{} AS writ_kept", quote_ident(&relation.schema), quote_ident(&relation.name));
     let mut conditions = vec![
@@ -180,5 +179,5 @@ fn build_row_check(
             met.join(" AND ")
         ));
     }
-    Some((at, raise_if_sql(&conditions.join(" AND "), MASKS_AS_DATA, &value), values))
+    Some((index, raise_if_sql(&conditions.join(" AND "), MASKS_AS_DATA, &value), values))
 }

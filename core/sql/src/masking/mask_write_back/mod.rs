@@ -430,10 +430,10 @@ fn masked_assignments<'m>(
     masked: &'m BTreeMap<String, ColumnMask>,
     is_readable: bool,
 ) -> Vec<MaskedAssignment<'m>> {
-    let back = |(at, target): (usize, &Node)| {
+    let back = |(index, target): (usize, &Node)| {
         let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
         let value = target.val.as_deref().filter(|_| target.indirection.is_empty())?;
-        let seen = match &value.node {
+        let site = match &value.node {
             Some(NodeEnum::SetToDefault(_)) => return None,
             Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
             _ if client_values::is_safe_to_repeat(value) => EvaluationSite::Anywhere,
@@ -443,7 +443,7 @@ fn masked_assignments<'m>(
         };
         let (column, mask) = (relation.column(&target.name)?.clone(), masked.get(&target.name)?);
         let unreadable_in = (!is_readable).then_some(relation);
-        let back = MaskedAssignment { index: at, column, mask, site: seen, unreadable_in };
+        let back = MaskedAssignment { index, column, mask, site, unreadable_in };
         (!back.differs_from_mask(value)).then_some(back)
     };
     targets.iter().enumerate().filter_map(back).collect()

@@ -85,7 +85,7 @@ pub(crate) fn omit_mask_assignments(
 ) {
     let masked = walk.dml().masks_of_target(relation);
     let (mut omitted, mut candidates) = (Vec::new(), Vec::new());
-    for (at, target) in targets.iter_mut().enumerate() {
+    for (index, target) in targets.iter_mut().enumerate() {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let (Some(column), Some(mask)) = (relation.column(&target.name), masked.get(&target.name))
         else {
@@ -96,11 +96,11 @@ pub(crate) fn omit_mask_assignments(
             continue;
         };
         if is_target_column(value, &column.name, entry) {
-            omitted.push(at);
+            omitted.push(index);
         } else {
             let Some(found) = examine_assignment(
                 &mut walk.rewriter,
-                at,
+                index,
                 (column, mask),
                 value,
                 entry,
@@ -121,15 +121,15 @@ pub(crate) fn omit_mask_assignments(
         SetListExtent::from_set_list(walk, targets, relation) == SetListExtent::WholeRow;
     let count = candidates.iter().filter(|it| it.is_unchanged && !it.is_coalesce_update()).count();
     let mut parameters = Vec::new();
-    for Candidate { index: at, column, write_back: mut back, is_unchanged: is_kept } in candidates {
-        if is_kept && (!back.ordinary || count > 1 || is_whole_row) {
-            back.ordinary = false;
-            omitted.push(at);
+    for Candidate { index, column, mut write_back, is_unchanged } in candidates {
+        if is_unchanged && (!write_back.ordinary || count > 1 || is_whole_row) {
+            write_back.ordinary = false;
+            omitted.push(index);
             let mention = |number| format!("${number}::{}", strip_type_modifier(&column.type_name));
-            parameters.extend(back.parameter.take().map(mention));
-            walk.rewriter.write_backs.push(back);
-        } else if back.parameter.is_some() {
-            walk.rewriter.write_backs.push(back);
+            parameters.extend(write_back.parameter.take().map(mention));
+            walk.rewriter.write_backs.push(write_back);
+        } else if write_back.parameter.is_some() {
+            walk.rewriter.write_backs.push(write_back);
         }
     }
     if omitted.is_empty() {
@@ -137,7 +137,7 @@ pub(crate) fn omit_mask_assignments(
     }
     walk.rewriter.is_changed = true;
     let all = std::mem::take(targets).into_iter().enumerate();
-    targets.extend(all.filter(|(at, _)| !omitted.contains(at)).map(|(_, target)| target));
+    targets.extend(all.filter(|(index, _)| !omitted.contains(index)).map(|(_, target)| target));
     if targets.is_empty() {
         // The statement must still lock its rows, fire its triggers and report its count.
         let is_plain = |it: &&Column| !it.generated && !masked.contains_key(&it.name);
@@ -154,7 +154,7 @@ pub(crate) fn omit_mask_assignments(
 /// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.
 fn examine_assignment(
     rewriter: &mut MaskRewriter<'_>,
-    at: usize,
+    index: usize,
     (column, mask): (&Column, &ColumnMask),
     value: &mut Node,
     entry: &RangeEntry,
@@ -188,7 +188,7 @@ fn examine_assignment(
         Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
         _ => None,
     };
-    let back = MaskWriteBack {
+    let write_back = MaskWriteBack {
         column: column.name.clone(),
         parameter,
         ordinary: text.as_deref().is_none_or(mask_expressions::is_ordinary_value),
@@ -198,15 +198,19 @@ fn examine_assignment(
             keeps_on_null,
         }),
     };
-    let is_kept = match (parameter, &resolver.names.hints.parameters, strip_casts(given)) {
+    let is_unchanged = match (parameter, &resolver.names.hints.parameters, strip_casts(given)) {
         (Some(number), ParameterValues::KeepColumns(kept), _) => {
             kept.contains(&(number, column.name.clone()))
         }
-        (None, _, Some(NodeEnum::AConst(constant))) if constant.isnull => back.may_omit_value(None),
-        (None, ..) => constant_text(given).is_some_and(|text| back.may_omit_value(Some(&text))),
+        (None, _, Some(NodeEnum::AConst(constant))) if constant.isnull => {
+            write_back.may_omit_value(None)
+        }
+        (None, ..) => {
+            constant_text(given).is_some_and(|text| write_back.may_omit_value(Some(&text)))
+        }
         (Some(_), ..) => false,
     };
-    Some(Candidate { index: at, column: column.clone(), write_back: back, is_unchanged: is_kept })
+    Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
 }
 
 fn self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {

@@ -83,15 +83,15 @@ struct ExpiringCounts {
 }
 
 impl ExpiringCounts {
-    fn new(lasts: DurationMs) -> Self {
-        Self { lifetime: lasts, counts: HashMap::new(), order: VecDeque::new() }
+    fn new(lifetime: DurationMs) -> Self {
+        Self { lifetime, counts: HashMap::new(), order: VecDeque::new() }
     }
 
     /// Returns the count for `key` and the time until it expires.
     fn get(&self, key: u64, now: Timestamp) -> Option<(u32, DurationMs)> {
-        let TimedCount { since, count: number } = self.counts.get(&key)?;
+        let TimedCount { since, count } = self.counts.get(&key)?;
         let left = since.plus(self.lifetime).since(now);
-        (left.0 > 0).then_some((*number, left))
+        (left.0 > 0).then_some((*count, left))
     }
 
     fn add(&mut self, key: u64, now: Timestamp) {

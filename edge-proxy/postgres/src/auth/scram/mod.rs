@@ -163,8 +163,8 @@ impl ExpectClientFirst {
         mechanism: &str,
         message: &[u8],
     ) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
-        let Self { salt, channel_binding: link, nonce } = self;
-        let end_point = match (mechanism, &link) {
+        let Self { salt, channel_binding, nonce } = self;
+        let end_point = match (mechanism, &channel_binding) {
             (SCRAM, _) => None,
             (SCRAM_PLUS, ChannelBindingData::EndPoint(hash)) => Some(hash.as_slice()),
             _ => {
@@ -177,7 +177,7 @@ impl ExpectClientFirst {
         };
         let text = validate_message_text(message)?;
         let (header, bare) = split_header(text)?;
-        check_binding_flag(header, end_point.is_some(), &link)?;
+        check_binding_flag(header, end_point.is_some(), &channel_binding)?;
         let mut attributes = bare.split(',');
         match attributes.next() {
             Some(first) if first.starts_with("m=") => {
@@ -200,13 +200,10 @@ impl ExpectClientFirst {
         let nonce = format!("{clients}{nonce}");
         let salt = STANDARD.encode(salt);
         let answer = format!("r={nonce},s={salt},i={ITERATIONS}");
-        let binding = [header.as_bytes(), end_point.unwrap_or_default()].concat();
-        let so_far = format!("{bare},{answer}");
-        let binding = STANDARD.encode(binding);
-        Ok((
-            ExpectClientFinal { expected_binding: binding, nonce, auth_message_prefix: so_far },
-            answer,
-        ))
+        let expected_binding = [header.as_bytes(), end_point.unwrap_or_default()].concat();
+        let auth_message_prefix = format!("{bare},{answer}");
+        let expected_binding = STANDARD.encode(expected_binding);
+        Ok((ExpectClientFinal { expected_binding, nonce, auth_message_prefix }, answer))
     }
 }
 

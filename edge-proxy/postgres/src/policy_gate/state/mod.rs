@@ -106,7 +106,7 @@ impl DatabaseState {
     /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
     /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
     fn has_same_inputs(&self, before: &Self) -> bool {
-        let Self { config, policies, database, catalog, known_columns: known, roles, .. } = before;
+        let Self { config, policies, database, catalog, known_columns, roles, .. } = before;
         let EdgeConfig {
             environment,
             // Only renames read these, and renames are not cached. The rest of a state derives from
@@ -128,7 +128,7 @@ impl DatabaseState {
         } = &**config;
         Arc::ptr_eq(&self.policies, policies)
             && Arc::ptr_eq(&self.catalog, catalog)
-            && Arc::ptr_eq(&self.known_columns, known)
+            && Arc::ptr_eq(&self.known_columns, known_columns)
             && self.roles == *roles
             && self.database == *database
             && self.config.environment == *environment
@@ -311,8 +311,8 @@ struct ShapeDecision {
 
 impl KnownFactsIndex {
     fn new(of_all: &SharedCacheUsage) -> Self {
-        let room = CacheBudget::new(NOTED_BYTES_MAX, Arc::clone(of_all));
-        Self { texts: HashMap::default(), shapes: HashMap::default(), budget: room }
+        let budget = CacheBudget::new(NOTED_BYTES_MAX, Arc::clone(of_all));
+        Self { texts: HashMap::default(), shapes: HashMap::default(), budget }
     }
 
     fn insert(&mut self, decision: &PostgresDecision, base: &Arc<PostgresDecision>) {

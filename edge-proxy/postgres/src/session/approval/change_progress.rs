@@ -39,8 +39,8 @@ pub(in crate::session) struct ChangePosition {
 
 impl ChangeProgress {
     pub(in crate::session) fn new(change: Arc<ApprovedChange>) -> Self {
-        let (now, kept) = (ChangePosition::default(), ChangePosition::default());
-        Self { change, current: now, committed: kept, owns_last_statement: false }
+        let (current, committed) = (ChangePosition::default(), ChangePosition::default());
+        Self { change, current, committed, owns_last_statement: false }
     }
 
     /// Keeps the progress and switches to the latest version of the change.

@@ -216,15 +216,15 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let Session { gate, freshness, .. } = self.session;
         let DdlRaceDetector {
             stage,
-            at_result_start: begins,
-            resolves_late: is_late,
-            verified_at: good_at,
-            config_refreshed: refreshed,
+            at_result_start,
+            resolves_late,
+            verified_at,
+            config_refreshed,
             ..
         } = freshness.ddl_race;
-        let decided = !(begins || is_late)
-            || (good_at.elapsed(cx.now) <= PROMPT
-                && !refreshed
+        let decided = !(at_result_start || resolves_late)
+            || (verified_at.elapsed(cx.now) <= PROMPT
+                && !config_refreshed
                 && freshness.ddl_race.catalog_freshness(gate) == CatalogFreshness::Known);
         if stage == ReplyHandling::Pass && decided {
             freshness.ddl_race.note_reply_forwarded();
@@ -622,8 +622,8 @@ fn survives_rollback(decision: &PostgresDecision) -> bool {
 }
 
 impl CheckedDescriptions {
-    fn new(stamp: DecisionVersion) -> Box<Self> {
-        Box::new(Self { hasher: ahash::RandomState::new(), version: stamp, hashes: [0; DESCRIBED] })
+    fn new(version: DecisionVersion) -> Box<Self> {
+        Box::new(Self { hasher: ahash::RandomState::new(), version, hashes: [0; DESCRIBED] })
     }
 
     fn contains(&self, description: &[u8], stamp: DecisionVersion) -> bool {

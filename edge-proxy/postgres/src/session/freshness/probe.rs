@@ -378,20 +378,20 @@ impl<G: Gate> ReplyHandler<'_, G> {
             let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
             probe.answered == probe.statements.len() && probe.rows.len() == rows
         };
-        let answer = asked.filter(complete).and_then(|Probe { kind: what, mut rows, .. }| {
-            (what.result_row_index() < rows.len())
-                .then(|| (what, rows.swap_remove(what.result_row_index())))
+        let answer = asked.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
+            (kind.result_row_index() < rows.len())
+                .then(|| (kind, rows.swap_remove(kind.result_row_index())))
         });
-        let Some((what, row)) = answer else {
+        let Some((kind, row)) = answer else {
             self.session.on_probe_failed("the database gave no answer", cx);
             return;
         };
         let taken = frame::read_data_row(&row)
             .ok_or_else(|| "the answer is malformed".to_owned())
-            .and_then(|columns| freshness.apply_probe_result(what, &columns, gate, protocol, cx));
+            .and_then(|columns| freshness.apply_probe_result(kind, &columns, gate, protocol, cx));
         if let Err(reason) = taken {
             self.session.on_probe_failed(&reason, cx);
-        } else if what == ProbeKind::Catalog
+        } else if kind == ProbeKind::Catalog
             && freshness.should_probe_again(gate.has_unclassified_tables(), cx.now)
         {
             // Reload the shared catalog first, so that tables just created by other sessions are
@@ -415,7 +415,7 @@ impl FreshnessTracker {
 
     fn start_probe(
         &mut self,
-        what: ProbeKind,
+        kind: ProbeKind,
         replies: &mut ReplyTracker,
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
@@ -423,15 +423,11 @@ impl FreshnessTracker {
         let in_series = replies.series_open || self.has_locks_to_keep(replies, enforcer);
         // In the middle of a series, the transaction block may already have ended. An implicit
         // transaction lasts only until Sync.
-        let texts = what.statements(replies.transaction == TransactionStatus::Open && !in_series);
-        send_probe(self, texts, in_series, replies, cx);
-        self.probe = Some(Probe {
-            kind: what,
-            statements: texts,
-            rows: vec![],
-            answered: 0,
-            needs_retry: false,
-        });
+        let statements =
+            kind.statements(replies.transaction == TransactionStatus::Open && !in_series);
+        send_probe(self, statements, in_series, replies, cx);
+        self.probe =
+            Some(Probe { kind, statements, rows: vec![], answered: 0, needs_retry: false });
     }
 
     /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
@@ -476,11 +472,8 @@ impl FreshnessTracker {
             }
             ProbeKind::Catalog => {
                 let json = columns.first().copied().flatten().ok_or("the answer is empty")?;
-                let begun = self.transaction_start.to_timestamp(cx.now);
-                gate.set_local_catalog(Some(LocalCatalogResult {
-                    json,
-                    transaction_start: begun,
-                }))?;
+                let transaction_start = self.transaction_start.to_timestamp(cx.now);
+                gate.set_local_catalog(Some(LocalCatalogResult { json, transaction_start }))?;
                 self.stale.catalog = false;
             }
             ProbeKind::Undo

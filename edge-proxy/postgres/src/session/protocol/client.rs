@@ -166,18 +166,18 @@ impl<G: Gate> RequestHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
         let Session { enforcer, protocol, .. } = self.session;
-        let FrameHeader { tag, total_len: total } = header;
+        let FrameHeader { tag, total_len } = header;
         if protocol.replies.would_be_ignored(tag) {
             // The server would ignore everything until Sync, so do not forward it.
-            protocol.frames.client_discard = total;
+            protocol.frames.client_discard = total_len;
             enforcer.throttle.end_request();
             return Some(0);
         }
         // A message that is already buffered needs no more memory.
-        let fits = total <= client_message_bytes_max(tag)
-            && (total <= protocol.frames.message_limit || rest.len() >= total);
+        let fits = total_len <= client_message_bytes_max(tag)
+            && (total_len <= protocol.frames.message_limit || rest.len() >= total_len);
         match tag {
-            b'd' => return self.session.protocol.forward_copy_data(total, cx),
+            b'd' => return self.session.protocol.forward_copy_data(total_len, cx),
             b'Q' | b'P' | b'B' | b'F' if !fits => return self.refuse_oversized(header, cx),
             b'Q' | b'P' | b'B' | b'F' => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
@@ -202,7 +202,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             protocol.replies.flush(cx);
             return None;
         }
-        let whole = rest.get(..total)?;
+        let whole = rest.get(..total_len)?;
         if self.session.enforcer.throttle.is_limited()
             && let Some(waits) = self.apply_rate_limit(header, cx)
         {
@@ -212,7 +212,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         if !matches!(tag, b'X' | b'c' | b'f')
             && lease.must_await_connection(&protocol.replies, enforcer, cx)
         {
-            return self.answer_aborted_wait(tag, whole, cx).then_some(total);
+            return self.answer_aborted_wait(tag, whole, cx).then_some(total_len);
         }
         if protocol.replies.pending.len() >= PENDING_MAX {
             protocol.replies.flush(cx);
@@ -223,7 +223,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             self.session.freshness.end_message();
             self.session.enforcer.throttle.end_request();
         }
-        (step == MessageOutcome::Taken).then_some(total)
+        (step == MessageOutcome::Taken).then_some(total_len)
     }
 
     /// Handles a complete message of a known type.

@@ -178,8 +178,8 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, protocol, lease, .. } = session;
-        let (types, stamp) = (self.types.into(), gate.version());
-        let prepared = PreparedStatement { decision, types, described_types: None, version: stamp };
+        let (types, version) = (self.types.into(), gate.version());
+        let prepared = PreparedStatement { decision, types, described_types: None, version };
         if lease.handle_pooled_parse(self.name, &prepared, protocol, cx) {
             return;
         }
@@ -296,14 +296,14 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         } else {
             protocol.prepared.bound_portals.insert(truncate_portal_name(self.portal).into());
         }
-        let (stamp, bind) = (gate.version(), self.tail.into());
+        let (version, bind) = (gate.version(), self.tail.into());
         let names = Arc::clone(gate.names());
         let grant = run.as_ref().and_then(|it| it.0.grant());
         if let Some(mut admitted) = run {
             admitted.1.decision = Arc::clone(&decision);
             protocol.recorded_binds.push_back((self.portal.into(), *admitted));
         }
-        let portal = Portal { decision, version: stamp, names, bind, types, grant };
+        let portal = Portal { decision, version, names, bind, types, grant };
         enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
         let undo = protocol.prepared.set_portal(self.portal, Some(portal));
         protocol.replies.pending.push_back(PendingReply::Bind(undo));
@@ -520,13 +520,13 @@ impl<G: Gate> StatementDecider<'_, G> {
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
-        let stamp = self.session.gate.version();
+        let version = self.session.gate.version();
         // E1: the target of an EXECUTE can change without a change of configuration.
-        if prepared.version == stamp && prepared.decision.facts.executes.is_empty() {
-            let lacks = !self.session.lease.backend_has_statement(name, &prepared);
+        if prepared.version == version && prepared.decision.facts.executes.is_empty() {
+            let needs_prepare = !self.session.lease.backend_has_statement(name, &prepared);
             return Some(Ok(RevalidatedStatement {
                 prepared,
-                needs_prepare: lacks,
+                needs_prepare,
                 was_decided_again: false,
                 bind_decision: None,
             }));
@@ -537,11 +537,11 @@ impl<G: Gate> StatementDecider<'_, G> {
             return Some(Err(fresh));
         }
         let differs = fresh.sql_to_send() != prepared.decision.sql_to_send();
-        let prepared = PreparedStatement { decision: fresh, version: stamp, ..prepared };
-        let lacks = differs || !self.session.lease.backend_has_statement(name, &prepared);
+        let prepared = PreparedStatement { decision: fresh, version, ..prepared };
+        let needs_prepare = differs || !self.session.lease.backend_has_statement(name, &prepared);
         Some(Ok(RevalidatedStatement {
             prepared,
-            needs_prepare: lacks,
+            needs_prepare,
             was_decided_again: true,
             bind_decision: None,
         }))
@@ -687,20 +687,16 @@ impl ProtocolState {
         lease: &mut ConnectionLease,
         cx: &mut StepContext<'_>,
     ) -> Arc<PostgresDecision> {
-        let RevalidatedStatement {
-            prepared,
-            needs_prepare: lacks,
-            was_decided_again: changed,
-            bind_decision: bound,
-        } = renewed;
-        let undo = match changed {
+        let RevalidatedStatement { prepared, needs_prepare, was_decided_again, bind_decision } =
+            renewed;
+        let undo = match was_decided_again {
             true => self.prepared.set_statement(name, Some(prepared.clone())),
             false => UndoRecord::Nothing,
         };
-        if lacks {
+        if needs_prepare {
             lease.prepare_again(name, &prepared, undo, self, cx);
         }
-        bound.unwrap_or(prepared.decision)
+        bind_decision.unwrap_or(prepared.decision)
     }
 }
 

@@ -286,10 +286,13 @@ fn unsupported_version(asked: ProtocolVersion) -> DiagnosticMessage {
     )
 }
 
-fn parse_parameters(asked: ProtocolVersion, body: &[u8]) -> Result<StartupMessage, &'static str> {
+fn parse_parameters(
+    requested: ProtocolVersion,
+    body: &[u8],
+) -> Result<StartupMessage, &'static str> {
     const LAYOUT: &str = "invalid startup packet layout: expected terminator as last byte";
     let mut startup =
-        StartupMessage { parameters: Vec::new(), requested: asked, unknown_options: Vec::new() };
+        StartupMessage { parameters: Vec::new(), requested, unknown_options: Vec::new() };
     let mut rest = body;
     loop {
         let name = take_cstr(&mut rest).ok_or(LAYOUT)?;

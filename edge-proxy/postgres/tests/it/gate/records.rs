@@ -129,16 +129,13 @@ fn cancel_and_terminate_backend_calls_are_handled_by_the_edge() {
     assert!(matches!(dana.decide(at_the_server, NOW).policy.verdict, Verdict::Deny(_)));
     let by_admin = gate("user:ada").decide(at_the_server, NOW);
     assert!(by_admin.policy.verdict == Verdict::Allow && by_admin.changed_sql().is_none());
-    for (text, ends) in [
+    for (text, terminates) in [
         ("SELECT pg_cancel_backend(7000000);", false),
         ("SELECT pg_terminate_backend(7000000)", true),
     ] {
         let decision = dana.decide(text.as_bytes(), NOW);
         assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
-        assert_eq!(
-            decision.stop_request,
-            Some(StopRequest { process_id: 7_000_000, terminates: ends })
-        );
+        assert_eq!(decision.stop_request, Some(StopRequest { process_id: 7_000_000, terminates }));
         assert!(decision.sql_to_send().starts_with(b"SELECT true AS pg_"));
         assert_eq!(decision.profile.clear_text(), Some(text), "the record has what was asked");
     }

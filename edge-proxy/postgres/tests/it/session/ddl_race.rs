@@ -295,9 +295,9 @@ fn transaction_with_its_own_ddl_still_detects_concurrent_ddl() {
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
             if changed {
-                let things = [([1; 16], [2; 16])].into();
+                let definitions = [([1; 16], [2; 16])].into();
                 session.gate_mut().watched.footing =
-                    Some(DependencyDigests { definitions: things, ..DependencyDigests::default() });
+                    Some(DependencyDigests { definitions, ..DependencyDigests::default() });
             }
             session.on_reload_done();
         });
@@ -402,9 +402,9 @@ fn completed_ddl_is_not_failed_by_its_own_catalog_change() {
         rig.server_part(answer);
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
-            let things = [([1; 16], [2; 16])].into();
+            let definitions = [([1; 16], [2; 16])].into();
             session.gate_mut().watched.footing =
-                Some(DependencyDigests { definitions: things, ..DependencyDigests::default() });
+                Some(DependencyDigests { definitions, ..DependencyDigests::default() });
             session.on_reload_done();
         });
         rig.server_part(b"");
