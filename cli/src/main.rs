@@ -107,7 +107,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Lake(lake) => planes::run_lake(&settings, lake).await,
         Command::LakeSql(sql) => planes::lake::run_sql_process(&sql.tables).await,
         #[cfg(not(feature = "server"))]
-        Command::Init(_) | Command::Dev(_) => Err(planes::client_only()),
+        Command::Init(_) | Command::Dev(_) => Err(planes::client_only_error()),
         #[cfg(feature = "server")]
         Command::Init(init) => setup::init::run(&settings, &init).await,
         Command::Join(join) => setup::join(&settings, join).await,

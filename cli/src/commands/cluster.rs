@@ -67,22 +67,12 @@ pub(crate) async fn run(
             invite_for_recovery(settings, config.as_deref(), id).await
         }
         ClusterCommand::Backup { file, config, new_recovery_key } => {
-            backups::create(
-                settings,
-                &planes::load_or_standard(config.as_deref())?,
-                &file,
-                new_recovery_key,
-            )
-            .await
+            let config = planes::load_or_standard(config.as_deref())?;
+            backups::create(settings, &config, &file, new_recovery_key).await
         }
         ClusterCommand::Restore { file, config, without_lake } => {
-            backups::restore(
-                settings,
-                &planes::load_or_standard(config.as_deref())?,
-                &file,
-                without_lake,
-            )
-            .await
+            let config = planes::load_or_standard(config.as_deref())?;
+            backups::restore(settings, &config, &file, without_lake).await
         }
         ClusterCommand::DeclareRestore { config } => {
             backups::declare_restored(settings, config.as_deref())

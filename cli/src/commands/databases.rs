@@ -51,36 +51,7 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     match command {
         DatabasesCommand::List => list(settings).await,
-        DatabasesCommand::Add(add) => {
-            let (name, environment) = (add.name.clone(), add.environment.clone());
-            let command =
-                Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(*add)?) });
-            let mut admin = client::connect(settings).await?;
-            let reply = client::submit(&mut admin, command).await?;
-            let reach = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
-            if reach == DatabaseReachability::Pooler {
-                return Err(Failure::other(format!(
-                    "{name} cannot be served: {BEHIND_POOLER}. Add it again with the host and port of PostgreSQL itself \
-                     (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
-                )));
-            }
-            let value = json!({
-                "first_event": reply.first_event, "last_event": reply.last_event,
-                "epoch": reply.epoch, "reached_by": reach.reaching_edge(),
-            });
-            let text = format!(
-                "{name} is added (epoch {}); {}",
-                reply.epoch,
-                reach.describe(&environment)
-            );
-            print_result(settings.format, &text, &value);
-            if let Some(other) = find_duplicate_entry(&mut admin, &environment, &name).await? {
-                crate::output::print_note(&format!(
-                    "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
-                ));
-            }
-            Ok(reach.command_outcome())
-        }
+        DatabasesCommand::Add(add) => add_database(settings, *add).await,
         DatabasesCommand::Harden(harden) => super::harden::run(settings, *harden).await,
         DatabasesCommand::Remove { name } => {
             let what = format!("{name} is removed");
@@ -118,6 +89,33 @@ pub(crate) async fn run(
             print_submitted(settings, &what, client::submit(&mut admin, command).await?)
         }
     }
+}
+
+async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<CommandOutcome> {
+    let (name, environment) = (add.name.clone(), add.environment.clone());
+    let command =
+        Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(add)?) });
+    let mut admin = client::connect(settings).await?;
+    let reply = client::submit(&mut admin, command).await?;
+    let reach = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
+    if reach == DatabaseReachability::Pooler {
+        return Err(Failure::other(format!(
+            "{name} cannot be served: {BEHIND_POOLER}. Add it again with the host and port of PostgreSQL itself \
+                     (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
+        )));
+    }
+    let value = json!({
+        "first_event": reply.first_event, "last_event": reply.last_event,
+        "epoch": reply.epoch, "reached_by": reach.reaching_edge(),
+    });
+    let text = format!("{name} is added (epoch {}); {}", reply.epoch, reach.describe(&environment));
+    print_result(settings.format, &text, &value);
+    if let Some(other) = find_duplicate_entry(&mut admin, &environment, &name).await? {
+        crate::output::print_note(&format!(
+            "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
+        ));
+    }
+    Ok(reach.command_outcome())
 }
 
 /// Waits until an edge serves the entry of `epoch`, and fails if edges are connected but none does.

@@ -125,7 +125,7 @@ pub(crate) async fn create(
     _file: &Path,
     _renewed: bool,
 ) -> Result<CommandOutcome> {
-    Err(super::startup::absent("control-plane"))
+    Err(super::startup::missing_feature_error("control-plane"))
 }
 
 /// Fails, because this build does not include the control plane.
@@ -136,7 +136,7 @@ pub(crate) async fn restore(
     _file: &Path,
     _without_lake: bool,
 ) -> Result<CommandOutcome> {
-    Err(super::startup::absent("control-plane"))
+    Err(super::startup::missing_feature_error("control-plane"))
 }
 
 /// Declares that the control plane on this machine was started from an older copy.
@@ -159,5 +159,5 @@ pub(crate) fn declare_restored(
     _settings: &ClientSettings,
     _config: Option<&Path>,
 ) -> Result<CommandOutcome> {
-    Err(super::startup::absent("control-plane"))
+    Err(super::startup::missing_feature_error("control-plane"))
 }

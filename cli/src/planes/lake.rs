@@ -175,9 +175,9 @@ fn describe_erasure(
             "The SQL text and values of {records} are erased; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and old object versions in a bucket."
         ),
     };
-    if earlier > 0 {
+    if legacy > 0 {
         text += &format!(
-            "\nRecords written by older versions of Writ ({earlier}) cannot be erased; only `retention_days` deletes them."
+            "\nRecords written by older versions of Writ ({legacy}) cannot be erased; only `retention_days` deletes them."
         );
     }
     if approvals > 0 {

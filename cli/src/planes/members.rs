@@ -136,12 +136,12 @@ pub(super) async fn become_voter(config: ControlPlaneFile) {
 
 #[cfg(not(feature = "control-plane"))]
 fn member_settings(_config: &ControlPlaneFile) -> Result<ClientSettings> {
-    Err(super::startup::absent("control-plane"))
+    Err(super::startup::missing_feature_error("control-plane"))
 }
 
 #[cfg(not(feature = "control-plane"))]
 async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str) -> Result<u64> {
-    Err(super::startup::absent("control-plane"))
+    Err(super::startup::missing_feature_error("control-plane"))
 }
 
 /// Returns the settings with which this machine turns off the two-administrator rule.
@@ -159,5 +159,5 @@ pub(crate) fn recovery_settings(config: Option<&std::path::Path>) -> Result<Clie
 
 #[cfg(not(feature = "control-plane"))]
 pub(crate) fn recovery_settings(_config: Option<&std::path::Path>) -> Result<ClientSettings> {
-    Err(super::startup::absent("control-plane"))
+    Err(super::startup::missing_feature_error("control-plane"))
 }

@@ -63,7 +63,7 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
     let mut file: EdgeFile = load_or_standard(config)?;
     if args.reload {
         #[cfg(not(feature = "server"))]
-        return Err(client_only());
+        return Err(client_only_error());
         #[cfg(feature = "server")]
         return sd_notify::replace_edge(config).await;
     }

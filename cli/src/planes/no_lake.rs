@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use super::startup::{RunningPlane, absent};
+use super::startup::{RunningPlane, missing_feature_error};
 use super::{LakeFile, WorkerFile};
 use crate::args::EraseArgs;
 use crate::failure::{CommandOutcome, Result};
 use crate::settings::ClientSettings;
 
 pub(super) async fn start(_file: LakeFile) -> Result<RunningPlane> {
-    Err(absent("lake"))
+    Err(missing_feature_error("lake"))
 }
 
 pub(crate) fn prepare_sql(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
@@ -17,16 +17,16 @@ pub(crate) fn prepare_sql(runtime: &mut tokio::runtime::Builder) -> &mut tokio::
 }
 
 pub(crate) async fn run_sql_process(_tables: &Path) -> Result<CommandOutcome> {
-    Err(absent("lake"))
+    Err(missing_feature_error("lake"))
 }
 
 pub(super) async fn run_worker(_file: WorkerFile) -> Result<CommandOutcome> {
-    Err(absent("lake"))
+    Err(missing_feature_error("lake"))
 }
 
 pub(super) async fn erase(
     _settings: &ClientSettings,
     _erase: &EraseArgs,
 ) -> Result<CommandOutcome> {
-    Err(absent("lake"))
+    Err(missing_feature_error("lake"))
 }

@@ -146,13 +146,13 @@ pub(super) fn machine_proof(data_dir: &Path, id: &PrincipalId) -> Result<String>
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(super) fn machine_proof(_data_dir: &Path, _id: &PrincipalId) -> Result<String> {
-    Err(absent("control-plane"))
+    Err(missing_feature_error("control-plane"))
 }
 
 /// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<RunningPlane> {
-    Err(absent("control-plane"))
+    Err(missing_feature_error("control-plane"))
 }
 
 /// Starts an edge.
@@ -278,5 +278,5 @@ fn new_session_id() -> writ_model::SessionId {
 /// Fails, because this build does not include the edge.
 #[cfg(not(feature = "edge"))]
 pub(super) async fn start_edge(_file: EdgeFile) -> Result<RunningPlane> {
-    Err(absent("edge"))
+    Err(missing_feature_error("edge"))
 }

@@ -23,7 +23,7 @@ pub(crate) async fn join(settings: &ClientSettings, args: JoinArgs) -> Result<Co
     let token = ClusterToken::parse(&text)?;
     match token.plane {
         #[cfg(not(feature = "server"))]
-        Some(_) => Err(crate::planes::client_only()),
+        Some(_) => Err(crate::planes::client_only_error()),
         #[cfg(feature = "server")]
         Some(plane) => join::set_up_node(settings, plane, &token, &args.machine).await,
         None if token.is_address_only() => {

@@ -2,13 +2,14 @@
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::{access, confirmation, evolve as approvals};
-use crate::databases::classifications;
+use crate::databases::{self, classifications};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, approval_events, deployment_events, notification_events};
 use crate::federation::evolve as federation;
-use crate::identity::{administrator_rule as rule, invitation, password, principals, tokens};
+use crate::identity::principals::{self, apply_groups_set};
+use crate::identity::{administrator_rule as rule, invitation, password, tokens};
 use crate::state::ControlState;
-use crate::{cluster, databases, fleet, key_rotation, notifications, restore, scim};
+use crate::{cluster, fleet, key_rotation, notifications, restore, scim};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
@@ -36,9 +37,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PrincipalAdded { principal } => principals::apply_added(state, envelope, principal),
         Event::PrincipalDisabled { id } => principals::apply_disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::apply_enabled(state, id),
-        Event::PrincipalGroupsSet { id, groups } => {
-            principals::apply_groups_set(state, at, id, groups)
-        }
+        Event::PrincipalGroupsSet { id, groups } => apply_groups_set(state, at, id, groups),
         Event::TokensEnded { id } => principals::apply_tokens_ended(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::apply_token_key_added(state, key),
@@ -60,9 +59,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ScimUserSet { .. } | Event::ScimGroupSet { .. } => scim::evolve(state, envelope),
         Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
         Event::PoliciesApplied { files } => crate::policy::store_policies(state, envelope, files),
-        Event::EnvironmentSet { environment } => {
-            databases::apply_environment_set(state, environment)
-        }
+        Event::EnvironmentSet { environment: it } => databases::apply_environment_set(state, it),
         Event::DatabaseSet { database, key } => {
             databases::apply_database_set(state, database, key.as_ref())
         }

@@ -83,7 +83,7 @@ impl RecoveryPublicKey {
         Some(Self(bytes))
     }
 
-    pub(crate) fn to_hex(&self) -> String {
+    pub(crate) fn to_hex(self) -> String {
         hex::encode(self.0)
     }
 

@@ -203,10 +203,8 @@ pub async fn restore(
         last = store.append_stored_events(last, &events).map_err(io_error_at(&log))?;
         if end > 0 {
             let is_whole = end == last.seq().0;
-            backup
-                .expect_eof()
-                .and(if is_whole { Ok(()) } else { Err(SealError::Altered) })
-                .map_err(refused)?;
+            let checked = is_whole.then_some(()).ok_or(SealError::Altered);
+            backup.expect_eof().and(checked).map_err(refused)?;
             break;
         }
     }

@@ -104,12 +104,8 @@ fn assessment_to_finding(
         ColumnAssessment::Unsure(_)
             if personal && name_hints::split_words(&column.column).iter().any(|w| w == "city") =>
         {
-            build_finding(
-                column,
-                Some(DataCategory::Address),
-                60,
-                "a city, and the table has personal data".to_owned(),
-            )
+            let reason = "a city, and the table has personal data".to_owned();
+            build_finding(column, Some(DataCategory::Address), 60, reason)
         }
         ColumnAssessment::Unsure(_) if is_migration_metadata(sample) => {
             let reason = "metadata of a migration tool".to_owned();

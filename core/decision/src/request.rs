@@ -200,14 +200,7 @@ impl DecisionRequest<'_> {
             }
         };
         let (decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
-        // With the setting off, a statement with a backslash is opaque and was not read.
-        let escaped =
-            |sql: &str| with_escape_strings(sql).filter(|_| self.names.standard_conforming_strings);
-        let rewritten = rewritten.map(|sql| escaped(&sql).unwrap_or(sql));
-        let qualified = rewritten.is_none().then(|| {
-            let qualified = analysis.qualified_sql(text);
-            escaped(qualified.as_deref().unwrap_or(text)).or(qualified)
-        });
+        let (rewritten, qualified) = self.sql_to_send(text, analysis, rewritten);
         DecisionOutcome {
             may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),
             guess_count: analysis.probed_value_count(catalog, masks).unwrap_or(1),
@@ -217,9 +210,27 @@ impl DecisionRequest<'_> {
             sqlstate,
             rewritten,
             masking,
-            qualified: qualified.flatten(),
+            qualified,
             mask_write_backs,
         }
+    }
+
+    /// Returns the rewritten SQL, or else the qualified SQL, in a form that no session setting affects (E9).
+    fn sql_to_send(
+        &self,
+        text: &str,
+        analysis: &Analysis,
+        rewritten: Option<String>,
+    ) -> (Option<String>, Option<String>) {
+        // With the setting off, a statement with a backslash is opaque and was not read.
+        let escaped =
+            |sql: &str| with_escape_strings(sql).filter(|_| self.names.standard_conforming_strings);
+        let rewritten = rewritten.map(|sql| escaped(&sql).unwrap_or(sql));
+        let qualified = rewritten.is_none().then(|| {
+            let qualified = analysis.qualified_sql(text);
+            escaped(qualified.as_deref().unwrap_or(text)).or(qualified)
+        });
+        (rewritten, qualified.flatten())
     }
 }
 

@@ -74,6 +74,7 @@ use writ_model::{
 
 use crate::analyzer::writes::ProposedRows;
 use crate::names::overlay::{CatalogOverlay, RelationChangeList};
+use crate::syntax_tree::parse;
 
 /// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
 const REWRITE_LEVELS: usize = 16;
@@ -513,8 +514,8 @@ impl Analysis {
             return Err(reason.clone());
         }
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
-        syntax_tree::parse::with_enough_stack(&self.text, REWRITE_LEVELS, || {
-            let mut tree = syntax_tree::parse::parse(&text)?;
+        parse::with_enough_stack(&self.text, REWRITE_LEVELS, || {
+            let mut tree = parse::parse(&text)?;
             let mask_computations = match expects {
                 true => lineage::masked_in_computations(&tree, catalog, names, masks),
                 false => Vec::new(),
@@ -555,8 +556,7 @@ impl Analysis {
                 && !masking::mask_write_back::writes_masked_columns(masks, &self.facts);
             let spliced =
                 mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
-            let rewrite =
-                Rewrite::Text(spliced.map_or_else(|| syntax_tree::parse::print(tree), Ok)?);
+            let rewrite = Rewrite::Text(spliced.map_or_else(|| parse::print(tree), Ok)?);
             let outcome = RewriteOutcome { rewrite, write_backs, ..RewriteOutcome::default() };
             Ok(Some(RewriteOutcome { is_precaution, mask_computations, costs_disabled, ..outcome }))
         })

@@ -18,7 +18,7 @@ pub enum Effect {
     /// [`crate::login_change::on_connected`].
     ConnectMainLogin,
     /// Close the connection of the main login, and use the writer role's again. This cannot fail, and
-    /// the session sends nothing until [`crate::login_change::on_returned`].
+    /// the session sends nothing until `on_returned_to_writer`.
     ReturnToWriter,
     /// Sync the journal up to this sequence number, then call
     /// [`crate::session::Session::on_durable`].

@@ -167,11 +167,8 @@ impl Decorrelator<'_> {
                 .build(),
             LogicalPlan::Union(it) => {
                 let each = it.inputs.iter().map(|input| {
-                    Ok(Arc::new(
-                        below(input)?
-                            .project(column_exprs(input).into_iter().chain(domain.key_exprs()))?
-                            .build()?,
-                    ))
+                    let columns = column_exprs(input).into_iter().chain(domain.key_exprs());
+                    Ok(Arc::new(below(input)?.project(columns)?.build()?))
                 });
                 Ok(LogicalPlan::Union(Union::try_new_with_loose_types(
                     each.collect::<Result<_>>()?,

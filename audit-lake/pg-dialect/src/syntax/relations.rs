@@ -266,16 +266,8 @@ fn table_function_query(
         .filter(|_| name == "generate_series" && !is_numbered)
         && matches!(bounds[..], [from, to] | [from, to, 1..=i64::MAX] if from <= to)
     {
-        let kind =
-            if bounds.iter().all(|bound| i32::try_from(*bound).is_ok()) { "int4" } else { "int8" };
-        let bounds: Vec<String> = bounds.iter().map(i64::to_string).collect();
-        return Ok((
-            tokens::parse_query(&format!(
-                "SELECT value::{kind} FROM generate_series({}) AS \"{MARK}\"",
-                bounds.join(", ")
-            ))?,
-            vec![String::new()],
-        ));
+        let text = constant_series_sql(&bounds);
+        return Ok((tokens::parse_query(&text)?, vec![String::new()]));
     }
     let call = |name: &str| Expr::Function(function_node(name, arguments.to_vec()));
     let list =
@@ -319,6 +311,13 @@ fn table_function_query(
     }
     let query = query_from_template(&format!("SELECT {}", items.join(", ")), &lists)?;
     Ok((query, columns.into_iter().map(str::to_owned).collect()))
+}
+
+fn constant_series_sql(bounds: &[i64]) -> String {
+    let kind =
+        if bounds.iter().all(|bound| i32::try_from(*bound).is_ok()) { "int4" } else { "int8" };
+    let bounds: Vec<String> = bounds.iter().map(i64::to_string).collect();
+    format!("SELECT value::{kind} FROM generate_series({}) AS \"{MARK}\"", bounds.join(", "))
 }
 
 pub(super) fn is_array_subquery(expr: &Expr) -> bool {

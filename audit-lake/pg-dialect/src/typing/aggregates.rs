@@ -311,11 +311,8 @@ impl AggregateInput<'_> {
             _ if name.ends_with("_agg") => self.build_collecting_agg(name, &arguments, &kinds),
             (_, [_, _], _) if OF_PAIRS.contains(&name) && are_numbers => {
                 let answer = self.native_call(name, &floats()?)?;
-                Ok(if name == "regr_count" {
-                    cast(answer, PgType::Int8.to_arrow())
-                } else {
-                    answer
-                })
+                let is_count = name == "regr_count";
+                Ok(if is_count { cast(answer, PgType::Int8.to_arrow()) } else { answer })
             }
             (_, [_], [kind]) if SPREADS.contains(&name) && are_numbers => {
                 let answer = self.native_call(&name.replace("variance", "var_samp"), &floats()?)?;

@@ -8,14 +8,15 @@ pub mod peer;
 pub(crate) mod record_validation;
 pub(crate) mod rewrite_task;
 pub mod source_cache;
+mod staged_bytes;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use intervals::SOON;
 pub use intervals::{CHECKPOINT_INTERVAL, COMMIT_INTERVAL, CommitIntervals};
+pub use staged_bytes::{COMMIT_BYTES_MAX, SOURCE_BYTES_MAX};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -34,6 +35,7 @@ use crate::error::{IngestError, StoreError};
 use crate::ingest::peer::LAKE_PREFIX;
 use crate::ingest::rewrite_task::RewriteTask;
 use crate::ingest::source_cache::SourceCache;
+use crate::ingest::staged_bytes::StagedBytes;
 use crate::lake_state::LakeState;
 use crate::records::row::RecordRow;
 use crate::retention::{RetentionJob, RetentionScheduler};
@@ -44,15 +46,6 @@ pub const QUEUE_BATCHES_MAX: usize = 256;
 pub const QUEUE_KIB_MAX: u32 = 64 * 1024;
 /// The number of staged records that triggers a commit.
 pub const COMMIT_RECORDS_MAX: usize = 32_768;
-
-/// The size of staged records that triggers a commit, in bytes. A commit holds several copies of
-/// them in memory.
-pub const COMMIT_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-/// The size of one source's staged records that triggers a commit, in bytes. An edge sends at most
-/// twice this much unacknowledged, so a lagging edge would never catch up if the lake waited for
-/// the commit interval.
-pub const SOURCE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The largest clock change between two commits that does not count as a clock jump, in
 /// microseconds.
@@ -182,28 +175,6 @@ struct ValidatedBatch {
     head: ChainState,
     fresh: Vec<ChainedRecord>,
     records: Vec<Record>,
-}
-
-/// The size of the staged records' canonical bytes, in total and per source.
-#[derive(Default)]
-struct StagedBytes {
-    total: usize,
-    by_source: HashMap<String, usize>,
-    /// The largest size of any one source.
-    largest_source: usize,
-}
-
-impl StagedBytes {
-    fn add(&mut self, source: &str, bytes: usize) {
-        let its = self.by_source.entry(source.to_owned()).or_default();
-        *its += bytes;
-        self.largest_source = self.largest_source.max(*its);
-        self.total += bytes;
-    }
-
-    fn has_reached_limit(&self) -> bool {
-        self.total >= COMMIT_BYTES_MAX || self.largest_source >= SOURCE_BYTES_MAX
-    }
 }
 
 /// The only task that writes to the table.

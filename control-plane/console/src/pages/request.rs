@@ -373,21 +373,18 @@ fn status_summary<'a>(
     {
         return verdict;
     }
+    let is_own = is_own_request(approval, user);
     match approval.status() {
         ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
             Tone::Warning,
             "Waiting for review.",
             "Another person must review this emergency access.",
         ),
-        ApprovalStatus::Pending
-            if approval.requested_access().is_some() && is_own_request(approval, user) =>
-        {
-            (
-                Tone::Warning,
-                "Waiting for approval.",
-                "To withdraw the request, run `writ access revoke`.",
-            )
-        }
+        ApprovalStatus::Pending if approval.requested_access().is_some() && is_own => (
+            Tone::Warning,
+            "Waiting for approval.",
+            "To withdraw the request, run `writ access revoke`.",
+        ),
         ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
             (Tone::Good, "Approved.", "To end the access early, run `writ access revoke`.")
         }
@@ -400,16 +397,12 @@ fn status_summary<'a>(
         ApprovalStatus::Pending if approval.awaits_confirmation() => {
             (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote_reason.as_str())
         }
-        ApprovalStatus::Pending
-            if !approval.confirmer.is_empty() && is_own_request(approval, user) =>
-        {
-            (
-                Tone::Warning,
-                "Your confirmation is recorded.",
-                "The statement runs once it is approved.",
-            )
-        }
-        ApprovalStatus::Pending if is_own_request(approval, user) => (
+        ApprovalStatus::Pending if !approval.confirmer.is_empty() && is_own => (
+            Tone::Warning,
+            "Your confirmation is recorded.",
+            "The statement runs once it is approved.",
+        ),
+        ApprovalStatus::Pending if is_own => (
             Tone::Warning,
             "Waiting for approval.",
             "You cannot approve your own request. To withdraw it, cancel the statement in your client.",

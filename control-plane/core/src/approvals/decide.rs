@@ -75,12 +75,8 @@ pub(crate) fn decide(
             authenticated_at,
         } => {
             let (sessions, authenticated_at) = (*sessions, *authenticated_at);
-            approve(
-                state,
-                actor,
-                at,
-                &ApprovingVote { id, reason, sessions, follow_up, authenticated_at },
-            )
+            let vote = ApprovingVote { id, reason, sessions, follow_up, authenticated_at };
+            approve(state, actor, at, &vote)
         }
         ApprovalCommand::Vote { id, approve: false, reason, .. } => match find_approval(state, id)?
         {

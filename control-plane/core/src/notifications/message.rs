@@ -221,9 +221,7 @@ impl Notification {
             ActorName::Principal(voter) if decision.is_some() => Some(voter),
             _ => None,
         };
-        let by = voter
-            .map(|voter| format!(" by {}", summary::principal_label(voter)))
-            .unwrap_or_default();
+        let by = voter.map_or(String::new(), |it| format!(" by {}", summary::principal_label(it)));
         // Approvers hear of a request only after its person has confirmed it.
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);

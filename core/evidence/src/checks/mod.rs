@@ -1,6 +1,7 @@
 //! The audit tests, each implemented in SQL and in Rust so that results can be reproduced without a database.
 //! `tests/packs/known.rs` checks them against known answers.
 
+mod sequences;
 pub mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -8,11 +9,11 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use crate::moment::{DAY_US, HOUR_US, Moment};
+use crate::checks::sequences::{find_change_then_read, find_failed_login_bursts};
+use crate::moment::{DAY_US, Moment};
 use crate::tables::{
     AccessRow, AccountRow, ApprovalRow, PopulationTables, ServerDay, ServerRole, StatementRow,
 };
-use crate::text::SharedStr;
 
 /// The kind of test, which determines how its items are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -157,36 +158,6 @@ fn check_four_eyes(tables: &PopulationTables) -> TestFindings {
         (approvers.is_empty() || lists_intersect(approvers, &requesters))
             .then(|| row.approval_id.to_string())
     })
-}
-
-fn find_change_then_read(tables: &PopulationTables) -> TestFindings {
-    // Only each user's last unmasked access matters.
-    let mut last: HashMap<&SharedStr, Moment> = HashMap::new();
-    for read in tables.access.iter().filter(|row| is_unmasked_read(row)) {
-        let known = last.entry(&read.actor_user).or_insert(read.time);
-        *known = read.time.max(*known);
-    }
-    collect_findings(
-        &tables.rule_changes,
-        |_| true,
-        |change| {
-            let read = last.get(&change.actor).is_some_and(|last| *last > change.time);
-            read.then(|| change.event_seq.to_string())
-        },
-    )
-}
-
-fn find_failed_login_bursts(tables: &PopulationTables) -> TestFindings {
-    let mut bursts: BTreeMap<(&str, i64), i64> = BTreeMap::new();
-    for refused in &tables.connections_refused {
-        let hour = refused.time.micros() / HOUR_US;
-        *bursts.entry((&*refused.claimed_user, hour)).or_default() += 1;
-    }
-    let many = bursts.iter().filter(|(_, count)| **count >= tables.settings.refused_burst);
-    TestFindings {
-        cases: tables.connections_refused.len() as u64,
-        items: many.map(|((user, _), _)| (*user).to_owned()).collect(),
-    }
 }
 
 /// All tests. Completeness tests come first because the others depend on them.

@@ -131,10 +131,8 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     let mut names = evidence.file_names();
     for ManifestEntry { name, .. } in &manifest.files {
         if name != RECORDS && !names.contains(name) {
-            verdict.add_failure(
-                name,
-                "file is listed in the manifest but does not belong to the pack",
-            );
+            let why = "file is listed in the manifest but does not belong to the pack";
+            verdict.add_failure(name, why);
         }
     }
     if manifest.format < FORMAT {

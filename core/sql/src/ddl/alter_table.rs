@@ -8,7 +8,7 @@ use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, DdlAnalyzer};
-use crate::ddl::catalog_changes::constraint_columns;
+use crate::ddl::renames::constraint_columns;
 use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::syntax_tree::visitor::Children;
 
@@ -75,16 +75,7 @@ impl DdlAnalyzer<'_, '_> {
             {
                 added.push(column.colname.clone());
             }
-            let keeping = match command.subtype() {
-                T::AtAddConstraint | T::AtAddColumn => {
-                    DataRetention::for_table_element(command.def.as_deref())
-                }
-                // Columns that inherit their masks from the parent lose them.
-                T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
-                    DataRetention::Code
-                }
-                _ => DataRetention::Rows,
-            };
+            let keeping = Self::subcommand_retention(command);
             self.walk.with_retention(keeping, |walk| {
                 walk.ddl().record_subcommand_reads(found.as_ref(), command)
             });
@@ -129,6 +120,19 @@ impl DdlAnalyzer<'_, '_> {
                 }
                 self.track_alter_subcommand(relation, command);
             }
+        }
+    }
+
+    fn subcommand_retention(command: &pb::AlterTableCmd) -> DataRetention {
+        match command.subtype() {
+            T::AtAddConstraint | T::AtAddColumn => {
+                DataRetention::for_table_element(command.def.as_deref())
+            }
+            // Columns that inherit their masks from the parent lose them.
+            T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
+                DataRetention::Code
+            }
+            _ => DataRetention::Rows,
         }
     }
 

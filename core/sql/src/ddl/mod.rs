@@ -9,6 +9,8 @@ pub(crate) mod do_blocks;
 pub(crate) mod foreign_tables;
 pub(crate) mod implicit_alter;
 pub(crate) mod new_relations;
+mod renames;
+mod row_hooks;
 mod statement_kinds;
 mod stored_code;
 pub(crate) mod temporary_relations;
@@ -93,34 +95,7 @@ impl DdlAnalyzer<'_, '_> {
                 }
             }
             Some(NodeEnum::CreateTableAsStmt(create)) => self.analyze_create_as(create),
-            Some(NodeEnum::ViewStmt(view)) => {
-                let Analyzer { resolver, collector, clause, .. } = self.walk;
-                collector.add_kind(Kind::Create, clause);
-                collector.add_effect(SessionEffect::Names);
-                let temporary_before = resolver.qualifiers.temporary_uses;
-                self.walk.with_retention(DataRetention::Code, |walk| view.query.children(walk));
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-                if let Some(mut relation) = view.view.clone() {
-                    // A view over a temporary relation is temporary without saying so, unless
-                    // PostgreSQL finds that it does not need the relation. The qualifier settles it.
-                    if resolver.qualifiers.temporary_uses > temporary_before
-                        && relation.schemaname.is_empty()
-                    {
-                        qualify::add_qualifier(
-                            resolver,
-                            relation.location,
-                            "pg_temp",
-                            script,
-                            clause,
-                        );
-                        relation.relpersistence = "t".to_owned();
-                    }
-                    if view.replace && relation.relpersistence != "t" {
-                        collector.record_implicit_alter(&relation, resolver, clause);
-                    }
-                    script.record_new_relation(&relation, false, true, resolver, collector, clause);
-                }
-            }
+            Some(NodeEnum::ViewStmt(view)) => self.analyze_create_view(view),
             Some(NodeEnum::IndexStmt(index)) => self.analyze_create_index(index),
             Some(NodeEnum::AlterTableStmt(alter)) => self.analyze_alter_table(alter),
             Some(NodeEnum::DropStmt(drop)) => self.walk.script.analyze_drop(
@@ -161,6 +136,29 @@ impl DdlAnalyzer<'_, '_> {
                 self.record_altered(alter.sequence.as_ref(), false);
             }
             _ => self.analyze_metadata_change(node),
+        }
+    }
+
+    fn analyze_create_view(&mut self, view: &mut pb::ViewStmt) {
+        let Analyzer { resolver, collector, clause, .. } = self.walk;
+        collector.add_kind(Kind::Create, clause);
+        collector.add_effect(SessionEffect::Names);
+        let temporary_before = resolver.qualifiers.temporary_uses;
+        self.walk.with_retention(DataRetention::Code, |walk| view.query.children(walk));
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        if let Some(mut relation) = view.view.clone() {
+            // A view over a temporary relation is temporary without saying so, unless
+            // PostgreSQL finds that it does not need the relation. The qualifier settles it.
+            if resolver.qualifiers.temporary_uses > temporary_before
+                && relation.schemaname.is_empty()
+            {
+                qualify::add_qualifier(resolver, relation.location, "pg_temp", script, clause);
+                relation.relpersistence = "t".to_owned();
+            }
+            if view.replace && relation.relpersistence != "t" {
+                collector.record_implicit_alter(&relation, resolver, clause);
+            }
+            script.record_new_relation(&relation, false, true, resolver, collector, clause);
         }
     }
 
@@ -420,32 +418,7 @@ impl DdlAnalyzer<'_, '_> {
     /// Analyses DDL for code, roles and other objects that are not relations.
     fn analyze_non_relation_ddl(&mut self, node: &mut Node) {
         match node.node.as_mut() {
-            Some(NodeEnum::CreateFunctionStmt(create)) => {
-                let Analyzer { resolver, script, collector, code, clause, .. } = self.walk;
-                collector.add_kind(Kind::Create, clause);
-                collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
-                let name = parse::strings(&create.funcname).pop().unwrap_or_default();
-                let exists =
-                    resolver.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
-                if create.replace && exists {
-                    collector.add_kind(Kind::Alter, clause);
-                }
-                script.created_functions.insert(name);
-                collector.record_function_settings(&create.options, clause);
-                collector.record_creation_schema(&create.funcname);
-                // The constraints of the return type apply to its results.
-                create
-                    .return_type
-                    .iter()
-                    .for_each(|name| code.record_type_use(name, resolver, collector));
-                self.walk.with_unknown_columns(|walk| {
-                    walk.with_retention(DataRetention::Rows, |walk| {
-                        create.parameters.children(walk);
-                        create.sql_body.children(walk);
-                    });
-                });
-                self.walk.collector.record_additive_ddl(&self.walk.clause);
-            }
+            Some(NodeEnum::CreateFunctionStmt(create)) => self.analyze_create_function(create),
             Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
                 self.analyze_create_schema(create);
                 self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
@@ -498,6 +471,29 @@ impl DdlAnalyzer<'_, '_> {
         }
     }
 
+    fn analyze_create_function(&mut self, create: &mut pb::CreateFunctionStmt) {
+        let Analyzer { resolver, script, collector, code, clause, .. } = self.walk;
+        collector.add_kind(Kind::Create, clause);
+        collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
+        let name = parse::strings(&create.funcname).pop().unwrap_or_default();
+        let exists = resolver.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
+        if create.replace && exists {
+            collector.add_kind(Kind::Alter, clause);
+        }
+        script.created_functions.insert(name);
+        collector.record_function_settings(&create.options, clause);
+        collector.record_creation_schema(&create.funcname);
+        // The constraints of the return type apply to its results.
+        create.return_type.iter().for_each(|name| code.record_type_use(name, resolver, collector));
+        self.walk.with_unknown_columns(|walk| {
+            walk.with_retention(DataRetention::Rows, |walk| {
+                create.parameters.children(walk);
+                create.sql_body.children(walk);
+            });
+        });
+        self.walk.collector.record_additive_ddl(&self.walk.clause);
+    }
+
     fn analyze_create_stats(&mut self, stats: &mut pb::CreateStatsStmt) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         collector.add_kind(Kind::Create, clause);
@@ -515,96 +511,6 @@ impl DdlAnalyzer<'_, '_> {
             stats.exprs.children(walk)
         });
         self.walk.collector.add_effect(SessionEffect::Definitions);
-    }
-
-    /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
-    /// relation.
-    fn analyze_row_hook_ddl(&mut self, node: &mut Node) {
-        match node.node.as_mut() {
-            Some(NodeEnum::CreatePolicyStmt(policy)) => {
-                let Analyzer { resolver, collector, clause, .. } = self.walk;
-                collector.add_kind(Kind::Create, clause);
-                let table = policy.table.clone();
-                table.iter().for_each(|table| {
-                    drop(collector.record_implicit_alter(table, resolver, clause))
-                });
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
-                    policy.qual.children(walk);
-                    policy.with_check.children(walk);
-                });
-            }
-            Some(NodeEnum::AlterPolicyStmt(policy)) => {
-                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                let table = policy.table.clone();
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
-                    policy.qual.children(walk);
-                    policy.with_check.children(walk);
-                });
-            }
-            Some(NodeEnum::CreateTrigStmt(trigger)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-                collector.add_kind(Kind::Create, clause);
-                collector.facts.defines.insert(trigger.trigname.clone());
-                let table = trigger.relation.clone();
-                // A trigger changes the effect of everyone's writes to the table.
-                if table
-                    .as_ref()
-                    .and_then(|table| {
-                        collector.record_relation_use(table, resolver, script, clause)
-                    })
-                    .is_some()
-                {
-                    collector.add_kind(Kind::Alter, clause);
-                }
-                if let Some(other) = &trigger.constrrel {
-                    collector.record_relation_use(other, resolver, script, clause);
-                }
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
-                    trigger.when_clause.children(walk)
-                });
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-                if let Some(table) = &table {
-                    collector.record_builtin_trigger(
-                        table,
-                        &trigger.funcname,
-                        resolver,
-                        script,
-                        clause,
-                    );
-                    script.record_new_trigger(table, resolver, collector, clause);
-                }
-            }
-            Some(NodeEnum::RuleStmt(rule)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-                collector.add_kind(Kind::Create, clause);
-                collector.facts.defines.insert(rule.rulename.clone());
-                let table = rule.relation.clone();
-                let found = table.as_ref().and_then(|table| {
-                    collector.record_relation_use(table, resolver, script, clause)
-                });
-                if found.is_some() {
-                    collector.add_kind(Kind::Alter, clause);
-                }
-                if let Some(found) = found
-                    && self.walk.rewriter.masks.is_none()
-                {
-                    // OLD and NEW are rows of a view, and so of its base relations.
-                    self.walk.record_view_reads(&found);
-                }
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
-                    rule.where_clause.children(walk);
-                    for action in &mut rule.actions {
-                        walk.analyze_statement(action);
-                    }
-                });
-                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
-            }
-            _ => {}
-        }
-        let Analyzer { collector, clause, .. } = self.walk;
-        // A temporary table with triggers or rules runs code.
-        collector.add_effect(SessionEffect::Names);
-        collector.record_additive_ddl(clause);
     }
 }
 

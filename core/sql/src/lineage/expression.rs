@@ -166,9 +166,7 @@ impl<'a> LineagePass<'a> {
             NodeEnum::NullTest(e) => masked::trace_predicate(self, sum, |pass, sum| {
                 masked::trace_null_test(pass, e.arg.as_deref(), scope, sum)
             }),
-            NodeEnum::BooleanTest(e) => masked::trace_predicate(self, sum, |pass, sum| {
-                pass.trace_optional(e.arg.as_deref(), scope, sum)
-            }),
+            NodeEnum::BooleanTest(e) => self.trace_tested_value(e.arg.as_deref(), scope, sum),
             NodeEnum::NamedArgExpr(e) => self.trace_optional(e.arg.as_deref(), scope, sum),
             NodeEnum::CoalesceExpr(e) => self.trace_exprs(&e.args, scope, sum),
             NodeEnum::MinMaxExpr(e) => masked::trace_predicate(self, sum, |pass, sum| {
@@ -181,16 +179,12 @@ impl<'a> LineagePass<'a> {
             NodeEnum::MultiAssignRef(e) => self.trace_optional(e.source.as_deref(), scope, sum),
             NodeEnum::SortBy(e) => self.trace_optional(e.node.as_deref(), scope, sum),
             NodeEnum::CaseExpr(e) => {
-                masked::trace_predicate(self, sum, |pass, sum| {
-                    pass.trace_optional(e.arg.as_deref(), scope, sum)
-                });
+                self.trace_tested_value(e.arg.as_deref(), scope, sum);
                 self.trace_exprs(&e.args, scope, sum);
                 self.trace_optional(e.defresult.as_deref(), scope, sum);
             }
             NodeEnum::CaseWhen(e) => {
-                masked::trace_predicate(self, sum, |pass, sum| {
-                    pass.trace_optional(e.expr.as_deref(), scope, sum)
-                });
+                self.trace_tested_value(e.expr.as_deref(), scope, sum);
                 self.trace_optional(e.result.as_deref(), scope, sum);
             }
             NodeEnum::WindowDef(e) => {
@@ -207,6 +201,15 @@ impl<'a> LineagePass<'a> {
             // Anything else is rare, and may look at any column.
             _ => sum.unknown = true,
         }
+    }
+
+    fn trace_tested_value(
+        &mut self,
+        node: Option<&'a Node>,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        masked::trace_predicate(self, sum, |pass, sum| pass.trace_optional(node, scope, sum));
     }
 
     fn trace_subquery(

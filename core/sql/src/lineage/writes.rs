@@ -42,22 +42,16 @@ impl<'a> LineagePass<'a> {
                     self.trace_from_item(from, &mut scope);
                 }
                 self.trace_set_list(relation, &update.target_list, &scope);
-                self.trace_indirect_use(
-                    IndirectUse::Filter,
-                    update.where_clause.as_deref(),
-                    &scope,
-                );
+                let filter = update.where_clause.as_deref();
+                self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
                 &update.returning_clause
             }
             Some(NodeEnum::DeleteStmt(delete)) => {
                 for from in &delete.using_clause {
                     self.trace_from_item(from, &mut scope);
                 }
-                self.trace_indirect_use(
-                    IndirectUse::Filter,
-                    delete.where_clause.as_deref(),
-                    &scope,
-                );
+                let filter = delete.where_clause.as_deref();
+                self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
                 &delete.returning_clause
             }
             Some(NodeEnum::MergeStmt(merge)) => {
@@ -68,11 +62,8 @@ impl<'a> LineagePass<'a> {
                 self.trace_indirect_use(IndirectUse::Join, merge.join_condition.as_deref(), &scope);
                 for clause in &merge.merge_when_clauses {
                     if let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node {
-                        self.trace_indirect_use(
-                            IndirectUse::Filter,
-                            clause.condition.as_deref(),
-                            &scope,
-                        );
+                        let filter = clause.condition.as_deref();
+                        self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
                     }
                 }
                 &merge.returning_clause

@@ -171,6 +171,7 @@ impl CodeTracker {
             return builtin_functions::only_computes_or_reads(function).then(nothing)?;
         }
         let body = catalog.function_body(oid)?;
+        let source = body.body.as_deref();
         let defaults = match &body.defaults {
             Some(list) => Some(self.analyze_sql_body(
                 function,
@@ -186,9 +187,7 @@ impl CodeTracker {
             _ if !body.support.is_empty() => {
                 self.combined_function_facts(&body.support, resolver, script)
             }
-            "internal" => body
-                .body
-                .as_deref()
+            "internal" => source
                 .filter(|name| {
                     let of_server = |known: &&Function| known.oid < FIRST_USER_OID;
                     catalog
@@ -199,26 +198,16 @@ impl CodeTracker {
                 .and_then(|_| nothing()),
             "c" => compiled_functions::is_pure_computation(function, body).then(nothing)?,
             "sql" if body.parsed => {
-                let text = format!(
-                    "CREATE FUNCTION f() RETURNS int LANGUAGE sql {}",
-                    body.body.as_deref()?
-                );
+                let text = format!("CREATE FUNCTION f() RETURNS int LANGUAGE sql {}", source?);
                 self.analyze_sql_body(function, body, &text, true, resolver, script)
             }
-            "sql" => self.analyze_sql_body(
-                function,
-                body,
-                body.body.as_deref()?,
-                false,
-                resolver,
-                script,
-            ),
+            "sql" => self.analyze_sql_body(function, body, source?, false, resolver, script),
             // A trigger's function is called by triggers alone.
             "plpgsql" if !body.trigger => {
                 let names = self.function_name_context(function, body, false, resolver)?;
                 let own = vec![RangeEntry::derived(&function.name)];
                 self.plpgsql_body_facts(
-                    body.body.as_deref()?,
+                    source?,
                     Some(&body.arguments),
                     &own,
                     &names,

@@ -7,6 +7,7 @@ pub(crate) mod derived_columns;
 pub(crate) mod fast_path;
 pub(crate) mod function_bodies;
 pub(crate) mod implicit_code;
+mod name_safety;
 pub(crate) mod named_relations;
 pub(crate) mod plpgsql;
 pub(crate) mod plpgsql_facts;

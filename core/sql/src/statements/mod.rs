@@ -6,6 +6,7 @@ pub(crate) mod on_conflict;
 pub(crate) mod persisted_reads;
 pub(crate) mod query;
 pub(crate) mod settings;
+mod single_values;
 pub(crate) mod tautologies;
 pub(crate) mod utility;
 pub(crate) mod write_extent;

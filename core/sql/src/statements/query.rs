@@ -371,6 +371,11 @@ impl Analyzer<'_> {
                 entry.system_columns = resolver.needed_system_columns(found, rewriter);
             }
         }
+        self.push_from_entry(entry);
+        replacement
+    }
+
+    fn push_from_entry(&mut self, entry: RangeEntry) {
         let unknown = matches!(entry.source, RangeSource::Relation { columns: None, .. });
         if unknown {
             self.collector.record_system_read(&entry);
@@ -380,7 +385,6 @@ impl Analyzer<'_> {
             }
         }
         self.resolver.push_entry(entry);
-        replacement
     }
 
     /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not

@@ -36,9 +36,10 @@ impl Analyzer<'_> {
     /// Analyses one statement.
     pub(crate) fn analyze_statement(&mut self, node: &mut Node) {
         let Some(inner) = node.node.as_mut() else { return };
+        let Self { resolver, script, collector, rewriter, clause, .. } = self;
         match inner {
             NodeEnum::SelectStmt(select) => {
-                self.collector.add_kind(Kind::Select, &self.clause);
+                collector.add_kind(Kind::Select, clause);
                 self.analyze_select(select);
             }
             NodeEnum::InsertStmt(_)
@@ -48,46 +49,37 @@ impl Analyzer<'_> {
             NodeEnum::CopyStmt(copy) => self.analyze_copy(copy),
             NodeEnum::ExplainStmt(explain) => self.analyze_explain(explain),
             NodeEnum::PrepareStmt(prepare) => {
-                self.collector.add_kind(Kind::Prepare, &self.clause);
-                self.collector.facts.prepares.insert(prepare.name.clone());
+                collector.add_kind(Kind::Prepare, clause);
+                collector.facts.prepares.insert(prepare.name.clone());
                 prepare.argtypes.children(self);
                 self.analyze_nested(prepare.query.as_deref_mut());
             }
             NodeEnum::ExecuteStmt(execute) => analyze_execute(self, execute),
             NodeEnum::DeallocateStmt(deallocate) => {
-                self.collector.analyze_deallocate(deallocate, &self.clause)
+                collector.analyze_deallocate(deallocate, clause)
             }
             NodeEnum::DeclareCursorStmt(cursor) => {
-                let Self { collector, clause, .. } = self;
                 collector.add_kind(Kind::Cursor, clause);
                 collector.record_persisted_rows(true, clause);
                 self.analyze_nested(cursor.query.as_deref_mut());
             }
             NodeEnum::ClosePortalStmt(_) | NodeEnum::FetchStmt(_) => {
-                self.collector.add_kind(Kind::Cursor, &self.clause)
+                collector.add_kind(Kind::Cursor, clause)
             }
-            NodeEnum::TransactionStmt(transaction) => self.collector.analyze_transaction(
-                transaction,
-                &self.resolver,
-                &mut self.script,
-                &self.clause,
-            ),
-            NodeEnum::VariableSetStmt(set) => {
-                self.collector.analyze_set(set, &self.resolver, &mut self.script, &self.clause)
+            NodeEnum::TransactionStmt(transaction) => {
+                collector.analyze_transaction(transaction, resolver, script, clause)
             }
+            NodeEnum::VariableSetStmt(set) => collector.analyze_set(set, resolver, script, clause),
             NodeEnum::VariableShowStmt(show) => {
-                self.collector.add_kind(Kind::Set, &self.clause);
-                self.collector.guard_mask_key_read(&show.name.to_ascii_lowercase());
+                collector.add_kind(Kind::Set, clause);
+                collector.guard_mask_key_read(&show.name.to_ascii_lowercase());
             }
-            NodeEnum::ConstraintsSetStmt(_) => self.collector.add_kind(Kind::Set, &self.clause),
-            NodeEnum::DiscardStmt(discard) => {
-                self.collector.analyze_discard(discard, &mut self.script, &self.clause)
-            }
+            NodeEnum::ConstraintsSetStmt(_) => collector.add_kind(Kind::Set, clause),
+            NodeEnum::DiscardStmt(discard) => collector.analyze_discard(discard, script, clause),
             NodeEnum::ListenStmt(_) | NodeEnum::UnlistenStmt(_) | NodeEnum::NotifyStmt(_) => {
-                self.collector.add_kind(Kind::Notify, &self.clause);
+                collector.add_kind(Kind::Notify, clause);
             }
             NodeEnum::LockStmt(lock) => {
-                let Self { resolver, script, collector, rewriter, clause, .. } = self;
                 collector.add_kind(Kind::Lock, clause);
                 collector.record_relation_uses(&lock.relations, resolver, script, clause);
                 adapt_lock_for_writer(resolver, lock, rewriter);
@@ -100,7 +92,6 @@ impl Analyzer<'_> {
                 }
             }
             NodeEnum::CallStmt(call) => {
-                let Self { script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Call, clause);
                 collector.record_opaque_code("CALL", script, clause);
                 call.funccall.children(self);
@@ -303,38 +294,7 @@ impl Analyzer<'_> {
                     None => self.implicit().record_global_reindex(),
                 }
             }
-            Some(NodeEnum::RefreshMatViewStmt(refresh)) => {
-                let Self { collector, code, clause, .. } = self;
-                collector.add_kind(Kind::Maintenance, clause);
-                if refresh.skip_data {
-                    // WITH NO DATA leaves the view unreadable.
-                    collector.add_kind(Kind::Truncate, clause);
-                }
-                code.record_ddl_event();
-                // CONCURRENTLY makes the session's temporary schema.
-                collector.add_effect(SessionEffect::Names);
-                if let Some(relation) = &refresh.relation
-                    && let ResolvedRelation::Relation(found) = self.collector.resolve(
-                        relation,
-                        &mut self.resolver,
-                        &self.script,
-                        &self.clause,
-                    )
-                {
-                    let found = found.clone();
-                    self.record_write(&found, &all_columns(Some(&found)), true);
-                    if self.rewriter.masks.is_none() {
-                        // The query runs again; its rows stay in the server.
-                        self.record_view_reads(&found);
-                        crate::masking::ordering_leaks::record_refresh_filters(
-                            &mut self.collector,
-                            &found,
-                            &self.resolver,
-                            &self.clause,
-                        );
-                    }
-                }
-            }
+            Some(NodeEnum::RefreshMatViewStmt(refresh)) => self.analyze_refresh(refresh),
             Some(NodeEnum::LoadStmt(_)) => self.collector.add_kind(Kind::Server, &self.clause),
             Some(alter @ NodeEnum::AlterSystemStmt(_)) => {
                 let Self { collector, clause, .. } = self;
@@ -344,6 +304,35 @@ impl Analyzer<'_> {
             _ => {
                 self.code.record_ddl_event();
                 self.ddl().analyze_ddl(node);
+            }
+        }
+    }
+
+    fn analyze_refresh(&mut self, refresh: &pb::RefreshMatViewStmt) {
+        let Self { collector, code, clause, .. } = self;
+        collector.add_kind(Kind::Maintenance, clause);
+        if refresh.skip_data {
+            // WITH NO DATA leaves the view unreadable.
+            collector.add_kind(Kind::Truncate, clause);
+        }
+        code.record_ddl_event();
+        // CONCURRENTLY makes the session's temporary schema.
+        collector.add_effect(SessionEffect::Names);
+        if let Some(relation) = &refresh.relation
+            && let ResolvedRelation::Relation(found) =
+                self.collector.resolve(relation, &mut self.resolver, &self.script, &self.clause)
+        {
+            let found = found.clone();
+            self.record_write(&found, &all_columns(Some(&found)), true);
+            if self.rewriter.masks.is_none() {
+                // The query runs again; its rows stay in the server.
+                self.record_view_reads(&found);
+                crate::masking::ordering_leaks::record_refresh_filters(
+                    &mut self.collector,
+                    &found,
+                    &self.resolver,
+                    &self.clause,
+                );
             }
         }
     }

@@ -14,9 +14,10 @@ use writ_model::{Actor, BasisDigest, Catalog, Decision, Principal, Relation, Sta
 use writ_policy::ColumnSensitivity;
 use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relations};
 
-use super::{PolicyGate, can_estimate};
+use super::PolicyGate;
 use crate::gate::{CatalogView, PostgresDecision};
 use crate::policy_gate::StatementEvaluator;
+use crate::policy_gate::evaluation::can_estimate;
 use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.

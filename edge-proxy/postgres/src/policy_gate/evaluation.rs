@@ -349,3 +349,11 @@ fn matches_cached_decision(
         && (known.sqlstate, known.values_tested, known.leaks_after_commit)
             == (*sqlstate, *guess_count, *frees_keys)
 }
+
+/// Returns true if the planner can estimate a statement: a single query or DML statement, possibly
+/// wrapped in a command that runs it later.
+pub(super) fn can_estimate(facts: &StatementFacts) -> bool {
+    use writ_model::StatementKind as K;
+    let plannable = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
+    facts.statements == 1 && !facts.kinds.is_empty() && facts.kinds.iter().all(plannable)
+}

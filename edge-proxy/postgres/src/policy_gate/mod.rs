@@ -58,6 +58,7 @@ use crate::gate::{
     CatalogView, Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
 };
 use crate::message_redaction::RedactionRules;
+use crate::policy_gate::evaluation::can_estimate;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
 
@@ -284,14 +285,6 @@ impl StatementEvaluator {
     fn rolled_back_rows(&self, text: &[u8]) -> Option<u64> {
         self.earlier.as_ref()?.rolled_back.rows_changed_by(text)
     }
-}
-
-/// Returns true if the planner can estimate a statement: a single query or DML statement, possibly
-/// wrapped in a command that runs it later.
-fn can_estimate(facts: &StatementFacts) -> bool {
-    use writ_model::StatementKind as K;
-    let plannable = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
-    facts.statements == 1 && !facts.kinds.is_empty() && facts.kinds.iter().all(plannable)
 }
 
 impl Gate for PolicyGate {

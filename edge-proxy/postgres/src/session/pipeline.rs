@@ -10,7 +10,6 @@ use writ_audit::ProtocolKind;
 
 use super::admission::AdmissionOutcome;
 use super::protocol::client::MessageOutcome;
-use super::protocol::extended_query::ExecuteMessage;
 use super::protocol::simple_query::QueryMessage;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
@@ -20,6 +19,7 @@ use crate::session::freshness::FreshnessTracker;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::client_encoding::refuse_ambiguous_name;
+use crate::session::protocol::execute::ExecuteMessage;
 use crate::wire::frame;
 
 /// The result of checking that a statement's limits can be enforced.
@@ -37,7 +37,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     /// The protocol kind to record if the message is refused.
     const PROTOCOL: ProtocolKind;
     /// The result of the decision step.
-    type Ruled;
+    type Decided;
     /// The result of the admission step, which is tracked while the message is in flight.
     type Run;
     /// The permission that forwarding the message needs.
@@ -60,13 +60,13 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
-    ) -> Option<Result<Self::Ruled, Arc<PostgresDecision>>>;
+    ) -> Option<Result<Self::Decided, Arc<PostgresDecision>>>;
 
     /// Checks that the message's limits can be enforced.
     fn check_limits(
         &self,
         session: &mut Session<G>,
-        ruled: &mut Self::Ruled,
+        ruled: &mut Self::Decided,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck;
 
@@ -74,7 +74,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     fn admit(
         &self,
         session: &mut Session<G>,
-        ruled: &Self::Ruled,
+        ruled: &Self::Decided,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Self::Permit, Self::Run>;
 
@@ -84,7 +84,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
         self,
         session: &mut Session<G>,
         permit: Self::Permit,
-        found: (Self::Ruled, Self::Run),
+        found: (Self::Decided, Self::Run),
         whole: &[u8],
         cx: &mut StepContext<'_>,
     );

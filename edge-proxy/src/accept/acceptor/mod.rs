@@ -67,11 +67,12 @@ pub(crate) type BoundOrigin = (ClientOrigin, scram::ChannelBindingData);
 /// A client that is authenticated and allowed to use its database.
 struct AdmittedClient {
     gate: PolicyGate,
-    login: AdmittedLogin,
     link: UpstreamLink,
     main_login: Option<Box<MainLoginLink>>,
     greeting: ServerGreeting,
     profile: SessionProfile,
+    /// Dropped last, so that the connection closes before its place is free.
+    login: AdmittedLogin,
 }
 
 impl ClientAcceptor {

@@ -4,7 +4,8 @@
 use writ_edge_postgres::policy_gate::sensitivity::can_be_personal;
 use writ_model::{Relation, RelationKind};
 
-use super::{SAMPLE_ROWS_MAX, sample_query};
+use super::SAMPLE_ROWS_MAX;
+use crate::database::sample::query::sample_query;
 use crate::database::{DatabaseReadError, quote_ident, run_query};
 use crate::upstream::{ResultRow, UpstreamConnection};
 

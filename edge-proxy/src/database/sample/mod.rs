@@ -1,10 +1,10 @@
 //! Samples a few values of each column for the classifier, and keeps the findings.
 
 mod empty_columns;
+mod query;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use parking_lot::Mutex;
 use writ_edge_postgres::policy_gate::sensitivity::{
@@ -17,17 +17,11 @@ use super::table_growth::{RowCounts, SETTLED_ROWS_MIN, SampleSchedule, TableRowS
 use super::{
     ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, quote_ident, run_query,
 };
+use crate::database::sample::query::{sample_query, tablesample_clause};
 use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
 
 /// The maximum number of rows sampled per table.
 const SAMPLE_ROWS_MAX: u32 = 200;
-/// The maximum length of a sampled value, in characters.
-const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;
-/// Tables with at least this many rows are sampled by page instead of by row.
-const PAGES_ROWS_MIN: f32 = 20_000.0;
-/// The number of rows that `TABLESAMPLE` selects before the limit applies. A few rows from many
-/// pages are more representative than all rows from a few pages.
-const SCATTER_ROWS: f32 = 4_000.0;
 /// The maximum number of grown tables that are sampled again in one round, since sessions may be
 /// waiting for it.
 const OUTGROWN_MAX: usize = 8;
@@ -545,43 +539,6 @@ fn is_key_or_flag(column: &Column) -> bool {
         column.name == "id" || column.name.ends_with("_id") || column.name.ends_with("Id");
     column.type_category == 'B'
         || (is_named_id && (column.type_category == 'N' || column.type_name == "uuid"))
-}
-
-/// Returns the `TABLESAMPLE` clause that picks rows from the whole table, or `None` if the table is
-/// small. The first rows may not reflect how the table is used now. The selection is repeatable, so
-/// all edges classify an unchanged table the same way.
-fn tablesample_clause(relation: &Relation, live: u64) -> Option<String> {
-    let can = matches!(
-        relation.kind,
-        RelationKind::Table | RelationKind::MaterializedView | RelationKind::PartitionedTable
-    );
-    // The order of magnitude is enough.
-    let rows = relation.row_estimate.max(live as f32);
-    if !can || rows <= SAMPLE_ROWS_MAX as f32 {
-        return None;
-    }
-    let method = if rows < PAGES_ROWS_MIN { "BERNOULLI" } else { "SYSTEM" };
-    let percent = (100.0 * SCATTER_ROWS / rows).min(100.0);
-    let order = "pg_catalog.hashtext(t.ctid::pg_catalog.text)";
-    Some(format!(" TABLESAMPLE {method} ({percent}) REPEATABLE (0) ORDER BY {order}"))
-}
-
-/// Builds the sampling query. `scatter` is the SQL that follows the table name.
-fn sample_query(relation: &Relation, scatter: &str) -> String {
-    let mut sql = "SELECT ".to_owned();
-    for (index, column) in relation.columns.iter().enumerate() {
-        let comma = if index == 0 { "" } else { ", " };
-        let name = quote_ident(&column.name);
-        // Writing to a String cannot fail.
-        let _ = write!(
-            sql,
-            "{comma}pg_catalog.left(t.{name}::pg_catalog.text, {SAMPLE_VALUE_CHARS_MAX})"
-        );
-    }
-    let (schema, table) = (quote_ident(&relation.schema), quote_ident(&relation.name));
-    let _ = write!(sql, " FROM {schema}.{table} AS t");
-    let _ = write!(sql, "{scatter} LIMIT {SAMPLE_ROWS_MAX}");
-    sql
 }
 
 fn table_sample(relation: &Relation, rows: &[ResultRow]) -> TableSample {

@@ -289,6 +289,11 @@ impl SessionTask {
             self.acquire_connection();
         }
         self.release_connection();
+        self.report_progress(before, now);
+    }
+
+    /// Updates the metrics and the trace after a step that began at `now`, with `before` statements decided.
+    fn report_progress(&mut self, before: u64, now: writ_model::Timestamp) {
         let screened = std::mem::take(&mut self.outbox.values_screened);
         if screened > 0 {
             self.supervisor.services.metrics.values_screened.add(screened);

@@ -136,11 +136,8 @@ fn build_row_check(
             continue;
         }
         let as_text = comparison_cast(&column.type_name);
-        let constant = format!(
-            "({}::{}){as_text}",
-            quote_literal(&shown),
-            strip_type_modifier(&column.type_name)
-        );
+        let type_name = strip_type_modifier(&column.type_name);
+        let constant = format!("({}::{type_name}){as_text}", quote_literal(&shown));
         let value = back.cast_to_column_type(&format!("${}", placeholder_number(values.len())));
         same.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
         real.push(format!(

@@ -98,16 +98,9 @@ pub(crate) fn omit_mask_assignments(
         if is_target_column(value, &column.name, entry) {
             omitted.push(index);
         } else {
-            let Some(found) = examine_assignment(
-                &mut walk.rewriter,
-                index,
-                (column, mask),
-                value,
-                entry,
-                &walk.resolver,
-            ) else {
-                continue;
-            };
+            let Analyzer { resolver, rewriter, .. } = walk;
+            let found = examine_assignment(rewriter, index, (column, mask), value, entry, resolver);
+            let Some(found) = found else { continue };
             if found.is_unchanged && found.is_coalesce_update() {
                 // It is omitted below, and must not make another value look like a mask.
                 value.node = Some(NodeEnum::SetToDefault(Box::default()));

@@ -280,7 +280,7 @@ impl ChangeTracker {
 const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
 impl<G: Gate> Session<G> {
-    /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
+    /// Records a startup setting that changes the meaning of statements (`can_change_meaning`).
     pub fn note_startup_setting(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
         self.changes.settings.note_startup(name, &text, OF_DRIVERS.contains(&name));

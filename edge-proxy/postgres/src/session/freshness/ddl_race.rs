@@ -7,9 +7,7 @@
 
 use std::sync::Arc;
 
-use writ_enforcement::{
-    CutoffReason, DecisionVersion, DiagnosticMessage, EndReason, StatementDecision,
-};
+use writ_enforcement::{CutoffReason, DiagnosticMessage, EndReason, StatementDecision};
 use writ_model::facts::ValueRetention;
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
@@ -24,14 +22,12 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{PostgresEnforcer, ReplyHandler, Session, StepContext};
-use crate::wire::frame::{self, FrameHeader, FrameScan};
+use crate::wire::frame::{self, FrameScan};
 use crate::wire::write::DiagnosticFrame;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
 /// for earlier statements in its query string.
 const PROMPT: DurationMs = DurationMs(20);
-/// The number of RowDescriptions cached per session.
-const DESCRIBED: usize = 16;
 /// A catalog check is worthwhile for a result that took this many times as long as a check does.
 const LOOKS_PER_ANSWER: u64 = 10;
 /// A result that takes this long to start is always checked, because checks are slowest exactly
@@ -78,7 +74,7 @@ pub(crate) struct DdlRaceDetector {
     /// True if the statement runs user-defined functions, which can resolve names at any time.
     resolves_late: bool,
     /// True if the catalog was checked for the current result.
-    catalog_checked: bool,
+    pub(crate) catalog_checked: bool,
     stage: ReplyHandling,
     own_ddl: OwnDdlState,
     /// True if the last catalog check failed.
@@ -168,16 +164,6 @@ impl DdlRaceDetector {
             cx.out.effects.push(Effect::Redefined);
         }
     }
-}
-
-/// A cache of the hashes of RowDescriptions that have no masked columns.
-#[derive(Debug)]
-pub(crate) struct CheckedDescriptions {
-    hasher: ahash::RandomState,
-    /// The stamp under which the descriptions were checked.
-    version: DecisionVersion,
-    /// A direct-mapped table of hashes.
-    hashes: [u64; DESCRIBED],
 }
 
 impl<G: Gate> Session<G> {
@@ -432,7 +418,7 @@ impl FreshnessTracker {
         }
     }
 
-    fn start_catalog_check(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn start_catalog_check(&mut self, cx: &mut StepContext<'_>) {
         // A reload that is already running may have started too early.
         if !self.stale.awaiting_reload {
             self.ddl_race.stage = ReplyHandling::Looking;
@@ -440,51 +426,6 @@ impl FreshnessTracker {
             self.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
-    }
-
-    /// Returns true, and starts a catalog check, if a RowDescription refers to a masked or unknown
-    /// column. Forwarded SQL never returns a masked column directly, so a name must have resolved
-    /// to a different object.
-    #[inline]
-    pub(crate) fn check_row_description(
-        &mut self,
-        header: FrameHeader,
-        rest: &[u8],
-        gate: &impl Gate,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        if header.tag != b'T' {
-            return false;
-        }
-        let Some(whole) = rest.get(..header.total_len) else { return false };
-        let body = frame::body(whole);
-        let known = self.checked_descriptions.as_deref();
-        !known.is_some_and(|known| known.contains(body, gate.version()))
-            && self.check_new_description(body, gate, cx)
-    }
-
-    #[cold]
-    fn check_new_description(
-        &mut self,
-        body: &[u8],
-        gate: &impl Gate,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        let defines = self.stale.catalog_in_transaction;
-        if !self.ddl_race.catalog_checked
-            && !defines
-            && gate.has_masked_data()
-            && gate.describes_masked_column(body)
-        {
-            self.start_catalog_check(cx);
-            return true;
-        }
-        let stamp = gate.version();
-        let known = self.checked_descriptions.take().filter(|known| known.version == stamp);
-        let mut known = known.unwrap_or_else(|| CheckedDescriptions::new(stamp));
-        known.insert(body);
-        self.checked_descriptions = Some(known);
-        false
     }
 
     /// Returns true if the catalog is current enough to decide on. Otherwise starts a reload.
@@ -619,28 +560,6 @@ fn survives_rollback(decision: &PostgresDecision) -> bool {
         })
     };
     decision.facts.functions.iter().any(lasts)
-}
-
-impl CheckedDescriptions {
-    fn new(version: DecisionVersion) -> Box<Self> {
-        Box::new(Self { hasher: ahash::RandomState::new(), version, hashes: [0; DESCRIBED] })
-    }
-
-    fn contains(&self, description: &[u8], stamp: DecisionVersion) -> bool {
-        let hash = self.hasher.hash_one(description);
-        self.version == stamp && self.hashes.get(slot_index(hash)) == Some(&hash)
-    }
-
-    fn insert(&mut self, description: &[u8]) {
-        let hash = self.hasher.hash_one(description);
-        if let Some(seen) = self.hashes.get_mut(slot_index(hash)) {
-            *seen = hash;
-        }
-    }
-}
-
-fn slot_index(hash: u64) -> usize {
-    usize::try_from(hash % DESCRIBED as u64).unwrap_or_default()
 }
 
 /// Returns the error that replaces a discarded result. `undone` means that the statement is rolled

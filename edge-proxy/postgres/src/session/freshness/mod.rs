@@ -4,6 +4,7 @@ pub(super) mod catalog_retry;
 pub(super) mod ddl_race;
 pub(super) mod deferred_execution;
 pub(super) mod probe;
+pub(crate) mod row_descriptions;
 
 use probe::Probe;
 use writ_enforcement::{DecisionVersion, RecheckState};
@@ -11,7 +12,8 @@ use writ_model::{DurationMs, Timestamp};
 
 use super::compact_timestamp::CompactTimestamp;
 use super::limits::row_estimate::PlannerEstimate;
-use crate::session::freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
+use crate::session::freshness::ddl_race::DdlRaceDetector;
+use crate::session::freshness::row_descriptions::CheckedDescriptions;
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.
 const ASKED_AGAIN_MAX: u8 = 3;

@@ -404,7 +404,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
 impl FreshnessTracker {
     /// Returns true if the cached name resolution state is certainly current.
-    /// [`Session::ready_to_rule`] does the full check.
+    /// `StatementDecider::prepare_to_decide` does the full check.
     #[inline]
     pub(crate) fn are_names_current(&self, gate: &impl Gate) -> bool {
         let FreshnessTracker { stale, probe, .. } = self;

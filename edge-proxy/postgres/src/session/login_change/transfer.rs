@@ -161,7 +161,8 @@ pub(crate) fn on_rows<G: Gate>(
     rows: &[Vec<u8>],
     cx: &mut StepContext<'_>,
 ) {
-    let Some(login) = session.login.limited.as_deref_mut() else { return };
+    let Session { login: state, protocol, freshness, lease, .. } = session;
+    let Some(login) = state.limited.as_deref_mut() else { return };
     let Some(transfer) = &mut login.transfer else { return };
     let settings = |rows: &[Vec<u8>]| -> Vec<String> {
         let named = login.settings.iter().zip(parse_setting_values(rows));
@@ -174,14 +175,9 @@ pub(crate) fn on_rows<G: Gate>(
             else {
                 login.failure =
                     Some("the session has too many settings to move to another login".to_owned());
-                return finish_transfer(
-                    &mut session.login,
-                    &session.protocol.replies,
-                    &mut session.freshness,
-                    &mut session.lease,
-                );
+                return finish_transfer(state, &protocol.replies, freshness, lease);
             };
-            if session.protocol.replies.transaction == TransactionStatus::Idle {
+            if protocol.replies.transaction == TransactionStatus::Idle {
                 let restore = settings(rest);
                 return request_other_login(login, restore, cx);
             }
@@ -189,17 +185,12 @@ pub(crate) fn on_rows<G: Gate>(
                 Ok(begin) => transfer.step = TransferStep::RollingBack { begin },
                 Err(reason) => {
                     login.failure = Some(reason.to_owned());
-                    return finish_transfer(
-                        &mut session.login,
-                        &session.protocol.replies,
-                        &mut session.freshness,
-                        &mut session.lease,
-                    );
+                    return finish_transfer(state, &protocol.replies, freshness, lease);
                 }
             }
             // Its locks would block the other connection.
             let texts = ["ROLLBACK".to_owned(), settings_query(login)];
-            send_own_statements(&mut session.protocol.replies, &texts, &mut session.freshness, cx);
+            send_own_statements(&mut protocol.replies, &texts, freshness, cx);
         }
         TransferStep::RollingBack { begin } => {
             let mut restore = settings(rows);
@@ -212,12 +203,7 @@ pub(crate) fn on_rows<G: Gate>(
             restore.extend(login.log.replay_statements().unwrap_or_default());
             request_other_login(login, restore, cx);
         }
-        TransferStep::Restoring => finish_transfer(
-            &mut session.login,
-            &session.protocol.replies,
-            &mut session.freshness,
-            &mut session.lease,
-        ),
+        TransferStep::Restoring => finish_transfer(state, &protocol.replies, freshness, lease),
         TransferStep::Connecting => {
             session.end_with_error(
                 sqlstate::UNAVAILABLE,

@@ -318,7 +318,7 @@ impl<G: Gate> RequestHandler<'_, G> {
 }
 
 impl<G: Gate> StatementDecider<'_, G> {
-    /// Decodes the client's SQL and decides it with [`Session::rule_read`].
+    /// Decodes the client's SQL and decides it with `StatementDecider::decide_decoded`.
     pub(crate) fn decide(
         &mut self,
         text: &[u8],

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::{DecisionVersion, Permit, PreparePermit, UsedGrant, admit_continuation};
+use writ_enforcement::{DecisionVersion, PreparePermit};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::CursorUse;
 use writ_model::{StatementFacts, Verdict, sqlstate};
@@ -17,12 +17,8 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
 use crate::session::admission::AdmissionOutcome;
 use crate::session::bind_admission::AdmittedBind;
-use crate::session::freshness::deferred_execution::{refuse_cursor_race, resolves_names_late};
 use crate::session::freshness::probe::DecisionReadiness;
-use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{is_exposed_to_ddl_race, why_unenforceable};
 use crate::session::login_change::routing::{self, RouteStage};
-use crate::session::masking::rollback_oracle::must_wait_for_guesses;
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
@@ -75,35 +71,9 @@ impl RevalidatedStatement {
     }
 }
 
-/// An Execute message.
-pub(crate) struct ExecuteMessage<'m> {
-    portal: &'m [u8],
-    /// The maximum number of rows, or 0 for no limit.
-    row_limit: u32,
-}
-
-impl<'m> ExecuteMessage<'m> {
-    /// Parses an Execute message's body. Returns `None` if it is malformed.
-    pub(crate) fn parse(body: &'m [u8]) -> Option<Self> {
-        let (portal, row_limit) = frame::read_execute(body)?;
-        Some(Self { portal, row_limit: u32::try_from(row_limit).unwrap_or(0) })
-    }
-}
-
-/// The decision and bind values for an Execute.
-pub(crate) struct ExecuteDecision {
-    decision: Arc<PostgresDecision>,
-    /// The Bind message's formats and values.
-    bind: Arc<[u8]>,
-    types: Option<Arc<[u8]>>,
-    /// Set if the portal's approval grant has already been used.
-    grant: Option<UsedGrant>,
-    metered: bool,
-}
-
 impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Parse;
-    type Ruled = Arc<PostgresDecision>;
+    type Decided = Arc<PostgresDecision>;
     type Run = ();
     type Permit = PreparePermit;
 
@@ -197,7 +167,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
 
 impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Parse;
-    type Ruled = RevalidatedStatement;
+    type Decided = RevalidatedStatement;
     type Run = Option<Box<AdmittedBind>>;
     type Permit = PreparePermit;
 
@@ -310,189 +280,6 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     }
 }
 
-impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
-    const PROTOCOL: ProtocolKind = ProtocolKind::Execute;
-    type Ruled = ExecuteDecision;
-    type Run = RunningStatement;
-    type Permit = Permit;
-
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.protocol.is_portal_pending(self.portal, cx)
-    }
-
-    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        // The statement's own names were resolved at Bind, but the functions that it calls resolve
-        // theirs when they run.
-        let knows = session.freshness.are_names_current(&session.gate)
-            || !resolves_names_late(
-                &session.protocol.prepared,
-                self.portal,
-                &mut session.masking.screening,
-            )
-            || session.decider().prepare_to_decide(None, cx) == DecisionReadiness::Yes;
-        knows && session.refresh_config(cx)
-    }
-
-    fn decide(
-        &self,
-        session: &mut Session<G>,
-        cx: &mut StepContext<'_>,
-    ) -> Option<Result<ExecuteDecision, Arc<PostgresDecision>>> {
-        let Some(portal) = session.protocol.prepared.portals.get(self.portal) else {
-            let what = "no portal with this name was created by Bind";
-            let next = "use FETCH for a cursor, or bind again";
-            return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
-        };
-        let (bind, types, grant) = (Arc::clone(&portal.bind), portal.types.clone(), portal.grant);
-        let stands =
-            portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
-        let decision = match stands {
-            true => Some(Arc::clone(&portal.decision)),
-            false => {
-                let portal = portal.clone();
-                session.decider().revalidate_portal(&portal, cx)?
-            }
-        };
-        let Some(decision) = decision else {
-            let what = "names, definitions or rules changed between Bind and Execute";
-            return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
-        };
-        if let Some(refused) = refuse_cursor_race(
-            &mut session.gate,
-            &decision.facts,
-            &session.protocol.replies,
-            &mut session.masking.screening,
-        ) {
-            return Some(Err(refused));
-        }
-        match session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate) {
-            Some(_) if session.protocol.replies.awaits_end_of_portals(0, cx) => None,
-            Some(refused) => Some(Err(refused)),
-            None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
-        }
-    }
-
-    fn check_limits(
-        &self,
-        session: &mut Session<G>,
-        ruled: &mut ExecuteDecision,
-        cx: &mut StepContext<'_>,
-    ) -> LimitCheck {
-        if let Some(check) = routing::route(session, &ruled.decision, RouteStage::Execute, cx) {
-            return check;
-        }
-        let (facts, policy) = (&ruled.decision.facts, &ruled.decision.policy);
-        if matches!(policy.verdict, Verdict::Deny(_)) {
-            return LimitCheck::Kept;
-        }
-        // A suspended portal resumes even if its names have been redefined in the meantime.
-        let suspends = self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
-        ruled.metered = suspends
-            || session.protocol.replies.needs_meter(
-                facts,
-                &policy.limits,
-                Some(self.portal),
-                &session.gate,
-                &session.freshness,
-                &session.enforcer.usage,
-            )
-            || session.enforcer.has_approved_limit(&ruled.decision);
-        if ruled.metered
-            && let Some((what, next)) = why_unenforceable(facts, &policy.limits)
-        {
-            return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
-        }
-        match session.protocol.replies.must_delay_execute(
-            &ruled.decision,
-            ruled.metered,
-            &session.gate,
-            &session.lease,
-            cx,
-        ) {
-            true => LimitCheck::Wait,
-            false => LimitCheck::Kept,
-        }
-    }
-
-    fn admit(
-        &self,
-        session: &mut Session<G>,
-        ruled: &ExecuteDecision,
-        cx: &mut StepContext<'_>,
-    ) -> AdmissionOutcome {
-        let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
-        if session.protocol.has_recorded_binds()
-            && let Some(planned) = session.protocol.take_recorded_bind(self.portal, decision, cx)
-        {
-            return planned;
-        }
-        let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
-        if let Some(grant) = *grant {
-            admit_continuation(
-                &mut session.engine(ProtocolKind::Execute, Some(bind), cx),
-                decision,
-                grant,
-            )
-        } else {
-            session.admit(decision, ProtocolKind::Execute, Some(bind), cx)
-        }
-    }
-
-    fn send(
-        self,
-        session: &mut Session<G>,
-        permit: Permit,
-        (ExecuteDecision { decision, metered, .. }, mut run): (ExecuteDecision, RunningStatement),
-        whole: &[u8],
-        cx: &mut StepContext<'_>,
-    ) {
-        run.row_limit = self.row_limit;
-        // Admission may have set a limit since `bounds` ran.
-        if metered || session.enforcer.has_approved_limit(&decision) {
-            session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
-            approved_rows::count_rows_before(
-                &mut session.protocol,
-                &mut session.freshness,
-                &mut session.enforcer.usage,
-                cx,
-            );
-        }
-        if let Some(portal) = session.protocol.prepared.portals.get_mut(self.portal) {
-            portal.grant = permit.grant();
-        }
-        if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
-            let portal = session.protocol.prepared.portals.get(self.portal);
-            let bind = portal.map(|portal| Arc::clone(&portal.bind));
-            session.masking.warn_mask_write_back(
-                &decision,
-                &bind.unwrap_or_default(),
-                &session.protocol,
-                &mut session.enforcer,
-                cx,
-            );
-        }
-        session.masking.screening.describe_if_screened(
-            self.portal,
-            &decision,
-            &mut session.protocol.replies,
-            cx,
-        );
-        session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
-        cx.out.statement_buffer(permit).extend_from_slice(whole);
-        session.protocol.replies.mark_series_open();
-        session.track_session_effects(&decision, cx);
-        if !decision.facts.settings.is_empty() {
-            bound_settings::note_setting_values(
-                &session.protocol.prepared,
-                self.portal,
-                &decision,
-                &mut session.changes,
-            );
-        }
-        session.protocol.replies.pending.push_back(PendingReply::Execute(run));
-    }
-}
-
 impl<G: Gate> Session<G> {
     /// Admits or refuses a message that executes nothing yet. A held statement may be prepared,
     /// because nothing runs before its Execute.
@@ -547,7 +334,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         }))
     }
 
-    /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
+    /// Calls `StatementDecider::prepare_to_decide` for the statement prepared under `name`.
     fn prepare_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
         let decision = self
             .session
@@ -648,26 +435,6 @@ impl PreparedNames {
 }
 
 impl ReplyTracker {
-    /// Returns true if an Execute must wait for the pending replies, either because it is metered
-    /// and its rows must not mix with others, or because its admission depends on those replies.
-    fn must_delay_execute(
-        &mut self,
-        decision: &PostgresDecision,
-        metered: bool,
-        gate: &impl Gate,
-        lease: &ConnectionLease,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        let counts = metered && self.has_statement_in_flight();
-        let waits = counts
-            || must_wait_for_guesses(gate, decision, self, cx)
-            || lease.are_names_pending(&decision.facts, self, cx);
-        if waits {
-            self.flush(cx);
-        }
-        waits
-    }
-
     /// Sends a Parse that fails in place of the refused message, so that the server raises the
     /// error and skips to Sync (E4).
     pub(crate) fn send_refused_series(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {

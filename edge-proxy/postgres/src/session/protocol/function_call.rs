@@ -22,7 +22,7 @@ use crate::wire::write;
 
 impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     const PROTOCOL: ProtocolKind = ProtocolKind::FunctionCall;
-    type Ruled = Arc<PostgresDecision>;
+    type Decided = Arc<PostgresDecision>;
     type Run = RunningStatement;
     type Permit = Permit;
 

@@ -4,12 +4,14 @@ pub(super) mod bound_settings;
 pub(super) mod client;
 pub(super) mod client_encoding;
 mod describe_close;
+pub(crate) mod execute;
 pub(super) mod extended_query;
 pub(super) mod function_call;
 pub(super) mod partial_frames;
 pub(super) mod pending;
 pub(super) mod prepared_names;
 pub(super) mod replies;
+pub(crate) mod server_errors;
 pub(super) mod simple_query;
 pub(super) mod upstream;
 

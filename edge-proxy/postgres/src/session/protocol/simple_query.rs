@@ -35,7 +35,7 @@ pub(crate) struct QueryDecision {
 
 impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     const PROTOCOL: ProtocolKind = ProtocolKind::Simple;
-    type Ruled = QueryDecision;
+    type Decided = QueryDecision;
     type Run = RunningStatement;
     type Permit = Permit;
 

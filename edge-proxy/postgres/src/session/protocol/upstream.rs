@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use writ_enforcement::{DiagnosticMessage, EndReason};
+use writ_enforcement::EndReason;
 use writ_model::Timestamp;
 
 use super::partial_frames::take_up_to;
@@ -13,19 +13,14 @@ use crate::gate::Gate;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::Probe;
 use crate::session::limits::approved_rows;
-use crate::session::limits::indirect_data::shortened_error;
 use crate::session::limits::metering::{FrameAction, PostgresUsage, meter_copy_in};
-use crate::session::masking::mask_notices::rejected_masks_error;
 use crate::session::masking::rollback_oracle::charge_suspended_portal;
-use crate::session::masking::server_messages::{
-    forward_notice, redact_fields, redact_setting, send_frame_parts,
-};
+use crate::session::masking::server_messages::{forward_notice, redact_setting, send_frame_parts};
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::finish_statement;
 use crate::session::{REPLY_BYTES_MAX, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
-use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
 
 /// An encoded ParseComplete message.
 const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
@@ -76,13 +71,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
     fn forward_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // `from` is the start of a run of frames that are forwarded with one copy.
         let (mut used, mut from) = (0, 0);
-        let mut fault = None;
-        while self.session.end_reason.is_none()
-            && used < input.len()
-            && self.session.freshness.ddl_race.is_forwarding()
-        {
-            let Session { protocol, freshness, masking, .. } = self.session;
+        let fault = loop {
+            let Session { enforcer, protocol, freshness, masking, end_reason, .. } = self.session;
             let rest = input.get(used..).unwrap_or_default();
+            if end_reason.is_some() || rest.is_empty() || !freshness.ddl_race.is_forwarding() {
+                break None;
+            }
             if protocol.frames.upstream_forward > 0 {
                 used += take_up_to(&mut protocol.frames.upstream_forward, rest.len());
                 continue;
@@ -95,74 +89,54 @@ impl<G: Gate> ReplyHandler<'_, G> {
             }
             let header = match protocol.replies.next_header(rest, freshness) {
                 Ok(Some(header)) => header,
-                Ok(None) => break,
-                Err(what) => {
-                    fault = Some(what);
-                    break;
-                }
+                other => break other.err(),
             };
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
-                forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
+                forward_range(&mut enforcer.usage, input, from, used, cx);
                 from = used;
-                if !self.has_complete_frame(header, rest, cx)
-                    || self.session.freshness.check_row_description(
-                        header,
-                        rest,
-                        &self.session.gate,
-                        cx,
-                    )
-                {
-                    break;
+                if !self.can_screen(header, rest, cx) {
+                    break None;
                 }
             }
-            if self.session.enforcer.usage.meter.is_some()
-                && self.meter_frame(header, rest, cx) == FrameAction::Drop
-            {
-                forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
-                self.session.protocol.frames.upstream_discard = header.total_len;
-                continue;
-            }
+            let is_dropped = self.session.enforcer.usage.meter.is_some()
+                && self.meter_frame(header, rest, cx) == FrameAction::Drop;
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
-            if let Some(screen) = screen {
-                masking.screening.screen_and_forward(
-                    &screen,
-                    rest.get(..header.total_len).unwrap_or_default(),
-                    gate,
-                    &protocol.replies,
-                    &mut enforcer.usage,
-                    cx,
-                );
-                used += header.total_len;
-                from = used;
+            let (usage, replies) = (&mut enforcer.usage, &mut protocol.replies);
+            if is_dropped {
+                forward_range(usage, input, from, used, cx);
+                protocol.frames.upstream_discard = header.total_len;
                 continue;
             }
-            if freshness.is_streamed_message(header.tag) {
-                enforcer.usage.rows_seen += u64::from(enforcer.usage.counting);
+            if screen.is_none() && freshness.is_streamed_message(header.tag) {
+                usage.rows_seen += u64::from(usage.counting);
                 protocol.frames.upstream_forward = header.total_len;
                 continue;
             }
-            let Some(whole) = rest.get(..header.total_len) else { break };
-            if freshness.check_row_description(header, rest, gate, cx) {
-                break;
+            let Some(whole) = rest.get(..header.total_len) else { break None };
+            if let Some(screen) = screen {
+                masking.screening.screen_and_forward(&screen, whole, gate, replies, usage, cx);
+                from = used + header.total_len;
+            } else if freshness.check_row_description(header, rest, gate, cx) {
+                break None;
+            } else if !replies.is_pass_through(header.tag) {
+                forward_range(usage, input, from, used, cx);
+                self.dispatch_reply(header.tag, whole, cx);
+                from = used + header.total_len;
+            } else if let Err(fault) = replies.match_pass_through(header, usage) {
+                break Some(fault);
             }
-            if protocol.replies.is_pass_through(header.tag) {
-                if let Err(what) = protocol.replies.match_pass_through(header, &mut enforcer.usage)
-                {
-                    fault = Some(what);
-                    break;
-                }
-                used += header.total_len;
-                continue;
-            }
-            forward_range(&mut enforcer.usage, input, from, used, cx);
-            self.dispatch_reply(header.tag, whole, cx);
             used += header.total_len;
-            from = used;
-        }
+        };
         forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
         self.finish_batch(fault, cx);
         used
+    }
+
+    /// Returns true if the whole frame has arrived, and it does not have to wait for a catalog check.
+    fn can_screen(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> bool {
+        self.has_complete_frame(header, rest, cx)
+            && !self.session.freshness.check_row_description(header, rest, &self.session.gate, cx)
     }
 
     /// Consumes a result that is being discarded after a DDL race (see [`crate::session::freshness::ddl_race`]).
@@ -384,109 +358,6 @@ impl<G: Gate> ReplyHandler<'_, G> {
         send_to_client(&mut enforcer.usage, whole, cx);
     }
 
-    pub(crate) fn on_error_response(
-        &mut self,
-        whole: &[u8],
-        body: &[u8],
-        cx: &mut StepContext<'_>,
-    ) {
-        let code = frame::error_field(body, b'C').unwrap_or_default();
-        self.session.protocol.replies.copy_in = CopyInState::No;
-        self.session.freshness.stale.note_possible_rollback();
-        self.session.masking.guesses.on_command_failed(&self.session.protocol.replies);
-        self.session.changes.note_rollback();
-        self.session.login.limited.iter_mut().for_each(|login| login.note_error());
-        match self.session.protocol.replies.pending.front_mut() {
-            None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
-                self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
-            }
-            Some(PendingReply::Query(run)) => {
-                run.note_error(code);
-                let refusal = run.refusal.clone();
-                let positions = run.decision.error_positions(body);
-                self.forward_error(whole, body, refusal.as_deref(), positions, cx);
-            }
-            Some(front) => {
-                // The server rejected the front message, and skips the others until Sync.
-                let refusal = front.refusal().cloned();
-                let positions = self.session.protocol.error_positions(body);
-                self.forward_error(whole, body, refusal.as_ref(), positions, cx);
-                self.session
-                    .protocol
-                    .replies
-                    .pending
-                    .front_mut()
-                    .into_iter()
-                    .for_each(PendingReply::note_server_rejection);
-                for mut run in self.session.protocol.skip_to_sync(
-                    &mut self.session.freshness,
-                    &mut self.session.lease,
-                    cx,
-                ) {
-                    run.note_error(code);
-                    finish_statement(
-                        &self.session.gate,
-                        &run,
-                        false,
-                        &mut self.session.protocol.prepared,
-                        &mut self.session.login,
-                        &mut self.session.enforcer,
-                        cx,
-                    );
-                }
-                if self.session.protocol.replies.skipping_to_sync {
-                    // E1: the waiting message will be skipped, and the next one needs its own
-                    // admission.
-                    self.session.abandon_admission("an earlier message in its series failed", cx);
-                }
-            }
-        }
-    }
-
-    fn forward_error(
-        &mut self,
-        whole: &[u8],
-        body: &[u8],
-        refusal: Option<&DiagnosticMessage>,
-        positions: ErrorPositions,
-        cx: &mut StepContext<'_>,
-    ) {
-        let before = cx.out.to_client.len();
-        let own = if refusal.is_none() { rejected_masks_error(body) } else { None };
-        let refusal = refusal.or(own.as_ref());
-        let cleared = if refusal.is_none() {
-            redact_fields(
-                &self.session.gate,
-                body,
-                &self.session.protocol,
-                &self.session.freshness.ddl_race,
-            )
-        } else {
-            None
-        };
-        let cleared = shortened_error(
-            self.session.enforcer.usage.meter.as_deref(),
-            cleared.as_deref().unwrap_or(body),
-        )
-        .or(cleared);
-        let login = self.session.login.limited.as_deref();
-        let cleared =
-            login.and_then(|it| it.with_hint(cleared.as_deref().unwrap_or(body))).or(cleared);
-        let body = cleared.as_deref().unwrap_or(body);
-        let hides = self.session.protocol.check_quoted_row(body, &self.session.gate, cx);
-        match refusal {
-            Some(message) => {
-                message.write_encoded(self.session.protocol.charset, b'E', &mut cx.out.to_client)
-            }
-            None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
-                let left_out = write::ErrorRedaction { positions, redacts_row: hides };
-                write::redacted_error(body, left_out, &mut cx.out.to_client);
-            }
-            None => cx.out.to_client.extend_from_slice(whole),
-        }
-        self.session.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
-    }
-
     pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
         self.session.protocol.replies.series = Default::default();
         let failed = self.session.protocol.replies.transaction == TransactionStatus::Failed;
@@ -677,41 +548,6 @@ impl ProtocolState {
             prepared.described_types = Some(types.into());
         }
         send_to_client(usage, whole, cx);
-    }
-
-    /// Returns how to translate the positions in an error about the front message.
-    fn error_positions(&self, error: &[u8]) -> ErrorPositions {
-        match self.replies.pending.front() {
-            Some(PendingReply::Execute(run)) => run.decision.error_positions(error),
-            Some(PendingReply::Parse(undo, _)) => undo
-                .statement()
-                .and_then(|name| self.prepared.statements.get(name))
-                .map_or(ErrorPositions::LeftOut, |prepared| {
-                    prepared.decision.error_positions(error)
-                }),
-            _ => ErrorPositions::LeftOut,
-        }
-    }
-
-    /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
-    /// forbidden columns (E3). A row that the client will see counts as read.
-    fn check_quoted_row(&self, body: &[u8], gate: &impl Gate, cx: &StepContext<'_>) -> bool {
-        let field = |name| frame::error_field(body, name).unwrap_or_default();
-        let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
-        if !quotes || field(b'D').is_empty() {
-            return false;
-        }
-        let text = |name| {
-            let text = self.charset.decode(field(name)).ok()?;
-            String::from_utf8(text.into_owned()).ok()
-        };
-        // A missing or undecodable name could be any relation.
-        let Some((schema, table)) = text(b's').zip(text(b't')) else { return true };
-        let is_hidden = gate.must_redact_rows(&schema, &table);
-        if !is_hidden {
-            gate.note_row_quoted((&schema, &table), cx.now);
-        }
-        is_hidden
     }
 }
 

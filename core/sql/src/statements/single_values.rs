@@ -1,0 +1,147 @@
+//! Finds the expressions that may return several rows.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::catalog::FIRST_USER_OID;
+
+use crate::masking::client_values;
+use crate::names::overlay::CatalogOverlay;
+use crate::syntax_tree::parse;
+use crate::syntax_tree::visitor::{Visitor, descend};
+
+/// Built-in functions that are common in upserts and return one value per row. Any other function
+/// may return a set.
+pub(crate) const ONE_VALUE: &[&str] = &[
+    "abs",
+    "array_append",
+    "btrim",
+    "ceil",
+    "clock_timestamp",
+    "concat",
+    "concat_ws",
+    "current_setting",
+    "currval",
+    "date_trunc",
+    "decode",
+    "digest",
+    "encode",
+    "floor",
+    "gen_random_uuid",
+    "greatest",
+    "json_build_array",
+    "json_build_object",
+    "jsonb_build_array",
+    "jsonb_build_object",
+    "least",
+    "left",
+    "length",
+    "lower",
+    "ltrim",
+    "make_date",
+    "make_interval",
+    "make_timestamp",
+    "md5",
+    "nextval",
+    "now",
+    "random",
+    "replace",
+    "right",
+    "round",
+    "rtrim",
+    "statement_timestamp",
+    "string_to_array",
+    "substr",
+    "substring",
+    "timezone",
+    "to_date",
+    "to_json",
+    "to_jsonb",
+    "to_number",
+    "to_timestamp",
+    "to_tsvector",
+    "transaction_timestamp",
+    "trim",
+    "upper",
+    "uuid_generate_v1",
+    "uuid_generate_v4",
+    "uuidv7",
+];
+
+/// A visitor that searches for calls that may return a set.
+pub(crate) struct SetReturningFinder<'a> {
+    pub(crate) catalog: CatalogOverlay<'a>,
+    /// The columns of the relation that the values come from, if there is one.
+    pub(crate) columns: Option<&'a [String]>,
+    pub(crate) may_be_many: bool,
+}
+
+impl Visitor for SetReturningFinder<'_> {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            // A subquery in an expression is one value, or an error.
+            None | Some(NodeEnum::SelectStmt(_)) => {}
+            Some(NodeEnum::ColumnRef(column))
+                if self.columns.is_some_and(|known| client_values::is_column(column, known)) => {}
+            Some(inner) => {
+                self.may_be_many |= !yields_single_value(inner, self.catalog);
+                if let NodeEnum::FuncCall(call) = inner {
+                    let name = parse::strings(&call.funcname).pop().unwrap_or_default();
+                    let of_users = |f: &writ_model::Function| {
+                        let extension =
+                            self.catalog.function_body(f.oid).and_then(|b| b.extension.as_ref());
+                        f.oid >= FIRST_USER_OID && extension.is_none()
+                    };
+                    let is_one = ONE_VALUE.contains(&name.as_str())
+                        && !self.catalog.functions_named(&name).any(of_users);
+                    self.may_be_many |= !is_one;
+                }
+                self.may_be_many |= descend(inner, self).is_err();
+            }
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, _: &mut pb::SelectStmt) {}
+}
+
+/// Returns true if a node yields one value from its operands. Function calls are checked
+/// separately.
+pub(crate) fn yields_single_value(node: &NodeEnum, catalog: CatalogOverlay<'_>) -> bool {
+    use NodeEnum as N;
+    match node {
+        // `(value).name` calls `name` if there is no such field, and a user-defined operator calls
+        // its function.
+        N::AIndirection(access) => {
+            access.indirection.iter().all(|i| matches!(i.node, Some(N::AIndices(_))))
+        }
+        N::AExpr(compared) => {
+            let name = parse::strings(&compared.name).pop().unwrap_or_default();
+            catalog.operators_named(&name).next().is_none()
+        }
+        N::AConst(_)
+        | N::AIndices(_)
+        | N::AArrayExpr(_)
+        | N::BoolExpr(_)
+        | N::BooleanTest(_)
+        | N::CaseExpr(_)
+        | N::CaseWhen(_)
+        | N::CoalesceExpr(_)
+        | N::CollateClause(_)
+        | N::FuncCall(_)
+        // The bounds of an array type.
+        | N::Integer(_)
+        | N::List(_)
+        | N::MinMaxExpr(_)
+        | N::NamedArgExpr(_)
+        | N::NullTest(_)
+        | N::ParamRef(_)
+        | N::RowExpr(_)
+        | N::SetToDefault(_)
+        | N::SqlvalueFunction(_)
+        | N::String(_)
+        | N::SubLink(_)
+        | N::TypeCast(_)
+        | N::TypeName(_) => true,
+        _ => false,
+    }
+}

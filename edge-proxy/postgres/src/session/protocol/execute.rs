@@ -1,0 +1,255 @@
+//! The Execute message, at which a statement of the extended query protocol is admitted.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_enforcement::{Permit, UsedGrant, admit_continuation};
+use writ_model::{Verdict, sqlstate};
+
+use crate::gate::{Gate, PostgresDecision};
+use crate::session::admission::AdmissionOutcome;
+use crate::session::freshness::deferred_execution::{refuse_cursor_race, resolves_names_late};
+use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::limits::approved_rows;
+use crate::session::limits::metering::{is_exposed_to_ddl_race, why_unenforceable};
+use crate::session::login_change::routing::{self, RouteStage};
+use crate::session::masking::rollback_oracle::must_wait_for_guesses;
+use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::bound_settings;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::replies::ReplyTracker;
+use crate::session::running::RunningStatement;
+use crate::session::{Session, StepContext};
+use crate::wire::frame::{self, BindParameters};
+
+/// An Execute message.
+pub(crate) struct ExecuteMessage<'m> {
+    portal: &'m [u8],
+    /// The maximum number of rows, or 0 for no limit.
+    row_limit: u32,
+}
+
+impl<'m> ExecuteMessage<'m> {
+    /// Parses an Execute message's body. Returns `None` if it is malformed.
+    pub(crate) fn parse(body: &'m [u8]) -> Option<Self> {
+        let (portal, row_limit) = frame::read_execute(body)?;
+        Some(Self { portal, row_limit: u32::try_from(row_limit).unwrap_or(0) })
+    }
+}
+
+impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
+    const PROTOCOL: ProtocolKind = ProtocolKind::Execute;
+    type Decided = ExecuteDecision;
+    type Run = RunningStatement;
+    type Permit = Permit;
+
+    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        !session.protocol.is_portal_pending(self.portal, cx)
+    }
+
+    fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        // The statement's own names were resolved at Bind, but the functions that it calls resolve
+        // theirs when they run.
+        let knows = session.freshness.are_names_current(&session.gate)
+            || !resolves_names_late(
+                &session.protocol.prepared,
+                self.portal,
+                &mut session.masking.screening,
+            )
+            || session.decider().prepare_to_decide(None, cx) == DecisionReadiness::Yes;
+        knows && session.refresh_config(cx)
+    }
+
+    fn decide(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<ExecuteDecision, Arc<PostgresDecision>>> {
+        let Some(portal) = session.protocol.prepared.portals.get(self.portal) else {
+            let what = "no portal with this name was created by Bind";
+            let next = "use FETCH for a cursor, or bind again";
+            return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
+        };
+        let (bind, types, grant) = (Arc::clone(&portal.bind), portal.types.clone(), portal.grant);
+        let stands =
+            portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
+        let decision = match stands {
+            true => Some(Arc::clone(&portal.decision)),
+            false => {
+                let portal = portal.clone();
+                session.decider().revalidate_portal(&portal, cx)?
+            }
+        };
+        let Some(decision) = decision else {
+            let what = "names, definitions or rules changed between Bind and Execute";
+            return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
+        };
+        if let Some(refused) = refuse_cursor_race(
+            &mut session.gate,
+            &decision.facts,
+            &session.protocol.replies,
+            &mut session.masking.screening,
+        ) {
+            return Some(Err(refused));
+        }
+        match session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate) {
+            Some(_) if session.protocol.replies.awaits_end_of_portals(0, cx) => None,
+            Some(refused) => Some(Err(refused)),
+            None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
+        }
+    }
+
+    fn check_limits(
+        &self,
+        session: &mut Session<G>,
+        ruled: &mut ExecuteDecision,
+        cx: &mut StepContext<'_>,
+    ) -> LimitCheck {
+        if let Some(check) = routing::route(session, &ruled.decision, RouteStage::Execute, cx) {
+            return check;
+        }
+        let (facts, policy) = (&ruled.decision.facts, &ruled.decision.policy);
+        if matches!(policy.verdict, Verdict::Deny(_)) {
+            return LimitCheck::Kept;
+        }
+        // A suspended portal resumes even if its names have been redefined in the meantime.
+        let suspends = self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
+        ruled.metered = suspends
+            || session.protocol.replies.needs_meter(
+                facts,
+                &policy.limits,
+                Some(self.portal),
+                &session.gate,
+                &session.freshness,
+                &session.enforcer.usage,
+            )
+            || session.enforcer.has_approved_limit(&ruled.decision);
+        if ruled.metered
+            && let Some((what, next)) = why_unenforceable(facts, &policy.limits)
+        {
+            return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
+        }
+        match session.protocol.replies.must_delay_execute(
+            &ruled.decision,
+            ruled.metered,
+            &session.gate,
+            &session.lease,
+            cx,
+        ) {
+            true => LimitCheck::Wait,
+            false => LimitCheck::Kept,
+        }
+    }
+
+    fn admit(
+        &self,
+        session: &mut Session<G>,
+        ruled: &ExecuteDecision,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
+        if session.protocol.has_recorded_binds()
+            && let Some(planned) = session.protocol.take_recorded_bind(self.portal, decision, cx)
+        {
+            return planned;
+        }
+        let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
+        if let Some(grant) = *grant {
+            admit_continuation(
+                &mut session.engine(ProtocolKind::Execute, Some(bind), cx),
+                decision,
+                grant,
+            )
+        } else {
+            session.admit(decision, ProtocolKind::Execute, Some(bind), cx)
+        }
+    }
+
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        (ExecuteDecision { decision, metered, .. }, mut run): (ExecuteDecision, RunningStatement),
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        run.row_limit = self.row_limit;
+        // Admission may have set a limit since `bounds` ran.
+        if metered || session.enforcer.has_approved_limit(&decision) {
+            session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
+            approved_rows::count_rows_before(
+                &mut session.protocol,
+                &mut session.freshness,
+                &mut session.enforcer.usage,
+                cx,
+            );
+        }
+        if let Some(portal) = session.protocol.prepared.portals.get_mut(self.portal) {
+            portal.grant = permit.grant();
+        }
+        if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
+            let portal = session.protocol.prepared.portals.get(self.portal);
+            let bind = portal.map(|portal| Arc::clone(&portal.bind));
+            session.masking.warn_mask_write_back(
+                &decision,
+                &bind.unwrap_or_default(),
+                &session.protocol,
+                &mut session.enforcer,
+                cx,
+            );
+        }
+        session.masking.screening.describe_if_screened(
+            self.portal,
+            &decision,
+            &mut session.protocol.replies,
+            cx,
+        );
+        session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
+        cx.out.statement_buffer(permit).extend_from_slice(whole);
+        session.protocol.replies.mark_series_open();
+        session.track_session_effects(&decision, cx);
+        if !decision.facts.settings.is_empty() {
+            bound_settings::note_setting_values(
+                &session.protocol.prepared,
+                self.portal,
+                &decision,
+                &mut session.changes,
+            );
+        }
+        session.protocol.replies.pending.push_back(PendingReply::Execute(run));
+    }
+}
+
+/// The decision and bind values for an Execute.
+pub(crate) struct ExecuteDecision {
+    decision: Arc<PostgresDecision>,
+    /// The Bind message's formats and values.
+    bind: Arc<[u8]>,
+    types: Option<Arc<[u8]>>,
+    /// Set if the portal's approval grant has already been used.
+    grant: Option<UsedGrant>,
+    metered: bool,
+}
+
+impl ReplyTracker {
+    /// Returns true if an Execute must wait for the pending replies, either because it is metered
+    /// and its rows must not mix with others, or because its admission depends on those replies.
+    fn must_delay_execute(
+        &mut self,
+        decision: &PostgresDecision,
+        metered: bool,
+        gate: &impl Gate,
+        lease: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let counts = metered && self.has_statement_in_flight();
+        let waits = counts
+            || must_wait_for_guesses(gate, decision, self, cx)
+            || lease.are_names_pending(&decision.facts, self, cx);
+        if waits {
+            self.flush(cx);
+        }
+        waits
+    }
+}

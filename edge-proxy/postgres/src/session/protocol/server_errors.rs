@@ -1,0 +1,157 @@
+//! Handles the server's errors, and removes from them what the client must not see (E3).
+
+use writ_enforcement::DiagnosticMessage;
+
+use crate::gate::Gate;
+use crate::session::limits::indirect_data::shortened_error;
+use crate::session::masking::mask_notices::rejected_masks_error;
+use crate::session::masking::server_messages::redact_fields;
+use crate::session::protocol::ProtocolState;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::replies::CopyInState;
+use crate::session::running::finish_statement;
+use crate::session::{ReplyHandler, StepContext};
+use crate::wire::frame;
+use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
+
+impl<G: Gate> ReplyHandler<'_, G> {
+    pub(crate) fn on_error_response(
+        &mut self,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        let code = frame::error_field(body, b'C').unwrap_or_default();
+        self.session.protocol.replies.copy_in = CopyInState::No;
+        self.session.freshness.stale.note_possible_rollback();
+        self.session.masking.guesses.on_command_failed(&self.session.protocol.replies);
+        self.session.changes.note_rollback();
+        self.session.login.limited.iter_mut().for_each(|login| login.note_error());
+        match self.session.protocol.replies.pending.front_mut() {
+            None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
+                self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
+            }
+            Some(PendingReply::Query(run)) => {
+                run.note_error(code);
+                let refusal = run.refusal.clone();
+                let positions = run.decision.error_positions(body);
+                self.forward_error(whole, body, refusal.as_deref(), positions, cx);
+            }
+            Some(front) => {
+                // The server rejected the front message, and skips the others until Sync.
+                let refusal = front.refusal().cloned();
+                let positions = self.session.protocol.error_positions(body);
+                self.forward_error(whole, body, refusal.as_ref(), positions, cx);
+                self.session
+                    .protocol
+                    .replies
+                    .pending
+                    .front_mut()
+                    .into_iter()
+                    .for_each(PendingReply::note_server_rejection);
+                for mut run in self.session.protocol.skip_to_sync(
+                    &mut self.session.freshness,
+                    &mut self.session.lease,
+                    cx,
+                ) {
+                    run.note_error(code);
+                    finish_statement(
+                        &self.session.gate,
+                        &run,
+                        false,
+                        &mut self.session.protocol.prepared,
+                        &mut self.session.login,
+                        &mut self.session.enforcer,
+                        cx,
+                    );
+                }
+                if self.session.protocol.replies.skipping_to_sync {
+                    // E1: the waiting message will be skipped, and the next one needs its own
+                    // admission.
+                    self.session.abandon_admission("an earlier message in its series failed", cx);
+                }
+            }
+        }
+    }
+
+    fn forward_error(
+        &mut self,
+        whole: &[u8],
+        body: &[u8],
+        refusal: Option<&DiagnosticMessage>,
+        positions: ErrorPositions,
+        cx: &mut StepContext<'_>,
+    ) {
+        let before = cx.out.to_client.len();
+        let own = if refusal.is_none() { rejected_masks_error(body) } else { None };
+        let refusal = refusal.or(own.as_ref());
+        let cleared = if refusal.is_none() {
+            redact_fields(
+                &self.session.gate,
+                body,
+                &self.session.protocol,
+                &self.session.freshness.ddl_race,
+            )
+        } else {
+            None
+        };
+        let cleared = shortened_error(
+            self.session.enforcer.usage.meter.as_deref(),
+            cleared.as_deref().unwrap_or(body),
+        )
+        .or(cleared);
+        let login = self.session.login.limited.as_deref();
+        let cleared =
+            login.and_then(|it| it.with_hint(cleared.as_deref().unwrap_or(body))).or(cleared);
+        let body = cleared.as_deref().unwrap_or(body);
+        let hides = self.session.protocol.check_quoted_row(body, &self.session.gate, cx);
+        match refusal {
+            Some(message) => {
+                message.write_encoded(self.session.protocol.charset, b'E', &mut cx.out.to_client)
+            }
+            None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
+                let left_out = write::ErrorRedaction { positions, redacts_row: hides };
+                write::redacted_error(body, left_out, &mut cx.out.to_client);
+            }
+            None => cx.out.to_client.extend_from_slice(whole),
+        }
+        self.session.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+    }
+}
+
+impl ProtocolState {
+    /// Returns how to translate the positions in an error about the front message.
+    fn error_positions(&self, error: &[u8]) -> ErrorPositions {
+        match self.replies.pending.front() {
+            Some(PendingReply::Execute(run)) => run.decision.error_positions(error),
+            Some(PendingReply::Parse(undo, _)) => undo
+                .statement()
+                .and_then(|name| self.prepared.statements.get(name))
+                .map_or(ErrorPositions::LeftOut, |prepared| {
+                    prepared.decision.error_positions(error)
+                }),
+            _ => ErrorPositions::LeftOut,
+        }
+    }
+
+    /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
+    /// forbidden columns (E3). A row that the client will see counts as read.
+    fn check_quoted_row(&self, body: &[u8], gate: &impl Gate, cx: &StepContext<'_>) -> bool {
+        let field = |name| frame::error_field(body, name).unwrap_or_default();
+        let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
+        if !quotes || field(b'D').is_empty() {
+            return false;
+        }
+        let text = |name| {
+            let text = self.charset.decode(field(name)).ok()?;
+            String::from_utf8(text.into_owned()).ok()
+        };
+        // A missing or undecodable name could be any relation.
+        let Some((schema, table)) = text(b's').zip(text(b't')) else { return true };
+        let is_hidden = gate.must_redact_rows(&schema, &table);
+        if !is_hidden {
+            gate.note_row_quoted((&schema, &table), cx.now);
+        }
+        is_hidden
+    }
+}
