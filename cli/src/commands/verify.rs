@@ -99,5 +99,5 @@ pub(crate) fn run(
     _key: Option<&Path>,
     _extent: (&[PathBuf], Option<u32>),
 ) -> Result<CommandOutcome> {
-    Err(Failure::no("this build has no lake; build it with `--features lake`"))
+    Err(Failure::other("this build has no lake; build it with `--features lake`"))
 }

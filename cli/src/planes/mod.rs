@@ -132,7 +132,7 @@ pub(crate) async fn wait_for_stop_signal() -> Result<()> {
 /// Returns the error for a command that sets up or runs a server.
 #[cfg(not(feature = "server"))]
 pub(crate) fn client_only_error() -> Failure {
-    Failure::no(
+    Failure::other(
         "this is the client build of writ; run this command on a Linux machine with the server package",
     )
 }
