@@ -136,6 +136,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     /// Writes the intent, and admits the statement once the record is as durable as its class requires. The record has the
     /// decision `recorded`.
+    #[inline]
     pub(super) fn record(
         &mut self,
         number: u64,

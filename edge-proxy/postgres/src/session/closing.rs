@@ -90,6 +90,7 @@ pub fn has_queued_change<G: Gate>(session: &Session<G>) -> bool {
             .any(|it| may_change_data(it) || it.session.contains(&SessionEffect::TransactionEnd))
 }
 
+#[inline]
 fn may_change_data(facts: &StatementFacts) -> bool {
     facts.may_write() || !facts.opaque.is_empty()
 }

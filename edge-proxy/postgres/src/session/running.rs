@@ -42,6 +42,7 @@ impl<G: Gate> Session<G> {
 }
 
 /// Writes the outcome of `run`.
+#[inline]
 pub(crate) fn finish_statement(
     gate: &impl Gate,
     run: &RunningStatement,

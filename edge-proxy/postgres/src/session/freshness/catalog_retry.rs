@@ -13,6 +13,7 @@ use crate::session::{Session, StatementDecider, StepContext};
 const LOOKED_MAX: usize = 8;
 
 /// Returns true if a newer catalog could change this refusal.
+#[inline]
 fn may_be_outdated(decision: &PostgresDecision) -> bool {
     use OpaqueReason as R;
     let by_names = |reason: &R| match reason {

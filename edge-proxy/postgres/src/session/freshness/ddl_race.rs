@@ -158,6 +158,7 @@ impl DdlRaceDetector {
 
     /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
     /// either committed or gone.
+    #[inline]
     pub(crate) fn on_transaction_status(&mut self, open: bool, cx: &mut StepContext<'_>) {
         if self.own_ddl == OwnDdlState::Ending {
             self.own_ddl = if open { OwnDdlState::Open } else { OwnDdlState::No };

@@ -75,6 +75,7 @@ pub(crate) fn resolves_names_late(
 
 /// Refuses SQL that changes names or definitions if a cursor could then run functions before
 /// the edge can decide again.
+#[inline]
 pub(crate) fn refuse_cursor_race(
     gate: &mut impl Gate,
     facts: &StatementFacts,

@@ -105,6 +105,7 @@ pub(crate) struct FreshnessTracker {
 
 impl FreshnessTracker {
     /// Resets the per-message state after a client message is consumed.
+    #[inline]
     pub(crate) fn end_message(&mut self) {
         self.rechecks = None;
         self.probe_retries.0 = 0;

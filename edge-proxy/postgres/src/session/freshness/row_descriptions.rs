@@ -25,6 +25,7 @@ impl CheckedDescriptions {
         Box::new(Self { hasher: ahash::RandomState::new(), version, hashes: [0; DESCRIBED] })
     }
 
+    #[inline]
     fn contains(&self, description: &[u8], stamp: DecisionVersion) -> bool {
         let hash = self.hasher.hash_one(description);
         self.version == stamp && self.hashes.get(slot_index(hash)) == Some(&hash)

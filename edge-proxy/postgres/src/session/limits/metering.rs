@@ -53,6 +53,7 @@ fn may_create_table_as(facts: &StatementFacts) -> bool {
 }
 
 /// Returns true if a multi-statement query string ends a transaction.
+#[inline]
 pub(crate) fn ends_transactions(facts: &StatementFacts) -> bool {
     facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd)
 }
@@ -181,6 +182,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 impl ReplyTracker {
     /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
     /// any.
+    #[inline]
     pub(crate) fn needs_meter(
         &self,
         facts: &StatementFacts,

@@ -50,6 +50,7 @@ pub(crate) enum RouteStage {
     Execute,
 }
 
+#[inline]
 fn writer_session(login_state: &LoginState) -> Option<&LimitedSession> {
     login_state.limited.as_deref().filter(|login| login.kind == LoginKind::Writer)
 }

@@ -55,6 +55,7 @@ impl<G: Gate> Session<G> {
 impl MaskingState {
     /// Tells the client which columns a statement leaves unchanged because their new value is a
     /// mask. `bind` has the statement's formats and values.
+    #[inline]
     pub(crate) fn warn_mask_write_back(
         &mut self,
         decision: &PostgresDecision,

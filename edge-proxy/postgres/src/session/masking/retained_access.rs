@@ -127,6 +127,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 
 impl ScreeningState {
     /// Removes the cursors that a completed statement closed.
+    #[inline]
     pub(crate) fn forget_closed_cursors(
         &mut self,
         facts: &StatementFacts,
@@ -137,6 +138,7 @@ impl ScreeningState {
     }
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
+    #[inline]
     pub(crate) fn drop_cursors(&mut self, usage: &mut PostgresUsage) {
         usage.drop_cursors();
         self.retained_data().into_iter().for_each(RetainedData::end_transaction);

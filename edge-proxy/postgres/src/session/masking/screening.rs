@@ -58,6 +58,7 @@ impl ScreeningState {
     }
 
     /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
+    #[inline]
     pub(crate) fn rules_for_statement(
         &self,
         decision: &PostgresDecision,
@@ -72,6 +73,7 @@ impl ScreeningState {
     }
 
     /// Returns the screening for the next server message, which has this tag.
+    #[inline]
     pub(crate) fn rules_for_reply(
         &self,
         tag: u8,
@@ -106,6 +108,7 @@ impl ScreeningState {
     }
 
     /// Sends Describe for a portal before its Execute, if its results are screened.
+    #[inline]
     pub(crate) fn describe_if_screened(
         &self,
         portal: &[u8],

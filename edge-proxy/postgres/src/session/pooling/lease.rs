@@ -57,6 +57,7 @@ impl BackendStatements {
         self.statements.len() > BACKEND_STATEMENTS_MAX
     }
 
+    #[inline]
     fn has_statement(&self, name: &[u8], decision: &Arc<PostgresDecision>, types: &[u8]) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
         let same = Arc::ptr_eq(&known.decision, decision)
@@ -148,6 +149,7 @@ impl ConnectionLease {
 
     /// Returns true if the client's next message has no connection to use, and requests one if
     /// necessary.
+    #[inline]
     pub(crate) fn must_await_connection(
         &mut self,
         replies: &ReplyTracker,
@@ -174,6 +176,7 @@ impl ConnectionLease {
     }
 
     /// Pins the connection if a forwarded statement leaves session state in it.
+    #[inline]
     pub(crate) fn pin_if_stateful(&mut self, facts: &StatementFacts) {
         let ConnectionLease::Shared { backend, pin } = self else { return };
         backend.mark_unknown(&facts.deallocates);
@@ -195,6 +198,7 @@ impl ConnectionLease {
 
     /// Returns true if a statement could read another session's state. `currval` and `lastval` are
     /// per connection.
+    #[inline]
     pub(crate) fn may_read_others_state(
         &self,
         facts: &StatementFacts,
@@ -216,6 +220,7 @@ impl ConnectionLease {
 
     /// Returns true if the connection's statement under `name` is the one that this session
     /// prepared (E1).
+    #[inline]
     pub(crate) fn backend_has_statement(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         match self {
             ConnectionLease::Own => true,
@@ -248,6 +253,7 @@ impl ConnectionLease {
     }
 
     /// Records that a forwarded Query drops the unnamed statement and the unnamed portal.
+    #[inline]
     pub(crate) fn note_unnamed_dropped(&mut self, prepared: &mut PreparedNames) {
         prepared.portals.remove(b"");
         if !self.is_dedicated() {
@@ -258,6 +264,7 @@ impl ConnectionLease {
     }
 
     /// Records that the connection's statement under `name` was replaced or closed.
+    #[inline]
     pub(crate) fn note_prepared(&mut self, name: &[u8], prepared: Option<&PreparedStatement>) {
         let Some(backend) = self.backend_statements() else { return };
         match prepared {
@@ -300,6 +307,7 @@ impl ConnectionLease {
     }
 
     /// Closes another session's statement under `name`, so that this session can use the name.
+    #[inline]
     fn free_statement_name(
         &mut self,
         name: &[u8],
@@ -317,6 +325,7 @@ impl ConnectionLease {
 
     /// Prepares the connection for PREPARE and DEALLOCATE, so that each name is taken or free
     /// exactly as on a dedicated connection.
+    #[inline]
     pub(crate) fn sync_statement_names(
         &mut self,
         facts: &StatementFacts,
@@ -336,6 +345,7 @@ impl ConnectionLease {
     }
 
     /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
+    #[inline]
     pub(crate) fn are_names_pending(
         &self,
         facts: &StatementFacts,
@@ -368,6 +378,7 @@ impl ConnectionLease {
     }
 
     /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
+    #[inline]
     pub(crate) fn handle_pooled_parse(
         &mut self,
         name: &[u8],
@@ -480,6 +491,7 @@ impl<G: Gate> Session<G> {
 impl PreparedNames {
     /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
     /// were prepared.
+    #[inline]
     pub(crate) fn note_deallocated(
         &mut self,
         facts: &StatementFacts,
@@ -501,6 +513,7 @@ impl PreparedNames {
 impl ReplyTracker {
     /// Returns true if a DEALLOCATE in flight may drop the statement `name`, so that the caller
     /// must wait for its reply.
+    #[inline]
     pub(crate) fn awaits_deallocate(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
         let drops = |run: &RunningStatement| {
             let names = &run.decision.facts.deallocates;

@@ -22,6 +22,7 @@ const UNTRANSLATABLE: SqlState = SqlState("22P05");
 impl ProtocolState {
     /// Records the server's `client_encoding`. An unknown name is an encoding that PostgreSQL
     /// supports and the edge does not.
+    #[inline]
     pub(crate) fn set_client_encoding(&mut self, name: &str) {
         // This runs whenever a pooled connection is attached, so skip the lookup in the common
         // case.
@@ -76,6 +77,7 @@ impl ProtocolState {
     }
 
     /// Returns the bytes to send for a decided statement, given the server's current encoding.
+    #[inline]
     pub(crate) fn encoded_sql<'r>(&self, decision: &'r PostgresDecision) -> &'r [u8] {
         let sent = decision.sql_to_send();
         if self.server_reads_utf8() || sent.is_ascii() {

@@ -32,6 +32,7 @@ pub(crate) struct ExecuteMessage<'m> {
 
 impl<'m> ExecuteMessage<'m> {
     /// Parses an Execute message's body. Returns `None` if it is malformed.
+    #[inline]
     pub(crate) fn parse(body: &'m [u8]) -> Option<Self> {
         let (portal, row_limit) = frame::read_execute(body)?;
         Some(Self { portal, row_limit: u32::try_from(row_limit).unwrap_or(0) })

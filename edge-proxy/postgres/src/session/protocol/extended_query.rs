@@ -394,6 +394,7 @@ impl<G: Gate> RequestHandler<'_, G> {
 impl PreparedNames {
     /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
     /// Execute (E1).
+    #[inline]
     pub(crate) fn refuse_portal_fetch(
         &self,
         facts: &StatementFacts,
@@ -447,6 +448,7 @@ impl ReplyTracker {
 impl ProtocolState {
     /// Stores a revalidated statement, and prepares it again if the server has different SQL or
     /// none.
+    #[inline]
     fn store_revalidated(
         &mut self,
         name: &[u8],
@@ -468,6 +470,7 @@ impl ProtocolState {
 }
 
 /// Refuses another prepared statement or portal if `count` has reached the limit.
+#[inline]
 fn check_count_limit(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
     if count < PREPARED_MAX {
         return LimitCheck::Kept;

@@ -54,6 +54,7 @@ impl PartialFrames {
 }
 
 /// Subtracts up to `there_is` from `count` and returns the amount subtracted.
+#[inline]
 pub(crate) fn take_up_to(count: &mut usize, there_is: usize) -> usize {
     let taken = there_is.min(*count);
     *count -= taken;

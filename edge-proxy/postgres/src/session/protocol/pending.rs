@@ -83,6 +83,7 @@ pub(crate) struct DescribeTarget {
 
 impl PendingReply {
     /// Returns the statement whose outcome must be recorded, if any.
+    #[inline]
     pub(crate) fn into_running(self) -> Option<RunningStatement> {
         match self {
             Self::Query(run) | Self::Execute(run) | Self::Wrap(run) | Self::Parse(_, Some(run)) => {
@@ -192,6 +193,7 @@ impl ReplyTracker {
 impl ProtocolState {
     /// Returns true if the portal under `name` depends on pending replies, including one that may
     /// end the transaction.
+    #[inline]
     pub(crate) fn is_portal_pending(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
         let sets = |pending: &PendingReply| match pending {
             PendingReply::Bind(undo) | PendingReply::Close(undo) => undo.portal() == Some(name),
@@ -247,6 +249,7 @@ impl ProtocolState {
     }
 
     /// Drops all portals if a completed Execute ended their transaction.
+    #[inline]
     pub(crate) fn note_portals_ended(&mut self, run: &RunningStatement) {
         let facts = &run.decision.facts;
         if facts.session.contains(&SessionEffect::TransactionEnd) && ends_transaction(run) {

@@ -164,6 +164,7 @@ impl<V> Default for NameMap<V> {
 }
 
 impl<V> NameMap<V> {
+    #[inline]
     pub(crate) fn get(&self, name: &[u8]) -> Option<&V> {
         if name.is_empty() { self.unnamed.as_ref() } else { self.named.get(name) }
     }

@@ -460,6 +460,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 impl ReplyTracker {
     /// Parses the next message's header, or returns `None` if it is incomplete. The error describes
     /// a protocol violation.
+    #[inline]
     fn next_header(
         &self,
         rest: &[u8],
@@ -494,6 +495,7 @@ impl ReplyTracker {
 
     /// Matches a pass-through message to the pending queue. The error describes an unexpected
     /// reply.
+    #[inline]
     fn match_pass_through(
         &mut self,
         header: FrameHeader,
@@ -551,6 +553,7 @@ impl ProtocolState {
     }
 }
 
+#[inline]
 fn forward_range(
     usage: &mut PostgresUsage,
     input: &[u8],
@@ -564,6 +567,7 @@ fn forward_range(
     }
 }
 
+#[inline]
 pub(crate) fn send_to_client(usage: &mut PostgresUsage, whole: &[u8], cx: &mut StepContext<'_>) {
     usage.bytes_to_client += whole.len() as u64;
     cx.out.to_client.extend_from_slice(whole);
