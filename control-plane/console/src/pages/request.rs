@@ -20,9 +20,9 @@ use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted, sql_block};
 use crate::view::{Page, Tone, badge, fact, live_region, pluralize, query_url, text_fact, time};
 
-/// The longest that the page waits for the lake. The next update shows a later answer.
+/// The longest that the page waits for the lake just after a vote. The next update shows a later answer.
 const OUTCOME_WAIT: Duration = Duration::from_millis(700);
-/// The same for a deployment that has its report. Its query is larger, and would miss the short wait every time.
+/// The same later on, and for a deployment that has its report. A busy lake would miss the short wait every time.
 const STATEMENTS_WAIT: Duration = Duration::from_secs(10);
 /// The time after the last vote during which the page keeps asking for the outcome.
 const OUTCOME_EXPECTED: i64 = 10 * time::MINUTE;
@@ -45,6 +45,11 @@ pub(crate) struct VoteForm {
     /// C4: the number of waiting sessions that the button named.
     #[serde(default)]
     sessions: u32,
+}
+
+/// Returns the time of the last vote or of the confirmation, in microseconds.
+fn decided_at(approval: &v1::Approval) -> i64 {
+    approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros)
 }
 
 async fn load_approval(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
@@ -120,9 +125,7 @@ async fn render_page(
         Some(Ok(Vec::new()))
     };
     let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
-    let decided_at =
-        approval.votes.last().map_or(approval.confirmed_at_micros, |vote| vote.at_micros);
-    let is_recent = user.now() - decided_at < OUTCOME_EXPECTED;
+    let is_recent = user.now() - decided_at(&approval) < OUTCOME_EXPECTED;
     let users = impact::render_recent_users(user, &approval).await;
     let is_active =
         run.is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
@@ -351,13 +354,12 @@ async fn load_executed_statements(
         approval.deployment_statements_query(deployment::STATEMENTS_MAX)
     };
     // The task outlives the wait, so that the next update finds an open connection.
-    let user = user.clone();
+    let (user, now) = (user.clone(), user.now());
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
     let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
-    tokio::time::timeout(if is_reported { STATEMENTS_WAIT } else { OUTCOME_WAIT }, task)
-        .await
-        .ok()?
-        .ok()
+    let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
+    let wait = age.clamp(OUTCOME_WAIT, STATEMENTS_WAIT);
+    tokio::time::timeout(if is_reported { STATEMENTS_WAIT } else { wait }, task).await.ok()?.ok()
 }
 
 /// Returns the color, the title and the explanation of a request's state.
