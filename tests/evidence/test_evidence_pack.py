@@ -132,7 +132,9 @@ def auditors_path(pack, key):
     (place / "verify-evidence.py").write_bytes(VERIFY_EVIDENCE.read_bytes())
     (place / "writ").symlink_to(WRIT)
     script = f"set -eu; cd {place}; PATH={place}:$PATH; " + "; ".join(line for line in commands if not line.startswith("duckdb"))
-    alone = ["unshare", "--user", "--map-root-user", "--net", "env", "-i", f"PATH={os.environ['PATH']}"]
+    # Root needs no user namespace, and cannot have one in a chroot.
+    as_root = ["--user", "--map-root-user"] if os.geteuid() else []
+    alone = ["unshare", *as_root, "--net", "env", "-i", f"PATH={os.environ['PATH']}"]
     reaches = f"exec 3<>/dev/tcp/{os.environ['WRIT_LAKE'].replace(':', '/')}"
     run("bash", "-c", reaches)
     run(*alone, "bash", "-c", reaches, code=1)
