@@ -35,7 +35,9 @@ use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
-pub use impact::{DryRunObstacle, DryRunScope, ImpactContext, assess_impact, dry_run_scope};
+pub use impact::{
+    DryRunObstacle, DryRunScope, ImpactContext, assess_impact, dry_run_scope, is_undone_by_rollback,
+};
 pub use lineage::assignments::column_assignments;
 pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
@@ -73,6 +75,7 @@ use writ_model::{
 };
 
 use crate::analyzer::writes::ProposedRows;
+use crate::mask_sql::named_columns::NamedColumns;
 use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 use crate::syntax_tree::parse;
 
@@ -524,6 +527,7 @@ impl Analysis {
             let mut walk =
                 Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
             walk.rewriter.known_reads = Some(&self.facts.reads);
+            walk.rewriter.named_columns = NamedColumns::find(&mut tree);
             analyze_statements(&mut walk, &mut tree);
             if walk.resolver.too_deep {
                 return Ok(None);

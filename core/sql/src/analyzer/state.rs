@@ -8,6 +8,7 @@ use pg_query::NodeEnum;
 use writ_model::{ColumnMasks, OpaqueReason, RelationUse, StatementFacts};
 
 use crate::analyzer::writes::{ProposedRows, WriteExtents};
+use crate::mask_sql::named_columns::NamedColumns;
 use crate::mask_sql::splice::Splice;
 use crate::mask_sql::write_back::MaskWriteBack;
 use crate::names::overlay::{CatalogOverlay, CreatedRelations};
@@ -96,6 +97,8 @@ pub(crate) struct MaskRewriter<'a> {
     pub(crate) masks: Option<&'a ColumnMasks>,
     /// The reads that the first pass found, or `None` in a pass that only records facts.
     pub(crate) known_reads: Option<&'a BTreeSet<RelationUse>>,
+    /// The columns that the client's SQL names, if subselects may omit the others.
+    pub(crate) named_columns: Option<NamedColumns>,
     /// The first reason why the rewrite cannot be sound.
     pub(crate) refusal: Option<OpaqueReason>,
     /// The expression that replaces the current column reference.

@@ -10,8 +10,8 @@ use writ_model::approval::impact::display_name;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::{HookEvent, RelationConstraintKind, RelationHook};
 use writ_model::{
-    Function, OpaqueReason, Relation, RelationKind, RelationUse, StatementFacts,
-    StatementKind as Kind,
+    Catalog, ColumnMasks, Function, OpaqueReason, Relation, RelationKind, RelationUse,
+    StatementFacts, StatementKind as Kind,
 };
 
 use super::{ImpactContext, qualified_name, with_partitions};
@@ -21,7 +21,7 @@ use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::analyze_body;
 use crate::sql_text::template::normalized_words;
 use crate::syntax_tree::{limits, parse};
-use crate::{builtin_functions, masks_of};
+use crate::{NameContext, builtin_functions, masks_of};
 
 /// The most tables and functions that are checked for one statement.
 const CHECKED_MAX: usize = 10_000;
@@ -111,13 +111,8 @@ pub fn dry_run_scope(
         || normalized_words(text)
             .is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
     let check = || {
-        let mut check = DryRunCheck {
-            context,
-            scope: DryRunScope::default(),
-            seen: BTreeSet::new(),
-            writes: BTreeSet::new(),
-            is_too_deep: false,
-        };
+        let ImpactContext { catalog, names, masks, .. } = context;
+        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
         check.scope.reads.extend(facts.writes.iter().cloned());
         let targets = facts.writes.iter().flat_map(|it| with_partitions(context.catalog, it.oid));
         check.scope.defaulted.extend(targets.filter(|_| uses_defaults));
@@ -128,8 +123,38 @@ pub fn dry_run_scope(
         .unwrap_or_else(|_| Err("its triggers are too complex".to_owned()))
 }
 
-struct DryRunCheck<'c> {
-    context: ImpactContext<'c>,
+/// Returns true if the query only changes rows, and a rollback undoes everything that it and its triggers do (E6).
+/// `nextval` does not count as an effect: it leaves only a gap in a sequence.
+#[must_use]
+pub fn is_undone_by_rollback(
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> bool {
+    let others = [Kind::CopyIn, Kind::Prepare, Kind::Set, Kind::Transaction];
+    let check = || {
+        let masks = &ColumnMasks::default();
+        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, true);
+        let is_undone = check.check_statement(facts, None).is_ok();
+        Ok((!check.is_too_deep).then_some(is_undone))
+    };
+    facts.opaque.is_empty()
+        && facts.kinds.iter().all(|kind| ROW_KINDS.contains(kind) || others.contains(kind))
+        && facts.writes.iter().all(|write| catalog.relation_by_oid(write.oid).is_some())
+        && parse::with_enough_stack("", 0, check).unwrap_or(false)
+}
+
+/// The inputs for analyzing the code that a statement runs.
+#[derive(Clone, Copy)]
+struct CodeContext<'c> {
+    catalog: &'c Catalog,
+    names: &'c NameContext,
+    masks: &'c ColumnMasks,
+}
+
+struct RollbackCheck<'c> {
+    context: CodeContext<'c>,
+    allows_nextval: bool,
     scope: DryRunScope,
     /// The pairs of function and table that were checked. 0 stands for none.
     seen: BTreeSet<(u32, u32)>,
@@ -146,7 +171,12 @@ fn masked_data_reason(what: &str) -> String {
     format!("{what} uses data that is masked for the requester")
 }
 
-impl<'c> DryRunCheck<'c> {
+impl<'c> RollbackCheck<'c> {
+    fn new(context: CodeContext<'c>, allows_nextval: bool) -> Self {
+        let (scope, seen, writes) = Default::default();
+        Self { context, allows_nextval, scope, seen, writes, is_too_deep: false }
+    }
+
     /// Checks everything that the statement, or a function body, reads, writes and calls. `row` is the
     /// table whose row the code can see.
     fn check_statement(
@@ -180,7 +210,7 @@ impl<'c> DryRunCheck<'c> {
 
     /// Checks the implicit code of a written table, and the tables that its foreign keys change.
     fn check_written_table(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
-        let ImpactContext { catalog, masks, .. } = self.context;
+        let CodeContext { catalog, masks, .. } = self.context;
         for table in
             with_partitions(catalog, oid).into_iter().filter_map(|it| catalog.relation_by_oid(it))
         {
@@ -269,7 +299,7 @@ impl<'c> DryRunCheck<'c> {
         function: &Function,
         row: Option<&Relation>,
     ) -> Result<(), String> {
-        let ImpactContext { catalog, names, masks, .. } = self.context;
+        let CodeContext { catalog, names, masks } = self.context;
         if !self.seen.insert((function.oid, row.map_or(0, |table| table.oid))) {
             return Ok(());
         }
@@ -279,7 +309,7 @@ impl<'c> DryRunCheck<'c> {
         if is_compiled {
             let is_undone = ["pg_notify", "current_setting"].contains(&&*function.name)
                 || builtin_functions::only_computes_or_reads(function)
-                    && function.name != "nextval";
+                    && (self.allows_nextval || function.name != "nextval");
             let name = function_display_name(function).replace("pg_catalog.", "");
             return is_undone.then_some(()).ok_or(format!("a rollback may not undo {name}()"));
         }

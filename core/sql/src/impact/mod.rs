@@ -5,7 +5,7 @@ mod locks;
 
 use std::collections::{BTreeSet, VecDeque};
 
-pub use dry_run::{DryRunObstacle, DryRunScope, dry_run_scope};
+pub use dry_run::{DryRunObstacle, DryRunScope, dry_run_scope, is_undone_by_rollback};
 use writ_model::approval::impact::{
     DependentView, ENTRIES_MAX, Impact, SensitiveFlow, WriteCause, WrittenTable,
 };

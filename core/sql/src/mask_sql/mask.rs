@@ -87,6 +87,8 @@ pub(crate) fn rows_are_masked(
 pub(crate) struct MaskedSource<'a> {
     pub(crate) relation: &'a Relation,
     pub(crate) masked: &'a BTreeMap<String, ColumnMask>,
+    /// The names of the columns to select, or `None` for all.
+    pub(crate) selected: Option<&'a BTreeSet<String>>,
     /// True if inheritance children are excluded (`ONLY`).
     pub(crate) only: bool,
     /// The system columns to pass through.
@@ -140,7 +142,9 @@ impl MaskedSource<'_> {
             }
         };
         let places = self.system_columns.iter().map(|place| (*place).to_owned());
-        let columns: Vec<String> = relation.columns.iter().map(shown).chain(places).collect();
+        let is_selected = |it: &&Column| self.selected.is_none_or(|names| names.contains(&it.name));
+        let columns: Vec<String> =
+            relation.columns.iter().filter(is_selected).map(shown).chain(places).collect();
         let only = if self.only { "ONLY " } else { "" };
         let is_constant =
             |it: &Column| self.masked.contains_key(&it.name) && !self.computed.contains(&it.name);

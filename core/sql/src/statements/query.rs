@@ -442,7 +442,10 @@ impl Analyzer<'_> {
         };
         let computed =
             masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
+        let named =
+            rewriter.named_columns.as_ref().filter(|_| !resolver.in_view() && !found.is_system());
         let source = MaskedSource {
+            selected: named.and_then(|it| it.usable_from(relation, found)),
             relation: found,
             masked: &masked,
             only,
