@@ -166,6 +166,13 @@ impl Policies {
         self.rules.values().any(|rule| rule.redact_record && rules.contains(&rule.id))
     }
 
+    /// Returns true if one of these determining rules has `@audit("strict")`. The record must then be durable before the
+    /// statement runs, even inside a transaction.
+    #[must_use]
+    pub fn demands_strict_audit(&self, rules: &[RuleId]) -> bool {
+        self.rules.values().any(|rule| rule.strict && rules.contains(&rule.id))
+    }
+
     /// Compiles `files` into one set and validates it against the schema. An empty set permits
     /// nothing, so callers add the [`default_pack`] to their own files.
     ///

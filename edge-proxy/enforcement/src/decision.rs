@@ -48,6 +48,9 @@ pub struct StatementDecision {
     /// True if bind values and literals are omitted from the record, because sensitive columns may
     /// be involved.
     pub redact_binds: bool,
+    /// True if a strict statement's record may become durable as late as its transaction's commit (E6): a rollback undoes
+    /// all its effects, and no rule [demands more](writ_policy::Policies::demands_strict_audit).
+    pub may_sync_at_commit: bool,
 }
 
 /// An engine's own decision type, which wraps a [`StatementDecision`].

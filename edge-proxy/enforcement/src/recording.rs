@@ -144,6 +144,8 @@ pub struct StatementRecorder {
     statement_count: u64,
     /// The sequence number up to which the journal is durable.
     durable_seq: u64,
+    /// The sequence number of the last strict intent. Nothing may commit until it is durable.
+    pub(crate) last_strict_seq: u64,
     id: StatementIdBuffer,
     /// The encoded bind values. The buffer is reused for every record.
     values: Vec<u8>,
@@ -158,6 +160,7 @@ impl StatementRecorder {
             profile: Box::new(profile),
             statement_count: 0,
             durable_seq: 0,
+            last_strict_seq: 0,
             id,
             values: Vec::new(),
         }

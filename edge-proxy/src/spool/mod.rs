@@ -326,9 +326,11 @@ impl Spool {
         self.0.shared.directory()
     }
 
-    /// Requests a sync of all records appended so far. Does not wait for it.
-    pub fn request_sync(&self) {
-        self.0.shared.commit_signal.notify();
+    /// Requests a sync of the records up to `seq`, unless a sync that has started covers them. Does not wait for it.
+    pub fn request_sync(&self, seq: u64) {
+        if seq > self.0.shared.sync_target.load(Ordering::Acquire) {
+            self.0.shared.commit_signal.notify();
+        }
     }
 
     /// Returns a receiver for the highest sequence number known to be durable. The sender is

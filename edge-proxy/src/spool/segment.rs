@@ -33,8 +33,8 @@ const MARK: u64 = 0x5752_4954 << 32;
 const INDEX_EVERY: u64 = 64;
 /// Only the owner may read segments, because records contain SQL.
 const PRIVATE_MODE: u32 = 0o600;
-/// The size of each write of zeros, in bytes, on file systems without `fallocate`.
-const ZEROS_BYTES: usize = 64 * 1024;
+/// The size of each write of zeros, in bytes. Linux may cache a write as one unit, and a sync then rewrites all of it.
+const ZEROS_BYTES: usize = 32 * 1024;
 /// The file extension of segments.
 pub(super) const SEGMENT_SUFFIX: &str = "seg";
 
@@ -49,8 +49,9 @@ pub(super) fn allocate_file(path: &Path, bytes: u64) -> io::Result<File> {
     let file =
         OpenOptions::new().read(true).write(true).create_new(true).mode(PRIVATE_MODE).open(path)?;
     let allocated = match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&file, bytes),
-        other => other.map_err(io::Error::from),
+        // The first write to a block that is only reserved also changes metadata, which each sync would have to commit.
+        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&file, bytes),
+        Err(error) => Err(error.into()),
     };
     // Remove a partially allocated file, or recovery would find it at the next start.
     if let Err(error) =

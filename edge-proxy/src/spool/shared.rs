@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 
@@ -47,6 +47,8 @@ pub(super) struct SpoolCore {
     pub(super) inner: Mutex<SpoolState>,
     pub(super) appended: AppendNotifier,
     pub(super) commit_signal: WorkSignal,
+    /// The last record that a finished or running sync covers.
+    pub(super) sync_target: AtomicU64,
     pub(super) maintenance_signal: WorkSignal,
     durable: Mutex<Option<watch::Sender<u64>>>,
     pub(super) durable_receiver: watch::Receiver<u64>,
@@ -131,6 +133,7 @@ impl SpoolCore {
             inner: Mutex::new(inner),
             appended: AppendNotifier::default(),
             commit_signal: WorkSignal::default(),
+            sync_target: AtomicU64::new(0),
             maintenance_signal: WorkSignal::default(),
             durable: Mutex::new(Some(durable)),
             durable_receiver,
@@ -382,6 +385,7 @@ impl SpoolCore {
     fn sync_records(&self) -> io::Result<()> {
         let inner = self.inner.lock();
         let target = inner.last.seq;
+        self.sync_target.store(target, Ordering::Release);
         let dirty: Vec<_> = inner
             .segments
             .iter()

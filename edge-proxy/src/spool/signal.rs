@@ -28,6 +28,11 @@ impl WorkSignal {
         self.condvar.notify_one();
     }
 
+    #[cfg(test)]
+    pub(super) fn has_work(&self) -> bool {
+        self.flags.lock().work
+    }
+
     /// Tells the thread to exit.
     pub(super) fn stop(&self) {
         self.flags.lock().stop = true;

@@ -335,7 +335,7 @@ async fn durable_is_reported_only_after_the_sync_returned() {
     append_many(&spool, 5);
     *port.closed.lock() = true;
     let entered = port.entered.load(Ordering::SeqCst);
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered);
     // Appended while the sync runs: not covered by it.
     append_many(&spool, 2);
@@ -344,8 +344,28 @@ async fn durable_is_reported_only_after_the_sync_returned() {
     port.opened.notify_all();
     durable.changed().await.expect("reported");
     assert_eq!(*durable.borrow_and_update(), 5, "only what was there when the sync began");
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     assert_eq!(*durable.wait_for(|seq| *seq >= 7).await.expect("reported"), 7);
+}
+
+#[test]
+fn request_that_a_running_sync_covers_does_not_signal_the_sync_thread() {
+    let dir = TempDir::new().expect("dir");
+    let port = Arc::new(Port::default());
+    let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
+    append_many(&spool, 5);
+    *port.closed.lock() = true;
+    let entered = port.entered.load(Ordering::SeqCst);
+    spool.request_sync(1);
+    wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered);
+    append_many(&spool, 1);
+    let signaled = [5, 6].map(|seq| {
+        spool.request_sync(seq);
+        spool.0.shared.commit_signal.has_work()
+    });
+    *port.closed.lock() = false;
+    port.opened.notify_all();
+    assert_eq!(signaled, [false, true]);
 }
 
 /// A task that notes that it was woken.
@@ -375,14 +395,14 @@ fn sync_wakes_only_waiters_whose_records_became_durable() {
     append_many(&spool, 3);
     let waits: Vec<_> = [2, 3, 4].map(|seq| poll_once(&spool, seq)).into();
     assert!(waits.iter().all(|(task, first)| first.is_pending() && !woken(task)));
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     wait_until("two are woken", || woken(&waits[0].0) && woken(&waits[1].0));
     assert_eq!(poll_once(&spool, 3).1, Poll::Ready(Some(3)));
     assert!(!woken(&waits[2].0) && poll_once(&spool, 4).1.is_pending(), "its record is not there");
     // Only the task that polled last for a record is woken.
     let (task, _) = poll_once(&spool, 4);
     append_many(&spool, 1);
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     wait_until("the third is woken", || woken(&task));
     assert!(!woken(&waits[2].0));
     // After a failed sync, pending records never become durable, and their waiters are notified.
@@ -390,7 +410,7 @@ fn sync_wakes_only_waiters_whose_records_became_durable() {
     append_many(&spool, 1);
     let (task, first) = poll_once(&spool, 5);
     assert!(first.is_pending());
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     wait_until("it is told", || woken(&task));
     assert_eq!(
         [4, 5].map(|seq| poll_once(&spool, seq).1),
@@ -406,13 +426,13 @@ async fn a_sync_that_fails_never_reports_durable_and_stops_the_spool() {
     port.fails.store(true, Ordering::SeqCst);
     let mut durable = spool.watch_durable();
     append_many(&spool, 5);
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     assert!(durable.changed().await.is_err(), "those who wait are told");
     assert_eq!(*durable.borrow(), 0);
     assert_eq!(append(&spool), Err(SpoolFull::Failed("no sync".into())));
     // A later sync that works proves nothing about pages that the failed one may have dropped.
     port.fails.store(false, Ordering::SeqCst);
-    spool.request_sync();
+    spool.request_sync(spool.last_seq());
     assert_eq!(spool.stats().durable_seq, 0);
     assert!(matches!(append(&spool), Err(SpoolFull::Failed(_))));
 }
@@ -427,7 +447,7 @@ fn concurrent_appends_get_gapless_sequence_numbers_in_one_chain() {
             scope.spawn(|| {
                 for _ in 0..200 {
                     let seq = append(&spool).expect("room");
-                    spool.request_sync();
+                    spool.request_sync(spool.last_seq());
                     assert!(seqs.lock().insert(seq), "a number is given once");
                 }
             });

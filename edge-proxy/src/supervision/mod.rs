@@ -61,6 +61,15 @@ pub(crate) fn shutdown_error(reason: String) -> DiagnosticMessage {
     DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
 }
 
+/// Returns the error that ends a session whose audit record cannot be made durable (E6).
+pub(crate) fn sync_failed_error() -> DiagnosticMessage {
+    DiagnosticMessage::fatal(
+        sqlstate::UNAVAILABLE,
+        "the edge could not write the audit record to disk, so the transaction is rolled back",
+        "connect to another edge, or ask an operator to check this edge's disk and restart it",
+    )
+}
+
 /// The error for the client of a session that the edge ends, and the reason to record.
 pub(crate) type SessionEnd = (DiagnosticMessage, EndReason);
 

@@ -149,8 +149,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let EngineContext { enforcer, budgets, journal, now, protocol, values, .. } =
             self.engine.context();
         budgets.charge_statement(&decision.facts, now);
-        // E6: a strict statement waits for its record; an approved one is strict by definition.
-        let is_strict = decision.policy.strict || approval.is_some();
+        let is_approved = approval.is_some();
         let approval = approval.or(enforcer.admission.deployment.as_deref());
         let parts = IntentParts {
             number,
@@ -161,14 +160,26 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             is_masked: decision.is_masked(),
         };
         let run = RunningStatement::new(number, decision, now);
-        match enforcer.recorder.write_intent(recorded, &parts, journal, now) {
-            Err(_full) => AdmissionOutcome::Refuse(refuse_unrecorded(run)),
-            Ok(seq) if is_strict && !enforcer.recorder.is_durable(seq) => {
-                self.engine.emit(AdmissionEvent::Sync(seq));
-                self.permit_if_durable(seq, run)
-            }
-            Ok(_) => AdmissionOutcome::Go(Permit::new(decision), run),
+        let Ok(seq) = enforcer.recorder.write_intent(recorded, &parts, journal, now) else {
+            return AdmissionOutcome::Refuse(refuse_unrecorded(run));
+        };
+        if decision.policy.strict || is_approved {
+            enforcer.recorder.last_strict_seq = seq;
         }
+        let awaited = enforcer.recorder.last_strict_seq;
+        if enforcer.recorder.is_durable(awaited) || (!is_approved && self.may_run_before_sync()) {
+            return AdmissionOutcome::Go(Permit::new(decision), run);
+        }
+        self.engine.emit(AdmissionEvent::Sync(awaited));
+        self.permit_if_durable(awaited, run)
+    }
+
+    /// Returns true if nothing that the statement does can outlast a crash of the edge, which rolls its transaction back (E6).
+    fn may_run_before_sync(&self) -> bool {
+        let decision = self.decision;
+        decision.policy.verdict == Verdict::Allow
+            && (!decision.policy.strict || decision.may_sync_at_commit)
+            && !self.engine.may_commit(decision)
     }
 
     fn permit_if_durable(&mut self, seq: u64, run: RunningStatement<E::Decision>) -> Outcome<E> {

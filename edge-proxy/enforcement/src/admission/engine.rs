@@ -69,6 +69,9 @@ pub trait Engine {
     /// Returns the statement's impact report, without a dry run.
     fn impact(&self, decision: &Self::Decision) -> Option<Impact>;
 
+    /// Returns false only if the statement is certain to run inside an explicit transaction, and cannot end it (E6).
+    fn may_commit(&self, decision: &Self::Decision) -> bool;
+
     /// Accounts for what the statement reads and reveals. Called before its intent is written.
     fn on_admitted(&mut self, decision: &Self::Decision, kind: AdmissionKind);
 }

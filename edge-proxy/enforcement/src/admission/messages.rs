@@ -95,8 +95,8 @@ pub(super) fn not_run_error(
 pub(super) fn spool_full_error() -> DiagnosticMessage {
     DiagnosticMessage::error(
         sqlstate::UNAVAILABLE,
-        "the statement cannot be recorded: the edge's audit spool is full, or your quota of it is used up",
-        "nothing was sent to the database; ask an operator to restore the audit lake or enlarge the spool",
+        "the statement cannot be recorded: the edge's audit spool is full or has failed, or your quota of it is used up",
+        "nothing was sent to the database; ask an operator to restore the audit lake, or to check the spool's size and disk",
     )
 }
 

@@ -38,7 +38,7 @@ pub enum AdmissionOutcome<D, P = Permit, R = RunningStatement<D>> {
 #[derive(Debug)]
 enum PendingAdmission<D> {
     Held(Box<HeldStatement<D>>),
-    /// The statement's intent is written, and must be durable before the statement is forwarded (E6).
+    /// The statement's intent is written. The record `seq` must be durable before the statement is forwarded (E6).
     Recorded {
         seq: u64,
         run: RunningStatement<D>,

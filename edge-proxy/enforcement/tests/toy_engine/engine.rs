@@ -100,6 +100,7 @@ impl<J: Journal> ToySession<'_, J> {
             inputs: None,
             touched: [].into(),
             redact_binds: false,
+            may_sync_at_commit: false,
         })
     }
 
@@ -170,6 +171,9 @@ impl<J: Journal> Engine for ToySession<'_, J> {
     }
     fn impact(&self, _: &ToyDecision) -> Option<Impact> {
         None
+    }
+    fn may_commit(&self, _: &ToyDecision) -> bool {
+        true
     }
     fn on_admitted(&mut self, _: &ToyDecision, _: AdmissionKind) {}
 }

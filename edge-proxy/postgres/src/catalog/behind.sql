@@ -144,6 +144,17 @@
         SELECT t.tgrelid, 'trigger', 0::pg_catalog.int2, t.tgargs, t.tgfoid
         FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal
         UNION
+        SELECT s.relation, 'write', 0::pg_catalog.int2, NULL, 1576::pg_catalog.oid AS setval
+        FROM (
+          SELECT x.adrelid AS relation, x.adbin AS expression FROM pg_catalog.pg_attrdef AS x
+          UNION ALL SELECT k.conrelid, k.conbin FROM pg_catalog.pg_constraint AS k
+            WHERE k.conrelid OPERATOR(pg_catalog.<>) 0::pg_catalog.oid
+          UNION ALL SELECT t.tgrelid, t.tgqual FROM pg_catalog.pg_trigger AS t
+          UNION ALL SELECT p.polrelid, p.polqual FROM pg_catalog.pg_policy AS p
+          UNION ALL SELECT p.polrelid, p.polwithcheck FROM pg_catalog.pg_policy AS p
+        ) AS s
+        WHERE s.expression::pg_catalog.text OPERATOR(pg_catalog.~) 'funcid (1576|1765) '::pg_catalog.text
+        UNION
         SELECT r.ev_class, 'rule', 0::pg_catalog.int2, NULL, 0::pg_catalog.oid
         FROM pg_catalog.pg_rewrite AS r
         WHERE r.rulename OPERATOR(pg_catalog.<>) '_RETURN'::pg_catalog.name

@@ -173,6 +173,7 @@ impl PostgresDecision {
                 inputs: self.inputs.clone(),
                 touched: Arc::clone(&self.touched),
                 redact_binds: self.redact_binds,
+                may_sync_at_commit: self.may_sync_at_commit,
             },
         }
     }

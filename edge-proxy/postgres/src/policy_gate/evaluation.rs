@@ -261,6 +261,9 @@ impl StatementEvaluator {
                 question.policy.context.now,
             );
         }
+        decision.may_sync_at_commit = decision.policy.strict
+            && !self.state.policies.demands_strict_audit(&decision.policy.rules)
+            && writ_sql::is_undone_by_rollback(&decision.facts, question.catalog, question.names);
         decision.inputs = inputs;
         decision.row_estimate = expected;
         if redacts {

@@ -82,6 +82,7 @@ pub(super) fn build_decision(
             policy: std::sync::Arc::new(policy),
             sqlstate,
             touched: touched.into(),
+            may_sync_at_commit: false,
             redact_binds,
         },
     }

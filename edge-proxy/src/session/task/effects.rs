@@ -121,7 +121,7 @@ impl SessionTask {
     /// Executes one effect.
     pub(super) fn execute_effect(&mut self, effect: Effect) {
         match effect {
-            Effect::Sync(_) => self.supervisor.services.spool.request_sync(),
+            Effect::Sync(seq) => self.supervisor.services.spool.request_sync(seq),
             Effect::Acquire => self.acquire_connection(),
             Effect::StopAcquiring => self.stop_acquiring(),
             Effect::ConnectMainLogin => self.connect_main_login(),

@@ -21,7 +21,7 @@ use crate::refusal::ClientRefusal;
 use crate::session::main_login::{ConnectResult, MainLoginLink};
 use crate::spool::journal::SpoolJournal;
 use crate::stream::ClientStream;
-use crate::supervision::{DRAINED, SessionSummary, SessionSupervisor};
+use crate::supervision::{DRAINED, SessionSummary, SessionSupervisor, sync_failed_error};
 use crate::telemetry::SessionWaits;
 use crate::upstream::buffering::buffer_pool::acquire_buffer;
 use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
@@ -174,6 +174,9 @@ impl SessionTask {
             SessionWakeup::Acquired(acquired) => self.on_acquired(*acquired),
             SessionWakeup::MainLogin(connected) => self.on_main_login_connected(*connected),
             SessionWakeup::Durable(seq) => self.session.on_durable(seq),
+            SessionWakeup::SyncFailed => {
+                self.begin_closing(sync_failed_error(), EndReason::Unavailable)
+            }
             SessionWakeup::Event(event) => self.on_event(event),
         }
         self.charge_buffers();
@@ -182,7 +185,8 @@ impl SessionTask {
 
     /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
     fn next_wakeup(&mut self) -> impl Future<Output = SessionWakeup> {
-        let recorded = self.session.awaited_record_seq();
+        let recorded =
+            self.session.awaited_record_seq().filter(|_| self.supervisor.closing.is_none());
         std::future::poll_fn(move |cx| {
             // Check the mailbox first. A busy session always has I/O ready, which must not delay a
             // revocation.
@@ -201,8 +205,9 @@ impl SessionTask {
             if let Some(seq) = recorded
                 && let Poll::Ready(durable) = self.supervisor.services.spool.poll_durable(seq, cx)
             {
-                let never = SessionWakeup::Event(SessionEvent::Kill);
-                return Poll::Ready(durable.map_or(never, SessionWakeup::Durable));
+                return Poll::Ready(
+                    durable.map_or(SessionWakeup::SyncFailed, SessionWakeup::Durable),
+                );
             }
             if let Poll::Ready(io) =
                 poll_io(&mut self.client, self.link.peer_mut(), &mut self.outbox, cx)
@@ -350,6 +355,7 @@ enum SessionWakeup {
     MainLogin(Box<ConnectResult>),
     Event(SessionEvent),
     Durable(u64),
+    SyncFailed,
 }
 
 #[cfg(test)]

@@ -338,10 +338,12 @@ async fn send_batches(
 /// Waits until records after `sent` are durable, and returns the last durable sequence number.
 /// Never returns if the spool has stopped syncing and all durable records were sent.
 async fn wait_for_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u64>) -> u64 {
-    if *durable.borrow() <= sent {
-        let wanted = spool.wait_for_append(sent).await;
+    // Sessions sync far more often than batches should leave, so only a full batch is sent without a delay.
+    if durable.borrow().saturating_sub(sent) < BATCH_RECORDS_MAX as u64 {
+        spool.wait_for_append(sent).await;
         tokio::time::sleep(LINGER).await;
-        spool.request_sync();
+        let wanted = spool.last_seq();
+        spool.request_sync(wanted);
         let _ = durable.wait_for(|seq| *seq >= wanted).await;
     }
     let seq = *durable.borrow();

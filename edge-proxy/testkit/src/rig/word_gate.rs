@@ -309,6 +309,7 @@ impl WordGate {
                 inputs: None,
                 touched: Arc::clone(&self.watched.touched),
                 redact_binds: false,
+                may_sync_at_commit: word == "strictrows",
             },
         })
     }

@@ -60,6 +60,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
             inputs: None,
             touched: Arc::from([]),
             redact_binds: false,
+            may_sync_at_commit: false,
         },
     })
 }

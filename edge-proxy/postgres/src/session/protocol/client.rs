@@ -114,6 +114,7 @@ impl<G: Gate> Session<G> {
             return;
         }
         self.freshness.ddl_race.note_late_resolution(facts);
+        self.protocol.replies.block.note_forwarded(facts);
         self.lease.pin_if_stateful(facts);
         self.changes.track_statement(decision, cx.now, &self.gate);
         // An opaque statement may change anything (E2).

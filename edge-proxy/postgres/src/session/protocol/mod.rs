@@ -13,6 +13,7 @@ pub(super) mod prepared_names;
 pub(super) mod replies;
 pub(crate) mod server_errors;
 pub(super) mod simple_query;
+pub(crate) mod transaction_block;
 pub(super) mod upstream;
 
 use writ_sql::Charset;

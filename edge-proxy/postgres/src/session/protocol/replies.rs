@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use super::pending::{PendingReply, UndoRecord};
 use crate::session::StepContext;
 use crate::session::closing::SeriesProgress;
+use crate::session::protocol::transaction_block::BlockChanges;
 use crate::session::running::RunningStatement;
 use crate::wire::write;
 
@@ -30,6 +31,7 @@ pub(crate) struct ReplyTracker {
     /// The forwarded messages that are not answered yet, in order.
     pub(crate) pending: VecDeque<PendingReply>,
     pub(crate) transaction: TransactionStatus,
+    pub(crate) block: BlockChanges,
     /// The server ignores everything until Sync.
     pub(crate) skipping_to_sync: bool,
     /// Extended messages were forwarded since the last Sync.
@@ -45,6 +47,7 @@ impl Default for ReplyTracker {
         Self {
             pending: VecDeque::new(),
             transaction: TransactionStatus::Idle,
+            block: BlockChanges::default(),
             skipping_to_sync: false,
             series_open: false,
             series: SeriesProgress::default(),
@@ -95,6 +98,7 @@ impl ReplyTracker {
     /// Records that an extended-query message was forwarded.
     #[inline]
     pub(crate) fn mark_series_open(&mut self) {
+        self.block.is_open_in_series &= self.series_open;
         self.series_open = true;
         self.flushed = false;
     }

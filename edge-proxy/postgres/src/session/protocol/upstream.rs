@@ -361,11 +361,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
     pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
         self.session.protocol.replies.series = Default::default();
         let failed = self.session.protocol.replies.transaction == TransactionStatus::Failed;
-        self.session.protocol.replies.transaction = match body.first() {
+        self.session.protocol.replies.set_transaction_status(match body.first() {
             Some(b'I') => TransactionStatus::Idle,
             Some(b'T') => TransactionStatus::Open,
             _ => TransactionStatus::Failed,
-        };
+        });
         if self.session.protocol.replies.transaction != TransactionStatus::Idle {
             if self.session.protocol.replies.pending.is_empty() {
                 self.session.freshness.ddl_race.on_transaction_status(true, cx);

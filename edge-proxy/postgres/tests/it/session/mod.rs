@@ -20,3 +20,4 @@ mod result_screening;
 mod retained_access;
 mod rollback_oracle;
 mod scripted;
+mod sync_at_commit;

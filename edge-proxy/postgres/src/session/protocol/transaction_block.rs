@@ -1,0 +1,51 @@
+//! Predicts whether the next statement will run inside an explicit transaction block (E6).
+//!
+//! The server reports its status only in ReadyForQuery. In a pipeline, later statements are sent before that.
+
+use writ_model::facts::SessionEffect;
+use writ_model::{StatementFacts, StatementKind};
+
+use super::pending::PendingReply;
+use super::replies::{ReplyTracker, TransactionStatus};
+
+/// The transaction control that was forwarded, and that the server's last status does not reflect.
+#[derive(Debug, Default)]
+pub(crate) struct BlockChanges {
+    may_have_ended: bool,
+    /// The last of it opens a block or fails. A failure skips the rest of the series, so this holds only until Sync.
+    pub(super) is_open_in_series: bool,
+}
+
+/// Returns true if the query may commit or roll back.
+pub(crate) fn may_end_block(facts: &StatementFacts) -> bool {
+    facts.session.contains(&SessionEffect::TransactionEnd) || !facts.opaque.is_empty()
+}
+
+impl BlockChanges {
+    pub(crate) fn note_forwarded(&mut self, facts: &StatementFacts) {
+        if may_end_block(facts) {
+            *self = Self { may_have_ended: true, is_open_in_series: false };
+        } else if facts.kinds.iter().eq([&StatementKind::Transaction]) {
+            // This is BEGIN, SAVEPOINT or RELEASE. The last two fail outside a block.
+            self.is_open_in_series = true;
+        }
+    }
+}
+
+impl ReplyTracker {
+    /// Returns true if a statement that is forwarded now either runs inside a block or does not run.
+    pub(crate) fn is_inside_block(&self) -> bool {
+        (self.transaction == TransactionStatus::Open && !self.block.may_have_ended)
+            || (self.series_open && self.block.is_open_in_series)
+    }
+
+    /// Stores the status from a ReadyForQuery, whose request is no longer pending.
+    #[inline]
+    pub(crate) fn set_transaction_status(&mut self, status: TransactionStatus) {
+        self.transaction = status;
+        if self.block.may_have_ended {
+            let mut running = self.pending.iter().filter_map(PendingReply::running_statement);
+            self.block.may_have_ended = running.any(|run| may_end_block(&run.decision.facts));
+        }
+    }
+}
