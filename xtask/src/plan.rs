@@ -73,7 +73,7 @@ fn check_stage(mut queues: Vec<Vec<Step>>) -> Stage {
 }
 
 /// Returns the plan of `cargo xtask ci`. It has every unit test, and every end-to-end test of `lanes`,
-/// except those marked `long_suites_stage`.
+/// except those marked `long`.
 pub(crate) fn ci_stages(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     let build = prerequisite_stage(vec![
         Step::new("format", "cargo fmt --all --check"),

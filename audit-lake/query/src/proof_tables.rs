@@ -1,4 +1,4 @@
-//! The `retirement` and `erasure_rows` tables, which expose the lake's signed proofs for deleted data.
+//! The `retirement` and `erasures` tables, which expose the lake's signed proofs for deleted data.
 //!
 //! They let verifiers other than `writ audit verify` check the remaining records against the
 //! checkpoints. Both are empty until something is deleted.

@@ -162,7 +162,7 @@ impl World {
         AdminServiceClient::new(self.channel())
     }
 
-    /// Creates the environment `prod` with the database `add_shop`.
+    /// Creates the environment `prod` with the database `shop`.
     pub(crate) async fn add_shop(&self) {
         let environment = v1::Environment {
             name: "prod".into(),

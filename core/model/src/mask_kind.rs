@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of characters that `parse_partial_mask` shows at each end.
+/// The maximum number of characters that `partial` shows at each end.
 const SHOWN_CHARACTERS_MAX: u8 = 32;
 /// The minimum length of a `hash`, in hexadecimal characters. Shorter hashes would collide in
 /// joins.
@@ -19,9 +19,9 @@ const HASH_CHARACTERS_DEFAULT: u8 = 32;
 const NOISE_PERCENT_MAX: u8 = 100;
 /// The maximum `shift`, in days.
 const SHIFT_DAYS_MAX: u16 = 3_660;
-/// The maximum number of paths in a `parse_json_mask` mask.
+/// The maximum number of paths in a `json` mask.
 const JSON_PATHS_MAX: usize = 16;
-/// The maximum number of keys in one path of a `parse_json_mask` mask.
+/// The maximum number of keys in one path of a `json` mask.
 const JSON_DEPTH_MAX: usize = 8;
 
 /// A masking method. Every method preserves the column's type and leaves NULL as NULL. A method
@@ -62,7 +62,7 @@ pub enum MaskKind {
     },
 }
 
-/// The part of a string that a `parse_partial_mask` mask leaves visible.
+/// The part of a string that a `partial` mask leaves visible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VisiblePart {
@@ -77,7 +77,7 @@ pub enum VisiblePart {
     Domain,
 }
 
-/// The size of the ranges of a `parse_bucket_size` mask.
+/// The size of the ranges of a `bucket` mask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BucketSize {

@@ -20,14 +20,14 @@ use crate::{CALL_TIME_MAX, Refusal};
 
 /// The time that a call may take beyond [`CALL_TIME_MAX`], to report that it has run out of time.
 const OVERTIME: Duration = Duration::from_secs(3);
-/// The maximum number of calls per second and delegation, apart from `run_query`. The edge limits the rate
+/// The maximum number of calls per second and delegation, apart from `query`. The edge limits the rate
 /// of statements itself.
 const CALLS_PER_SECOND_MAX: u32 = 20;
 /// The maximum number of tables in one description.
 const TABLES_MAX: usize = 200;
 /// The maximum length of an argument other than `sql`, in bytes.
 const ARGUMENT_BYTES_MAX: usize = 1_000;
-/// The time for which an idle session of `run_query` stays open, and the most that one caller keeps.
+/// The time for which an idle session of `query` stays open, and the most that one caller keeps.
 const SESSION_KEPT: DurationMs = DurationMs::from_seconds(30);
 const IDLE_SESSIONS_MAX: usize = 2;
 

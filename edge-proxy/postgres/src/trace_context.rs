@@ -1,4 +1,4 @@
-//! Extracts a W3C `parse_traceparent` from a trailing SQL comment in sqlcommenter format. It affects no
+//! Extracts a W3C `traceparent` from a trailing SQL comment in sqlcommenter format. It affects no
 //! decision, and the SQL is forwarded unchanged.
 
 /// The maximum distance in bytes from the end of a statement to the start of its comment.

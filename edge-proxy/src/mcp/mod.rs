@@ -46,7 +46,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// The capacity of a session's stream in each direction, in bytes.
 const STREAM_BYTES: usize = 64 * 1024;
-/// The maximum number of tables on which one `describe_table` evaluates policy.
+/// The maximum number of tables on which one `describe` evaluates policy.
 const TABLES_EXAMINED_MAX: usize = 2_000;
 /// The `application_name` of the tools' sessions.
 const APPLICATION: &str = "writ-mcp";

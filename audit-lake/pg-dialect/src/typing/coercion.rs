@@ -30,7 +30,7 @@ pub(crate) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
     )
 }
 
-/// Returns the common type of `all`, or `constant_text` if all of them are unknown.
+/// Returns the common type of `all`, or `text` if all of them are unknown.
 pub(super) fn common_type(all: impl IntoIterator<Item = PgType>) -> Result<PgType> {
     let wider = |one: PgType, other: PgType| match (one.widens_to(&other), other.widens_to(&one)) {
         (true, true) if one.scale() >= other.scale() && one != PgType::Unknown => Ok(one),
@@ -69,7 +69,7 @@ pub(super) fn call_descriptor(expr: &Expr) -> &str {
     as_dispatch_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
 }
 
-/// Builds a typed constant. `constant_text` and `bigint` are wrapped in a cast, to distinguish them from an
+/// Builds a typed constant. `text` and `bigint` are wrapped in a cast, to distinguish them from an
 /// untyped literal and from an `integer`.
 pub(super) fn typed_literal(value: &PgValue<'_>, kind: &PgType) -> Result<Expr> {
     let decimals =

@@ -9,7 +9,7 @@ use crate::error::{INVALID_BINARY, pg_error, unsupported};
 
 /// PostgreSQL's epoch, 2000-01-01, in days since the Unix epoch.
 const EPOCH_DAYS: i64 = 10_957;
-/// The sign field of a negative `read_numeric`.
+/// The sign field of a negative `numeric`.
 const NEGATIVE: u16 = 0x4000;
 /// The version byte that starts a `jsonb` value.
 const JSONB_VERSION: u8 = 1;
@@ -80,7 +80,7 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
     Ok(())
 }
 
-/// Writes a `read_numeric` in groups of four digits, aligned at the decimal point.
+/// Writes a `numeric` in groups of four digits, aligned at the decimal point.
 fn write_numeric(number: Decimal, out: &mut BytesMut) {
     let (scale, filled) =
         (usize::from(number.scale), usize::from(number.scale).next_multiple_of(4));

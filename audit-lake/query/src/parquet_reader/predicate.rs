@@ -86,7 +86,7 @@ impl PredicateTerm {
         self.schema.fields().iter().map(|field| rows.column(field)).collect()
     }
 
-    /// Like `holds`, but evaluates once per dictionary value if the column has a dictionary of at
+    /// Like `evaluate`, but evaluates once per dictionary value if the column has a dictionary of at
     /// most `at_once` values.
     fn evaluate_by_dictionary(
         &self,

@@ -93,7 +93,7 @@ pub fn storage_schema(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// Returns SQL that selects the open records. With `has_set_aside`, it also selects end records whose
+/// Returns SQL that selects the open records. With `are_aside`, it also selects end records whose
 /// start is missing.
 pub fn open_records_sql(are_aside: bool) -> String {
     let kinds = [OPEN, LATE].into_iter().take(if are_aside { 2 } else { 1 });

@@ -43,7 +43,7 @@ pub struct RecordRow {
     pub seq: i64,
     /// The record's time according to its source, in microseconds since the Unix epoch.
     pub at: i64,
-    /// The record's kind, such as `fill_intent` or `fill_outcome`.
+    /// The record's kind, such as `intent` or `outcome`.
     pub kind: &'static str,
     /// The source's chain hash after this record.
     pub chain: [u8; 32],

@@ -249,7 +249,7 @@ pub(crate) async fn show_approvals(
     ))
 }
 
-/// Renders the voters in a row of the `show_approvals` table.
+/// Renders the voters in a row of the `approvals` table.
 pub(super) fn render_voters(row: &LakeRow) -> Markup {
     html! {
         @for (column, vote) in [("confirmed_by", " confirmed"), ("approved_by", " approved"), ("denied_by", " denied")] {

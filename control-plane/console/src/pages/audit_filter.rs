@@ -8,7 +8,7 @@ use crate::error::{PageError, PageResult};
 use crate::lake::{sql_literal, sql_timestamp};
 use crate::view::query_url;
 
-/// The condition on `access_conditions` for sensitive data that the database returned.
+/// The condition on `access` for sensitive data that the database returned.
 pub(super) const SENSITIVE_READ: &str =
     "operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL";
 
@@ -126,7 +126,7 @@ impl AuditFilter {
         Ok(conditions.join(" AND "))
     }
 
-    /// Returns the conditions that `statements_source`, `access_conditions` and `approvals_source` all accept.
+    /// Returns the conditions that `statements`, `access` and `approvals` all accept.
     pub(super) fn common_conditions(&self) -> PageResult<String> {
         let exact = [
             ("environment", &self.environment),
@@ -147,7 +147,7 @@ impl AuditFilter {
         Ok(conditions.join(" AND "))
     }
 
-    /// Returns the conditions on `access_conditions`, beyond [`Self::common_conditions`].
+    /// Returns the conditions on `access`, beyond [`Self::common_conditions`].
     pub(super) fn access_conditions(&self) -> PageResult<Vec<String>> {
         let mut conditions: Vec<String> =
             equality_conditions(&[("schema_name", &self.schema)]).collect();

@@ -1,4 +1,4 @@
-//! Builds the `account_rows` table, including when terminated users were disabled.
+//! Builds the `accounts` table, including when terminated users were disabled.
 
 use std::collections::BTreeMap;
 

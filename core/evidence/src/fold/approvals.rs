@@ -1,4 +1,4 @@
-//! Builds the `approval_rows` and `approval_uses` tables.
+//! Builds the `approvals` and `approval_uses` tables.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

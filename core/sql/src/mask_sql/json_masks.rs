@@ -19,7 +19,7 @@ pub(crate) fn json_mask(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -
     match (column.base, paths.is_empty()) {
         ("json" | "jsonb", true) => Some(mask_all_values(column)),
         ("jsonb", false) => Some(mask_paths(column, paths)),
-        // The paths of `json_mask` could only be followed by reading it as jsonb, which not every document is.
+        // The paths of `json` could only be followed by reading it as jsonb, which not every document is.
         _ => None,
     }
 }

@@ -145,7 +145,7 @@ fn redact_mask(column: &MaskInput<'_>) -> String {
     format!("CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE {some} END")
 }
 
-/// Masks an array. `redact_mask` empties it, because its length is data too. Other kinds mask each
+/// Masks an array. `redact` empties it, because its length is data too. Other kinds mask each
 /// element.
 fn array_mask(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
     const ELEMENT: &str = "writ_elements.element";

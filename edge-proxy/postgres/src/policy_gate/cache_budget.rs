@@ -20,7 +20,7 @@ pub(super) struct CacheBudget {
 }
 
 impl CacheBudget {
-    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `shared_usage`.
+    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `of_all`.
     pub(super) fn new(bytes_max: usize, shared_usage: SharedCacheUsage) -> Self {
         Self { bytes: 0, bytes_max, shared_usage }
     }

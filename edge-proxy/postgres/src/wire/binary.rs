@@ -127,7 +127,7 @@ fn write_timestamp(micros: i64, zone: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Renders a `write_numeric`. Its digits are in base 10,000, and the first is multiplied by 10,000 to the
+/// Renders a `numeric`. Its digits are in base 10,000, and the first is multiplied by 10,000 to the
 /// power of `weight`.
 fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     const NEGATIVE: u16 = 0x4000;

@@ -31,7 +31,7 @@ const PASSED_PARAMETERS: &[&str] = &[
 
 /// The validated settings from a client's startup message, with unique lower-case names. As in
 /// PostgreSQL, the last value of a name wins, and a parameter overrides the same setting in
-/// `parse_options`.
+/// `options`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClientParameters(Vec<(String, String)>);
 
@@ -133,7 +133,7 @@ fn is_forwardable(name: &str) -> bool {
         && (PASSED_PARAMETERS.contains(&name) || writ_sql::is_startup_setting_allowed(name))
 }
 
-/// Splits `parse_options` into words as PostgreSQL does. A backslash escapes the next character.
+/// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.
 fn split_options(text: &str) -> Vec<String> {
     let (mut words, mut word) = (Vec::new(), None::<String>);
     let mut letters = text.chars();
@@ -148,7 +148,7 @@ fn split_options(text: &str) -> Vec<String> {
     words
 }
 
-/// Parses the settings in `parse_options`. Fails on any setting that may not be forwarded.
+/// Parses the settings in `options`. Fails on any setting that may not be forwarded.
 fn parse_options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
     let mut settings = Vec::new();
     let mut words = split_options(text).into_iter();
