@@ -117,7 +117,7 @@ impl EventStateMachine {
         self.state.subscribe()
     }
 
-    /// Returns the last event that startup skipped. [`super::check`] verifies the events up to it.
+    /// Returns the last event that startup skipped. [`super::checkpoint::verify_hash_chain`] verifies the events up to it.
     #[must_use]
     pub fn last_unverified(&self) -> EventSeq {
         self.last_unverified

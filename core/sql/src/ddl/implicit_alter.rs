@@ -17,9 +17,6 @@ use crate::syntax_tree::parse;
 /// Operators that never fail on values of built-in types.
 const TOTAL_OPERATORS: [&str; 13] =
     ["=", "<>", "!=", "<", "<=", ">", ">=", "||", "->", "->>", "#>", "#>>", "@>"];
-/// Functions that never fail on values of built-in types.
-const TOTAL_FUNCTIONS: [&str; 9] =
-    ["lower", "upper", "btrim", "ltrim", "rtrim", "length", "md5", "date_trunc", "to_tsvector"];
 
 impl DdlAnalyzer<'_, '_> {
     /// Analyses CREATE SCHEMA together with the objects that it creates.
@@ -330,8 +327,9 @@ pub(crate) fn is_infallible(node: &Node) -> bool {
         Some(NodeEnum::List(list)) => all(&list.items),
         // A cast of a constant fails at once or never, and every value can be cast to text.
         Some(NodeEnum::TypeCast(cast)) => {
-            let names = cast.type_name.as_ref().map(|name| parse::strings(&name.names));
-            let is_text = names.is_some_and(|names| names.last().is_some_and(|n| n == "text"));
+            let name = cast.type_name.as_ref().filter(|it| it.array_bounds.is_empty());
+            let is_text =
+                name.and_then(|it| built_in_name(&it.names)).is_some_and(|it| it == "text");
             let constant = cast.arg.as_deref().and_then(parse::string_constant).is_some();
             constant || is_text && part(&cast.arg)
         }
@@ -342,10 +340,23 @@ pub(crate) fn is_infallible(node: &Node) -> bool {
                 && part(&expression.rexpr)
         }
         Some(NodeEnum::FuncCall(call)) => {
-            let name = parse::strings(&call.funcname);
-            let known = |name: &String| TOTAL_FUNCTIONS.contains(&name.as_str());
-            name.last().is_some_and(known) && all(&call.args)
+            let is_constant = |node| parse::string_constant(node).is_some();
+            // An invalid unit, time zone or encoding is quoted in the error, so none may come from a row.
+            let is_total = match (built_in_name(&call.funcname).as_deref(), call.args.as_slice()) {
+                (Some("lower" | "upper" | "length" | "md5" | "to_tsvector"), [_])
+                | (Some("btrim" | "ltrim" | "rtrim"), [_] | [_, _]) => true,
+                (Some("date_trunc" | "to_tsvector"), [option, _]) => is_constant(option),
+                (Some("date_trunc"), [unit, _, zone]) => is_constant(unit) && is_constant(zone),
+                _ => false,
+            };
+            is_total && all(&call.args)
         }
         _ => false,
     }
+}
+
+/// Returns a name without its schema, unless it is qualified with a schema other than `pg_catalog`.
+fn built_in_name(parts: &[Node]) -> Option<String> {
+    let mut parts = parse::strings(parts);
+    parts.pop().filter(|_| parts.iter().all(|schema| schema == "pg_catalog"))
 }

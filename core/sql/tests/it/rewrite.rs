@@ -118,3 +118,52 @@ fn sql_that_reads_no_masked_column_is_rewritten_only_as_a_precaution() {
     let unused = outcome("SELECT id, name FROM customers", &NameContext::default());
     assert!(unused.contains("'***-*'::varchar(5) AS ssn"), "{unused}");
 }
+
+#[test]
+fn index_whose_error_could_quote_a_masked_value_cannot_be_approved() {
+    let can_be_approved = |expression: &str| {
+        let text = format!("CREATE INDEX ON customers (({expression}))");
+        outcome(&text, &NameContext::default()).starts_with("refused replacement")
+    };
+    for safe in ["lower(ssn)", "ssn::text", "to_tsvector('simple', ssn)"] {
+        assert!(can_be_approved(safe), "control: {safe}");
+    }
+    for quoting in
+        ["date_trunc(ssn, born)", "date_trunc('day', born, ssn)", "length('', ssn)", "ssn::text[]"]
+    {
+        assert!(!can_be_approved(quoting), "{quoting}");
+    }
+}
+
+#[test]
+fn subquery_has_a_column_only_if_the_query_can_refer_to_it() {
+    let selects_email = |text: &str| {
+        let sent = outcome(text, &NameContext::default());
+        assert!(sent.contains("FROM public.customers)"), "{text}: {sent}");
+        sent.contains(" AS email")
+    };
+    for text in [
+        "SELECT c.id, ssn FROM customers c",
+        "SELECT count(*) FROM customers",
+        "SELECT o.*, c.name FROM orders o JOIN customers c USING (id)",
+    ] {
+        assert!(!selects_email(text), "{text}");
+    }
+    for text in [
+        "TABLE customers",
+        "SELECT public.customers.* FROM customers",
+        "SELECT c FROM customers c",
+        "SELECT (customers).id FROM customers",
+        "SELECT a FROM customers c (a)",
+        "SELECT 1 FROM customers NATURAL JOIN orders",
+        "SELECT j FROM (customers CROSS JOIN orders) j",
+        "SELECT 1 FROM customers a JOIN customers b USING (email)",
+        "SELECT DISTINCT ON (email) id FROM customers",
+        "SELECT count(*) OVER w FROM customers WINDOW w AS (ORDER BY U&\"\\0065mail\")",
+        "SELECT (VALUES (EMAIL)) FROM customers",
+        "WITH c AS (SELECT id FROM customers ORDER BY email) SELECT id FROM c",
+        "WITH d AS (DELETE FROM orders WHERE id IN (SELECT id FROM customers)) SELECT 1",
+    ] {
+        assert!(selects_email(text), "{text}");
+    }
+}
