@@ -38,7 +38,7 @@ pub type StartError = LakeError;
 /// The directory that only the lake itself may write, relative to the data directory.
 const KEYS_DIRECTORY: &str = "keys";
 /// The maximum number of queued commands to end sessions.
-const END_SESSIONS_MAX: usize = 256;
+const END_SESSION_QUEUE_MAX: usize = 256;
 
 /// The lake's configuration.
 #[derive(Debug, Clone)]
@@ -233,7 +233,7 @@ impl RunningLake {
     ) {
         let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
-        let (end_sessions, _) = broadcast::channel(END_SESSIONS_MAX);
+        let (end_sessions, _) = broadcast::channel(END_SESSION_QUEUE_MAX);
         let commands = std::mem::replace(&mut self.follower.commands, mpsc::channel(1).1);
         self.spawn(end_sessions_on_command(commands, end_sessions.clone()));
         let identity = self.follower.identity.clone();

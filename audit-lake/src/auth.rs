@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use writ_lake_pg_server::{AuditorIdentity, AuthError, Authenticator};
-use writ_lake_query::scope::{OF_ENVIRONMENT, PrincipalReach, READER_GROUPS, ReadScope};
+use writ_lake_query::scope::{ENVIRONMENT_READER_PREFIX, PrincipalReach, READER_GROUPS, ReadScope};
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, DurationMs, Timestamp};
 use writ_node::token::{Audience, TokenError, TokenVerifier};
@@ -121,7 +121,7 @@ fn read_scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError
     let checked = limited.map(|(principal, reach)| match reach.is_empty() {
         false => Ok(reach),
         true => Err(AuthError::NotAllowed(format!(
-            "{0} is in none of the groups that may read the lake ({1}, {OF_ENVIRONMENT}ENVIRONMENT) and owns no database; an administrator can grant access with `writ identities groups {0} auditors`, listing all groups to keep",
+            "{0} is in none of the groups that may read the lake ({1}, {ENVIRONMENT_READER_PREFIX}ENVIRONMENT) and owns no database; an administrator can grant access with `writ identities groups {0} auditors`, listing all groups to keep",
             principal.id,
             READER_GROUPS.join(", ")
         ))),

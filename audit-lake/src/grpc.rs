@@ -23,7 +23,7 @@ use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_node::handshake_limit::HandshakeLimiter;
 use writ_node::peer::{PeerError, PeerIdentity, PeerRole, key_digest};
-use writ_node::preface_timeout::{PREFACE_MAX, PrefaceTimeout};
+use writ_node::preface_timeout::{PREFACE_WAIT_MAX, PrefaceTimeout};
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 
@@ -32,10 +32,10 @@ use crate::read_back;
 /// The maximum number of uncommitted batches per source, before backpressure applies.
 const BATCHES_IN_FLIGHT_MAX: usize = 32;
 /// The maximum number of accepted connections queued for the server.
-const ACCEPTED_MAX: usize = 64;
+const ACCEPT_QUEUE_MAX: usize = 64;
 /// The time that a client has after shutdown to read the remaining acknowledgements and disconnect.
 /// A frozen or partitioned client never does, and learns what was committed at its next `resume`.
-const GOODBYE_MAX: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(5);
 
 struct IngestHandler {
     ingest: IngestHandle,
@@ -259,7 +259,7 @@ pub(crate) fn incoming_connections(
     tls: watch::Receiver<Arc<ServerConfig>>,
     stop: CancellationToken,
 ) -> (impl Future<Output = ()>, ReceiverStream<AcceptedConnection>) {
-    let (accepted, incoming) = mpsc::channel(ACCEPTED_MAX);
+    let (accepted, incoming) = mpsc::channel(ACCEPT_QUEUE_MAX);
     (accept_connections(listener, tls, accepted, stop), ReceiverStream::new(incoming))
 }
 
@@ -286,7 +286,7 @@ async fn accept_connections(
         let (accepted, stop) = (accepted.clone(), stop.clone());
         let goodbye = async move {
             stop.cancelled().await;
-            tokio::time::sleep(GOODBYE_MAX).await;
+            tokio::time::sleep(SHUTDOWN_GRACE_MAX).await;
         };
         let handshake = handshakes.run_handshake(acceptor.accept(socket));
         // Ends by itself within the handshake's limit.
@@ -303,7 +303,7 @@ async fn accept_connections(
                         }
                     };
                     // A server that stopped needs no more connections.
-                    let stream = PrefaceTimeout::new(stream, PREFACE_MAX).with_shutdown(end);
+                    let stream = PrefaceTimeout::new(stream, PREFACE_WAIT_MAX).with_shutdown(end);
                     let _stopped = accepted.send(Ok(stream)).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),

@@ -17,7 +17,7 @@ use writ_node::atomic_file::{self, FileAccess};
 
 /// The file, next to the keys, that stores the holds of the last start. They are also in the
 /// records, but startup does not scan those.
-const FILE: &str = "legal_hold.txt";
+const LEGAL_HOLD_FILE: &str = "legal_hold.txt";
 
 /// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
 /// `private`. `records` is `None` if the lake has no records.
@@ -26,7 +26,7 @@ pub(crate) async fn effective_retention(
     private: &Path,
     records: Option<&SqlEngine>,
 ) -> Result<RetentionConfig, LakeError> {
-    let file = private.join(FILE);
+    let file = private.join(LEGAL_HOLD_FILE);
     let kept = match std::fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         read => Some(read.map_err(file_error(&file))?),

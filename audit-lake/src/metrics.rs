@@ -25,7 +25,7 @@ pub(crate) fn router(
         async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
     };
     let ready = move || {
-        let reason = not_ready().or_else(|| lake.is_failing().then_some(FAILING));
+        let reason = not_ready().or_else(|| lake.is_failing().then_some(COMMIT_FAILURE_MESSAGE));
         let answer = match reason {
             None => (StatusCode::OK, "ok\n".to_owned()),
             Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
@@ -38,7 +38,8 @@ pub(crate) fn router(
         .route("/readyz", get(ready))
 }
 
-const FAILING: &str = "records cannot be committed; see the lake's log for the cause";
+const COMMIT_FAILURE_MESSAGE: &str =
+    "records cannot be committed; see the lake's log for the cause";
 
 fn render(status: &LakeStatus, sql: &PortUsage) -> String {
     let LakeStatus {

@@ -20,7 +20,7 @@ use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::{DataFile, file_error};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_state::LakeState;
-use writ_lake_store::layout::HEADS;
+use writ_lake_store::layout::LOG_HEADS_DIRECTORY;
 use writ_lake_store::records::columns::RECORD_COLUMN;
 use writ_lake_store::records::data_files::read_batch_size;
 use writ_model::config::EdgeConfig;
@@ -32,7 +32,7 @@ use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogSe
 use crate::grpc::{IngestPeer, check_source};
 
 /// The maximum size of a stored log head, in bytes.
-const HEAD_BYTES_MAX: usize = 1_024;
+const LOG_HEAD_BYTES_MAX: usize = 1_024;
 /// The size at which a reply is full, in bytes of records.
 const REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -66,7 +66,7 @@ impl ControlLogHandler {
     }
 
     fn head_file(&self, source: &str) -> PathBuf {
-        self.shared.directory.join(HEADS).join(source)
+        self.shared.directory.join(LOG_HEADS_DIRECTORY).join(source)
     }
 }
 
@@ -85,7 +85,7 @@ impl ControlLogService for ControlLogHandler {
     ) -> Result<Response<v1::KeepHeadReply>, Status> {
         self.authorize_caller(&request, &request.get_ref().source)?;
         let head = request.into_inner();
-        if head.encoded_len() > HEAD_BYTES_MAX {
+        if head.encoded_len() > LOG_HEAD_BYTES_MAX {
             return Err(Status::invalid_argument("the log head is too large"));
         }
         let path = self.head_file(&head.source);

@@ -12,7 +12,7 @@ use writ_lake_query::sql::SqlEngine;
 use writ_lake_store::bucket::{Bucket, BucketMirror, claim};
 use writ_lake_store::checkpoints::checkpoint_bundles;
 use writ_lake_store::checkpoints::sealing::CheckpointWriter;
-use writ_lake_store::delta::table::{LakePosition, MERGED_KEPT, OpenedTable, RecordsTable};
+use writ_lake_store::delta::table::{LakePosition, OpenedTable, REPLACED_FILE_TTL, RecordsTable};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::ingest::source_cache::SourceCache;
 use writ_lake_store::ingest::{
@@ -57,7 +57,7 @@ impl StorageConfig {
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
         let (intervals, retention) = (CommitIntervals::default(), RetentionConfig::default());
         let uptime = Uptime::system();
-        let replaced_file_ttl = Duration::from_millis(MERGED_KEPT.0);
+        let replaced_file_ttl = Duration::from_millis(REPLACED_FILE_TTL.0);
         Self {
             directory,
             bucket: None,

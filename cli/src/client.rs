@@ -13,7 +13,7 @@ use writ_node::endpoints::KnownEndpoints;
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::{ExpectedPeer, PeerRole};
 use writ_node::{endpoints, peer};
-use writ_proto::approvals::APPROVAL_KEY;
+use writ_proto::approvals::APPROVAL_METADATA_KEY;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
@@ -30,7 +30,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// The interval at which a token's age is checked, and the pause after an attempt to renew it.
-const RENEWAL_CHECK_EVERY: Duration = Duration::from_secs(1);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
 
 /// An interceptor that adds the bearer token to each request. The token is renewed for as long as its client exists.
@@ -50,9 +50,9 @@ impl BearerInterceptor {
         let (mut token, settings) = (settings.session_token().await?, settings.clone());
         let (current, receiver) = watch::channel(bearer_header(&token)?);
         tokio::spawn(async move {
-            let mut pause = RENEWAL_CHECK_EVERY;
+            let mut pause = RENEWAL_CHECK_INTERVAL;
             while tokio::time::timeout(pause, current.closed()).await.is_err() {
-                pause = RENEWAL_CHECK_EVERY;
+                pause = RENEWAL_CHECK_INTERVAL;
                 if decode_claims(&token).is_some_and(|it| !it.is_fresh()) {
                     let is_exiting = settings.renewal.lock().await;
                     if *is_exiting {
@@ -184,7 +184,7 @@ pub(crate) async fn submit(
 /// Returns the id of the request that a call has made for a second administrator. The id is empty if the
 /// call must be repeated with a plan.
 pub(crate) fn pending_request_id(status: &tonic::Status) -> Option<&str> {
-    status.metadata().get(APPROVAL_KEY)?.to_str().ok()
+    status.metadata().get(APPROVAL_METADATA_KEY)?.to_str().ok()
 }
 
 /// Makes a change that may need a second administrator. On a terminal, or if `wait` is set, waits until the approval has

@@ -13,12 +13,15 @@ use crate::failure::Result;
 use crate::settings::{ClientSettings, private_path, write_private};
 
 /// The file beside the saved login. Its first line is the login's URLs, and its second the nodes' URLs.
-const FILE: &str = "nodes";
+const NODES_FILE: &str = "nodes";
 /// The longest time that asking for the nodes may add to a command.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn read_saved_urls() -> String {
-    private_path(FILE).ok().and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
+    private_path(NODES_FILE)
+        .ok()
+        .and_then(|path| std::fs::read_to_string(path).ok())
+        .unwrap_or_default()
 }
 
 /// Returns the configured URLs followed by the remembered ones, separated by commas.
@@ -40,10 +43,12 @@ pub(crate) async fn refresh(settings: &ClientSettings, channel: &Channel) {
         return;
     };
     let mut cluster = ClusterServiceClient::new(channel.clone());
-    if let Ok(Ok(reply)) = tokio::time::timeout(ASK_TIMEOUT, cluster.show_ca(v1::Empty {})).await {
+    if let Ok(Ok(reply)) =
+        tokio::time::timeout(REFRESH_TIMEOUT, cluster.show_ca(v1::Empty {})).await
+    {
         let text = format!("{configured}\n{}", reply.into_inner().urls.join(","));
         if text != read_saved_urls() {
-            let _ = private_path(FILE).and_then(|path| write_private(&path, &text));
+            let _ = private_path(NODES_FILE).and_then(|path| write_private(&path, &text));
         }
     }
 }

@@ -51,12 +51,12 @@ fn is_colour_sequence(rest: &[u8]) -> bool {
 }
 
 /// The default log filter of servers. `rmcp` logs an error whenever an MCP client disconnects.
-pub(crate) const OF_SERVERS: &str = "warn,writ=info,rmcp=off";
+pub(crate) const DEFAULT_SERVER_FILTER: &str = "warn,writ=info,rmcp=off";
 
 /// Initializes logging. `WRIT_LOG` is a `tracing-subscriber` filter, and `WRIT_LOG_FORMAT` is
 /// `text` or `json`.
 pub(crate) fn start(is_server: bool) -> Result<()> {
-    let default = if is_server { OF_SERVERS } else { "error,rmcp=off" };
+    let default = if is_server { DEFAULT_SERVER_FILTER } else { "error,rmcp=off" };
     let filter = tracing_subscriber::EnvFilter::try_from_env("WRIT_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(default));
     let colours = io::stderr().is_terminal();

@@ -12,7 +12,7 @@ use writ_node::peer::PeerRole;
 use crate::failure::{Failure, Result, chain};
 
 /// The application name that servers see.
-const APPLICATION: &str = "writ";
+const APPLICATION_NAME: &str = "writ";
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -111,7 +111,7 @@ fn percent_decode(text: &str) -> Option<String> {
 /// Connects to a plane, whose certificate must have `role`. The connection closes when the client
 /// is dropped.
 pub(crate) async fn connect(target: &PgTarget, role: PeerRole) -> Result<tokio_postgres::Client> {
-    connect_with_app_name(target, role, APPLICATION).await
+    connect_with_app_name(target, role, APPLICATION_NAME).await
 }
 
 /// Like [`connect`], with another application name.
@@ -164,7 +164,7 @@ fn driver_config(target: &PgTarget) -> tokio_postgres::Config {
         .user(&target.user)
         .password(&target.password)
         .dbname(&target.dbname)
-        .application_name(APPLICATION)
+        .application_name(APPLICATION_NAME)
         .connect_timeout(CONNECT_TIMEOUT);
     config
 }

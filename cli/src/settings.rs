@@ -17,7 +17,7 @@ use crate::login_key::LoginKey;
 use crate::output::{OutputFormat, now_micros};
 
 /// A saved token that expires sooner than this is renewed before use, in microseconds.
-const SESSION_LEFT_MICROS_MIN: i64 = 60 * 1_000_000;
+const TOKEN_REMAINING_MICROS_MIN: i64 = 60 * 1_000_000;
 
 /// The login that `writ login` saves.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ impl SavedLogin {
         if old.key.is_none() || old.key == new.key || is_same_user {
             return Ok(None);
         }
-        let path = private_path(PREVIOUS_LOGIN)?;
+        let path = private_path(PREVIOUS_LOGIN_FILE)?;
         old.write(&path).map(|()| Some(path))
     }
 
@@ -78,7 +78,7 @@ impl SavedLogin {
 }
 
 /// The name of the file that keeps a replaced login and its key.
-pub(crate) const PREVIOUS_LOGIN: &str = "login.previous.toml";
+pub(crate) const PREVIOUS_LOGIN_FILE: &str = "login.previous.toml";
 
 /// The client settings of one invocation.
 #[derive(Debug, Clone)]
@@ -273,7 +273,7 @@ impl ClientSettings {
         };
         let lasts = |token: &&String| {
             let ends = decode_claims(token).map_or(0, |claimed| claimed.exp);
-            ends.saturating_mul(1_000_000) > now_micros().saturating_add(SESSION_LEFT_MICROS_MIN)
+            ends.saturating_mul(1_000_000) > now_micros().saturating_add(TOKEN_REMAINING_MICROS_MIN)
         };
         if let Some(kept) = kept.filter(lasts) {
             return Ok(kept.clone());

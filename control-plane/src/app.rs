@@ -55,7 +55,8 @@ pub use writ_control_core::federation::trust::TokenIssuer;
 pub use writ_control_core::fleet::workloads::WorkloadRole;
 
 pub use crate::config::{
-    ConnectionTimeouts, ControlPlaneConfig, FEDERATED_TOKEN_VALID, FirstLogin, TOKEN_VALID,
+    ConnectionTimeouts, ControlPlaneConfig, DEFAULT_TOKEN_LIFETIME, FEDERATED_TOKEN_LIFETIME,
+    FirstLogin,
 };
 pub use crate::console::{ConsoleBackend, ConsoleConfig, ConsoleFactory};
 pub use crate::federation::node_admission::EnrollmentRule;
@@ -63,7 +64,7 @@ pub use crate::http::HttpConfig;
 pub use crate::ids::RandomSource;
 pub use crate::kubernetes::KubernetesApi;
 pub use crate::pki::key_files::KeysError;
-pub use crate::pki::tokens::TOKEN_VALID_MAX;
+pub use crate::pki::tokens::TOKEN_LIFETIME_MAX;
 pub use crate::ports::{ControlPlanePorts, check_policies_compile};
 pub use crate::start_error::StartError;
 
@@ -328,7 +329,7 @@ impl AppComponents {
                 Arc::clone(&self.leader),
                 Arc::clone(&self.keys),
                 self.ids.clone(),
-                self.config.federated_token_valid.min(TOKEN_VALID_MAX),
+                self.config.federated_token_valid.min(TOKEN_LIFETIME_MAX),
             ),
             visibility: DatabaseVisibility::default(),
             shipping: self.shipping.subscribe(),

@@ -8,7 +8,7 @@ use writ_control_core::{ActorName, Command, approvals};
 use crate::leader::LeaderHandle;
 
 /// Maximum time to sleep before the clock is read again.
-const EXPIRY_LOOK_MAX: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Expires approvals when they are due (C4).
 pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
@@ -45,7 +45,7 @@ pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
             }
             Some(at) => {
                 let micros = u64::try_from(at.0.saturating_sub(now.0)).unwrap_or(0);
-                let wait = Duration::from_micros(micros).min(EXPIRY_LOOK_MAX);
+                let wait = Duration::from_micros(micros).min(CHECK_INTERVAL_MAX);
                 tokio::select! {
                     () = tokio::time::sleep(wait) => {}
                     changed = state.changed() => if changed.is_err() { return },

@@ -15,12 +15,12 @@ use crate::ids::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
 use crate::pki::key_files::write_private;
 use crate::pki::keys::ControlPlaneKeys;
-use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
+use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign};
 use crate::rotation;
 use crate::start_error::StartError;
 
 /// The name of the identity provider from the configuration.
-const PROVIDER: &str = "sso";
+const INITIAL_PROVIDER_NAME: &str = "sso";
 
 /// Returns the first administrator, and the command that adds their identity provider.
 fn first_administrator(
@@ -34,7 +34,7 @@ fn first_administrator(
     let settings = Box::new(ProviderSettings::new(issuer, client_id));
     // Fail before the cluster exists, while the configuration can still be corrected.
     settings.check().map_err(SubmitError::from)?;
-    let name = PROVIDER.parse()?;
+    let name = INITIAL_PROVIDER_NAME.parse()?;
     Ok((admin.clone(), Some(FederationCommand::BootstrapProvider { name, settings, admin })))
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn bootstrap(
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.
     if first && let Ok(admin) = leader.state().actor(&admin) {
-        let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_VALID_MAX)));
+        let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX)));
         let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
         write_private(&admin_token_file, token.as_bytes())?;
     }

@@ -70,7 +70,7 @@ pub struct ConnectionTimeouts {
 impl Default for ConnectionTimeouts {
     fn default() -> Self {
         Self {
-            preface: writ_node::preface_timeout::PREFACE_MAX,
+            preface: writ_node::preface_timeout::PREFACE_WAIT_MAX,
             unauthenticated: Duration::from_secs(15),
             keep_alive: Duration::from_secs(10),
         }
@@ -117,8 +117,8 @@ impl ControlPlaneConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], port)),
             host_names: vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
             lake_ingest: None,
-            token_valid: TOKEN_VALID,
-            federated_token_valid: FEDERATED_TOKEN_VALID,
+            token_valid: DEFAULT_TOKEN_LIFETIME,
+            federated_token_valid: FEDERATED_TOKEN_LIFETIME,
             first_login: None,
             http: None,
             console: None,
@@ -135,9 +135,9 @@ impl ControlPlaneConfig {
 }
 
 /// Default lifetime of a token.
-pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
+pub const DEFAULT_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
 /// Default lifetime of a token from single sign-on or workload identity.
-pub const FEDERATED_TOKEN_VALID: DurationMs = DurationMs::from_seconds(10 * 60);
+pub const FEDERATED_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(10 * 60);
 
 /// The identity provider and the first administrator of a new cluster. It is ignored once the
 /// cluster exists.

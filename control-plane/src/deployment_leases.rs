@@ -14,8 +14,8 @@ use writ_model::{ApprovalId, Delegation, Timestamp};
 use crate::leader::LeaderHandle;
 
 /// The time after which a run counts as lost if `writ migrate` has not called.
-const LEASE: Duration = Duration::from_secs(60);
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const LEASE_DURATION: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time of the last call of each open run. A new leader gives every run a full lease.
 #[derive(Default)]
@@ -27,7 +27,10 @@ impl DeploymentLeases {
         loop {
             leader.wait_until_leader().await;
             self.0.lock().clear();
-            while tokio::time::timeout(CHECK_EVERY, leader.wait_until_not_leader()).await.is_err() {
+            while tokio::time::timeout(CHECK_INTERVAL, leader.wait_until_not_leader())
+                .await
+                .is_err()
+            {
                 for (id, reason) in self.overdue_deployments(&leader.state(), leader.log_time()) {
                     let command =
                         DeploymentCommand::End { run_key: None, reason: reason.to_owned() };
@@ -65,7 +68,8 @@ impl DeploymentLeases {
             Some(_) if active_terms(state, approval, now).is_none() => {
                 Some("its token or its requester's login was revoked")
             }
-            _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed() > LEASE)
+            _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed()
+                > LEASE_DURATION)
                 .then_some("`writ migrate` was killed, or lost the control plane"),
         };
         state

@@ -15,7 +15,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 use writ_audit::codec::RECORD_BYTES_MAX;
 use writ_audit::{
-    ChainHash, ChainState, ControlEvent, LEFT_OUT_FIELD, Record, RecordBody, STREAMS_MAX,
+    ChainHash, ChainState, ControlEvent, OMITTED_CONTENT_FIELD, Record, RecordBody, STREAMS_MAX,
     stream_name,
 };
 use writ_control_core::{ActorName, Command, EventEnvelope, EventHash, fleet};
@@ -35,7 +35,7 @@ use crate::raft::peer_connector::PeerConnector;
 /// their size.
 const BATCH_RECORDS_MAX: usize = 256;
 /// The delays between attempts to reach the lake.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Timeout for the lake to commit a batch.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -115,7 +115,7 @@ fn oversize_placeholder(envelope: &EventEnvelope) -> String {
     let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::digest(payload));
     let id = envelope.event.approval_id().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
     format!(
-        r#"{{"type":"{kind}",{id}"{LEFT_OUT_FIELD}":{{"bytes":{bytes},"sha256":"{sha256:?}"}}}}"#
+        r#"{{"type":"{kind}",{id}"{OMITTED_CONTENT_FIELD}":{{"bytes":{bytes},"sha256":"{sha256:?}"}}}}"#
     )
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn base_stream_name(node_id: u64) -> String {
 impl EventShipper {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             // L1: only the leader ships, so each event is recorded once.
             self.leader.wait_until_leader().await;
@@ -362,7 +362,10 @@ mod tests {
         let said: serde_json::Value = serde_json::from_str(&said).expect("json");
         let payload = envelope.payload_json().as_bytes();
         assert_eq!(said["id"], "apr-1");
-        assert_eq!(said[LEFT_OUT_FIELD]["bytes"], payload.len());
-        assert_eq!(said[LEFT_OUT_FIELD]["sha256"], format!("{:?}", EventHash::digest(payload)));
+        assert_eq!(said[OMITTED_CONTENT_FIELD]["bytes"], payload.len());
+        assert_eq!(
+            said[OMITTED_CONTENT_FIELD]["sha256"],
+            format!("{:?}", EventHash::digest(payload))
+        );
     }
 }

@@ -61,8 +61,11 @@ impl RequestDigest {
     /// Ties the digest to the request's id if that stands for an idempotency key, which no other request may use.
     pub(crate) fn with_idempotency_key(mut self, request_id: &str) -> Self {
         if request_id.starts_with(IDEMPOTENCY_PREFIX) {
-            self.key =
-                format!("{}{SCOPE_END}{}", hex::encode(Sha256::digest(request_id)), self.key);
+            self.key = format!(
+                "{}{IDEMPOTENCY_SCOPE_SEPARATOR}{}",
+                hex::encode(Sha256::digest(request_id)),
+                self.key
+            );
         }
         self
     }
@@ -119,7 +122,7 @@ impl RequestId {
 
 const IDEMPOTENCY_PREFIX: &str = "idempotency-";
 /// The end of the part of a deduplication key that stands for an actor's idempotency key. No name contains it.
-const SCOPE_END: char = '\n';
+const IDEMPOTENCY_SCOPE_SEPARATOR: char = '\n';
 
 /// Returns the request id that stands for a client's idempotency key.
 pub(crate) fn idempotent_request_id(key: &[u8]) -> String {
@@ -128,6 +131,6 @@ pub(crate) fn idempotent_request_id(key: &[u8]) -> String {
 
 /// Splits a deduplication key into its idempotency key, with its actor, and the digest of its request.
 pub(crate) fn idempotency_scope(key: &str) -> Option<(&str, &str)> {
-    let (scope, rest) = key.split_once(SCOPE_END)?;
+    let (scope, rest) = key.split_once(IDEMPOTENCY_SCOPE_SEPARATOR)?;
     Some((scope, rest.split(' ').next()?))
 }

@@ -14,7 +14,7 @@ use crate::pki::keys::ControlPlaneKeys;
 /// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the CA certificate is checked for changes, and failures are retried.
-const PUBLISH_CHECK_EVERY: Duration = Duration::from_secs(2);
+const CA_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The address of the API server, and this pod's credentials for it.
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ impl KubernetesApi {
                     ),
                 }
             }
-            tokio::time::sleep(PUBLISH_CHECK_EVERY).await;
+            tokio::time::sleep(CA_CHECK_INTERVAL).await;
         }
     }
 }

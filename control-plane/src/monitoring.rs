@@ -26,7 +26,7 @@ use crate::raft::cluster_view::replication_progress;
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const MICROS_PER_SECOND: i64 = 1_000_000;
 /// The period for which an expired request is counted.
-const EXPIRED_WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
+const EXPIRED_APPROVALS_WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// The sources of the node's health and metrics.
 pub(crate) struct NodeMonitor {
@@ -105,7 +105,7 @@ impl NodeMonitor {
         let went_unanswered = |it: &&Approval| {
             it.status == ApprovalStatus::Expired
                 && it.votes.is_empty()
-                && now.since(it.expires_at) < EXPIRED_WINDOW
+                && now.since(it.expires_at) < EXPIRED_APPROVALS_WINDOW
         };
         let expired = state.approvals.values().filter(went_unanswered).count();
         add_gauge(

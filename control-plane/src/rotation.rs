@@ -26,9 +26,9 @@ use crate::pki::staging::{StagingError, install_staged_keys};
 use crate::raft::peer_connector::PeerConnector;
 
 /// The time that the leader waits for a node to store new keys.
-const INSTALLED_WITHIN: Duration = Duration::from_secs(10);
+const KEY_INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the leader checks whether the overlap has ended.
-const OVERLAP_POLL: Duration = Duration::from_secs(1);
+const OVERLAP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason that a step of a rotation failed. The keys in use are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -154,7 +154,8 @@ impl KeyRotator {
         members.remove(&self.connector.identity.id);
         let send = members.iter().map(async |(id, address)| {
             let sent =
-                tokio::time::timeout(INSTALLED_WITHIN, self.send_keys(*id, address, stored)).await;
+                tokio::time::timeout(KEY_INSTALL_TIMEOUT, self.send_keys(*id, address, stored))
+                    .await;
             let sent = sent.unwrap_or_else(|_| Err("it did not answer".to_owned()));
             sent.map_err(|reason| RotationError::Node { id: *id, reason })
         });
@@ -233,6 +234,6 @@ pub(crate) async fn retire_when_due(leader: Arc<LeaderHandle>) {
                 tracing::warn!(%error, "could not retire the previous keys; will try again");
             }
         }
-        tokio::time::sleep(OVERLAP_POLL).await;
+        tokio::time::sleep(OVERLAP_POLL_INTERVAL).await;
     }
 }

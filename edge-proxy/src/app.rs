@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use writ_audit::LONE_ID_BYTES;
+use writ_audit::UNNUMBERED_ID_BYTES;
 use writ_audit::record::RECORD_VERSION;
 use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
@@ -33,7 +33,7 @@ use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
 use crate::health::{EdgeHealth, database_errors, databases_behind_pooler, unready_databases};
 use crate::limits::{LimitsConfig, ResourceLimiter};
-use crate::login::{LoginService, OPENINGS_MAX};
+use crate::login::{LoginService, PENDING_HANDSHAKES_MAX};
 use crate::mask_key::MaskKey;
 use crate::mcp::{McpConfig, McpListener};
 use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
@@ -55,9 +55,9 @@ use crate::telemetry::{self, SpanExporter, Telemetry};
 use crate::upstream::{CredentialSources, CredentialsConfig};
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
-const FIRST_CONTACT: Duration = Duration::from_secs(5);
+const LAKE_FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of unreachable databases that one heartbeat reports.
-const UNREACHED_TOLD_MAX: usize = 100;
+const REPORTED_UNREACHABLE_MAX: usize = 100;
 /// Size of a spool segment file, in bytes. The largest record must fit in one segment.
 const SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -236,7 +236,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         segment_bytes: SEGMENT_BYTES.min(config.spool_bytes_max / 4),
     };
     let (spool, recovered) = spools.open_unlocked()?;
-    let mut lone_id = [0; LONE_ID_BYTES];
+    let mut lone_id = [0; UNNUMBERED_ID_BYTES];
     (ports.random)(&mut lone_id);
     let (telemetry, traces) = start_traces(&config, &ports, &metrics)?;
     let journal = SpoolJournal::new(spool.clone(), Arc::clone(&metrics), telemetry);
@@ -327,7 +327,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
             session_permits: Arc::new(Semaphore::new(
                 config.sessions_max.min(Semaphore::MAX_PERMITS),
             )),
-            handshake_permits: Arc::new(Semaphore::new(OPENINGS_MAX)),
+            handshake_permits: Arc::new(Semaphore::new(PENDING_HANDSHAKES_MAX)),
             limits: Arc::clone(&limits),
             services: Arc::new(shared),
             new_session_id: ports.new_session_id,
@@ -374,7 +374,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
             tasks.spawn(shipper::run(spool.clone(), ports, stop_shipping.clone()));
             if recovered.fresh {
                 let agreed = status_seen.wait_for(|status| *status != ShipStatus::Connecting);
-                if tokio::time::timeout(FIRST_CONTACT, agreed).await.is_err() {
+                if tokio::time::timeout(LAKE_FIRST_CONTACT_TIMEOUT, agreed).await.is_err() {
                     ours.switch_to_new_stream(&spool, lone_id)?;
                 }
             }
@@ -546,7 +546,7 @@ fn build_follower_ports(
         }),
         heartbeat: Arc::new(move || {
             let (epoch, mut unreached) = unready_databases(&served);
-            unreached.truncate(UNREACHED_TOLD_MAX);
+            unreached.truncate(REPORTED_UNREACHABLE_MAX);
             let (stats, now) = (spool.stats(), clock());
             v1::EdgeHeartbeat {
                 now_micros: now.0,

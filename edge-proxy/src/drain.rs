@@ -23,13 +23,13 @@ use crate::open_sessions::registry::{SessionEvent, SessionRegistry, TerminationN
 use crate::refusal::ClientRefusal;
 
 /// The file in the data directory that marks the edge as drained.
-const FILE: &str = "drained.json";
+const DRAIN_STATE_FILE: &str = "drained.json";
 /// Interval for checking whether all sessions have ended.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that terminated sessions get to learn the outcome of a commit, and to send their final error message.
-const LAST_WORDS: Duration = Duration::from_millis(4_500);
+const TERMINATION_GRACE: Duration = Duration::from_millis(4_500);
 /// The hint for clients of a removed edge.
-const REMOVED_NEXT_STEP: &str =
+const EDGE_REMOVED_HINT: &str =
     "connect to another edge; this edge's log tells its operator how to enroll it again";
 
 /// An operator's order to drain the edge.
@@ -64,7 +64,7 @@ impl DrainController {
         data_dir: &std::path::Path,
         sessions: Arc<SessionRegistry>,
     ) -> Result<Self, NodeError> {
-        let file = data_dir.join(FILE);
+        let file = data_dir.join(DRAIN_STATE_FILE);
         // Only a drain writes this file, so an unparsable one counts as drained. The control plane
         // soon sends the real state.
         let unknown = || DrainDirective { by: "unknown".to_owned(), reason: String::new() };
@@ -128,7 +128,7 @@ impl DrainController {
             by: "the control plane".to_owned(),
             reason: format!("this edge is out of service: {removal}"),
             event: Some(removal.event),
-            next_step: REMOVED_NEXT_STEP,
+            next_step: EDGE_REMOVED_HINT,
         });
         self.state.send_modify(|state| state.removed = Some(Arc::clone(&killed)));
         self.sessions.broadcast(|| SessionEvent::Killed(Arc::clone(&killed)));
@@ -141,14 +141,14 @@ impl DrainController {
         self.sessions.broadcast(|| SessionEvent::Drain);
         if tokio::time::timeout(patience, self.wait_until_empty()).await.is_err() {
             self.sessions.broadcast(|| SessionEvent::Kill);
-            let _ = tokio::time::timeout(LAST_WORDS, self.wait_until_empty()).await;
+            let _ = tokio::time::timeout(TERMINATION_GRACE, self.wait_until_empty()).await;
         }
     }
 
     /// Waits until no session is open.
     pub(crate) async fn wait_until_empty(&self) {
         while self.sessions.count() > 0 {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(SESSION_POLL_INTERVAL).await;
         }
     }
 
@@ -184,7 +184,7 @@ impl DrainController {
     /// Returns an error if the edge is not accepting new sessions.
     pub(crate) fn check_accepting(&self) -> Result<(), ClientRefusal> {
         let hint = match self.removal_reason() {
-            Some(_) => REMOVED_NEXT_STEP,
+            Some(_) => EDGE_REMOVED_HINT,
             None => "connect to another edge, or try again when this one is back in service",
         };
         let refused = |reason| ClientRefusal::new(sqlstate::CANNOT_CONNECT_NOW, reason, hint);
@@ -253,7 +253,7 @@ mod tests {
     #[tokio::test]
     async fn corrupt_drain_file_counts_as_drained() {
         let dir = tempfile::tempdir().expect("a directory");
-        std::fs::write(dir.path().join(FILE), b"{").expect("written");
+        std::fs::write(dir.path().join(DRAIN_STATE_FILE), b"{").expect("written");
         assert!(drain(dir.path()).0.check_accepting().is_err());
     }
 

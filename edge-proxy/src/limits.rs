@@ -17,21 +17,21 @@ use crate::refusal::ClientRefusal;
 /// Default limit on the concurrent sessions of one agent.
 pub const SESSIONS_PER_AGENT_MAX: usize = 40;
 /// Default limit on the statements per second of one agent.
-pub const STATEMENTS_PER_SECOND_OF_AGENTS: u32 = 500;
+pub const AGENT_STATEMENTS_PER_SECOND_MAX: u32 = 500;
 /// Default limit on the total size of all sessions' buffers, in bytes.
 pub const BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Default time for each of the two phases of a login.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of tracked principals at which those without sessions are evicted.
-const PRINCIPALS_MAX: usize = 10_000;
+const TRACKED_PRINCIPALS_MAX: usize = 10_000;
 /// Unit in which a session's buffers are counted, in bytes. Sizes are rounded down, so short
 /// statements count as zero.
-pub(crate) const COUNTED_BYTES: usize = 64 * 1024;
+pub(crate) const BUFFER_ACCOUNTING_UNIT_BYTES: usize = 64 * 1024;
 /// Limit on cancel requests per second for one session, and on invalid cancel requests per second
 /// from one address.
 const CANCELS_PER_SECOND: u32 = 10;
 /// Maximum number of addresses whose invalid cancel requests are tracked.
-const ADDRESSES_MAX: usize = 4_096;
+const TRACKED_ADDRESSES_MAX: usize = 4_096;
 
 /// The limits of one edge. A value of 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Default for LimitsConfig {
             sessions_per_principal_max: None,
             sessions_per_agent_max: SESSIONS_PER_AGENT_MAX,
             statements_per_second: 0,
-            statements_per_second_of_agents: STATEMENTS_PER_SECOND_OF_AGENTS,
+            statements_per_second_of_agents: AGENT_STATEMENTS_PER_SECOND_MAX,
             buffer_bytes_max: BUFFER_BYTES_MAX,
             login_timeout: LOGIN_TIMEOUT,
         }
@@ -169,7 +169,7 @@ impl ResourceLimiter {
             }
         };
         let mut principals = self.principals.lock();
-        if principals.len() >= PRINCIPALS_MAX {
+        if principals.len() >= TRACKED_PRINCIPALS_MAX {
             principals.retain(|_, account| account.sessions.load(Ordering::Relaxed) > 0);
         }
         let account = principals.entry(principal.clone()).or_insert_with(|| {
@@ -238,10 +238,10 @@ impl ResourceLimiter {
     /// Records a cancel request from `address` that had an unknown process id or a wrong key.
     pub fn record_invalid_cancel(&self, address: IpAddr, now: Timestamp) {
         let mut vain = self.invalid_cancels.lock();
-        if vain.len() >= ADDRESSES_MAX {
+        if vain.len() >= TRACKED_ADDRESSES_MAX {
             vain.retain(|_, rate| !rate.is_full(now));
         }
-        if vain.len() >= ADDRESSES_MAX {
+        if vain.len() >= TRACKED_ADDRESSES_MAX {
             // An attacker has more addresses than the map holds. Start over rather than block other
             // clients.
             vain.clear();
@@ -293,7 +293,7 @@ impl BufferBudget {
 #[derive(Debug)]
 pub struct BufferShare {
     budget: Arc<BufferBudget>,
-    /// In units of [`COUNTED_BYTES`].
+    /// In units of [`BUFFER_ACCOUNTING_UNIT_BYTES`].
     units: usize,
 }
 
@@ -306,14 +306,20 @@ impl BufferShare {
 
     /// Sets the size of the session's buffers. Returns true if the counted size grew.
     pub(crate) fn set_size(&mut self, bytes: usize) -> bool {
-        let units = bytes / COUNTED_BYTES;
+        let units = bytes / BUFFER_ACCOUNTING_UNIT_BYTES;
         let grows = units > self.units;
         if units != self.units {
             let held = &self.budget.used_bytes;
             if grows {
-                held.fetch_add((units - self.units) * COUNTED_BYTES, Ordering::Relaxed);
+                held.fetch_add(
+                    (units - self.units) * BUFFER_ACCOUNTING_UNIT_BYTES,
+                    Ordering::Relaxed,
+                );
             } else {
-                held.fetch_sub((self.units - units) * COUNTED_BYTES, Ordering::Relaxed);
+                held.fetch_sub(
+                    (self.units - units) * BUFFER_ACCOUNTING_UNIT_BYTES,
+                    Ordering::Relaxed,
+                );
             }
             self.units = units;
         }
@@ -327,7 +333,9 @@ impl BufferShare {
 
 impl Drop for BufferShare {
     fn drop(&mut self) {
-        self.budget.used_bytes.fetch_sub(self.units * COUNTED_BYTES, Ordering::Relaxed);
+        self.budget
+            .used_bytes
+            .fetch_sub(self.units * BUFFER_ACCOUNTING_UNIT_BYTES, Ordering::Relaxed);
     }
 }
 
@@ -425,23 +433,28 @@ mod tests {
 
     #[test]
     fn buffers_are_counted_over_all_sessions() {
-        let config =
-            LimitsConfig { buffer_bytes_max: 4 * COUNTED_BYTES, ..LimitsConfig::default() };
+        let config = LimitsConfig {
+            buffer_bytes_max: 4 * BUFFER_ACCOUNTING_UNIT_BYTES,
+            ..LimitsConfig::default()
+        };
         let limits = ResourceLimiter::new(config);
         let mut small = BufferShare::new(limits.buffers());
-        assert!(!small.set_size(COUNTED_BYTES - 1), "a short statement is not counted");
-        assert!(small.set_size(3 * COUNTED_BYTES));
-        assert!(!small.set_size(3 * COUNTED_BYTES + 1), "the same again");
+        assert!(
+            !small.set_size(BUFFER_ACCOUNTING_UNIT_BYTES - 1),
+            "a short statement is not counted"
+        );
+        assert!(small.set_size(3 * BUFFER_ACCOUNTING_UNIT_BYTES));
+        assert!(!small.set_size(3 * BUFFER_ACCOUNTING_UNIT_BYTES + 1), "the same again");
         let mut large = BufferShare::new(limits.buffers());
         assert!(!large.budget().is_full());
-        assert!(large.set_size(COUNTED_BYTES));
+        assert!(large.set_size(BUFFER_ACCOUNTING_UNIT_BYTES));
         assert!(large.budget().is_full(), "all that they may");
         assert_eq!(
             exceeded_limit(limits.acquire_slot(&id("user:ada"))),
             (LimitKind::Buffers, "53200")
         );
         assert!(!small.set_size(0));
-        assert_eq!(limits.buffers().used_bytes(), COUNTED_BYTES);
+        assert_eq!(limits.buffers().used_bytes(), BUFFER_ACCOUNTING_UNIT_BYTES);
         drop((small, large));
         assert_eq!(limits.buffers().used_bytes(), 0);
         limits.acquire_slot(&id("user:ada")).expect("control: room again");
@@ -463,9 +476,9 @@ mod tests {
     #[test]
     fn cancel_throttle_tracks_a_bounded_number_of_addresses() {
         let limits = ResourceLimiter::new(LimitsConfig::default());
-        for n in 0..u32::try_from(ADDRESSES_MAX).expect("small") * 2 {
+        for n in 0..u32::try_from(TRACKED_ADDRESSES_MAX).expect("small") * 2 {
             limits.record_invalid_cancel(IpAddr::from(n.to_be_bytes()), NOW);
-            assert!(limits.invalid_cancels.lock().len() <= ADDRESSES_MAX);
+            assert!(limits.invalid_cancels.lock().len() <= TRACKED_ADDRESSES_MAX);
         }
     }
 }

@@ -16,9 +16,9 @@ const SECRET_BYTES_MIN: usize = 32;
 /// The block size of HMAC-SHA-256, in bytes.
 const BLOCK_BYTES: usize = 64;
 /// The label for key derivation. A key for any other purpose would use another label.
-const PURPOSE: &[u8] = b"writ mask key 1";
+const KEY_DERIVATION_LABEL: &[u8] = b"writ mask key 1";
 /// The default key file, in the data directory.
-const FILE: &str = "mask.key";
+const DEFAULT_KEY_FILE: &str = "mask.key";
 
 /// An error in loading the mask key.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ impl MaskKey {
         data_dir: &Path,
         random: &(dyn Fn(&mut [u8]) + Send + Sync),
     ) -> Result<Self, MaskKeyError> {
-        let own = data_dir.join(FILE);
+        let own = data_dir.join(DEFAULT_KEY_FILE);
         let path = file.unwrap_or(&own);
         let failed = |source| MaskKeyError::File { path: path.to_owned(), source };
         let secret = match fs::read(path) {
@@ -72,7 +72,7 @@ impl MaskKey {
     }
 
     fn from_secret(secret: &[u8]) -> Self {
-        let key = hmac(secret, PURPOSE);
+        let key = hmac(secret, KEY_DERIVATION_LABEL);
         let settings = MASK_KEY_SETTINGS;
         let [inner, outer] = [(settings[0], 0x36), (settings[1], 0x5c)].map(|(name, pad)| {
             let mut block = [pad; BLOCK_BYTES];
@@ -140,7 +140,7 @@ mod tests {
         fs::write(&path, "0123456789abcdef0123456789abcdef\n").expect("a file");
         let key = MaskKey::open(Some(&path), dir.path(), &random).expect("a key");
         let block = |pad: u8| {
-            let key = hmac(b"0123456789abcdef0123456789abcdef", PURPOSE);
+            let key = hmac(b"0123456789abcdef0123456789abcdef", KEY_DERIVATION_LABEL);
             let padded = (0..64).map(|at| key.get(at).copied().unwrap_or(0) ^ pad);
             padded.map(|b| format!("{b:02x}")).collect::<String>()
         };
@@ -167,7 +167,8 @@ mod tests {
             .startup_parameters(false)
             .collect();
         assert_eq!(one, two);
-        let mode = fs::metadata(dir.path().join(FILE)).expect("a file").permissions().mode();
+        let mode =
+            fs::metadata(dir.path().join(DEFAULT_KEY_FILE)).expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 

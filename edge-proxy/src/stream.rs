@@ -40,7 +40,7 @@ impl MaybeTls<tokio_rustls::client::TlsStream<TcpStream>> {
 }
 
 /// Interval for checking whether a client has disconnected while its data is still unread.
-const CLOSED_LOOK_EVERY: Duration = Duration::from_millis(250);
+const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
     fn tcp(&self) -> Option<&TcpStream> {
@@ -61,7 +61,7 @@ impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
                 _ => return,
             }
             // Unread data keeps the socket ready, so the close must be polled for.
-            tokio::time::sleep(CLOSED_LOOK_EVERY).await;
+            tokio::time::sleep(DISCONNECT_POLL_INTERVAL).await;
         }
     }
 
@@ -163,10 +163,10 @@ mod tests {
         for said in [&b""[..], b"said before"] {
             let (mut client, mut stream) = pair().await;
             client.write_all(said).await.expect("sent");
-            let still = timeout(CLOSED_LOOK_EVERY * 2, stream.wait_closed()).await;
+            let still = timeout(DISCONNECT_POLL_INTERVAL * 2, stream.wait_closed()).await;
             assert!(still.is_err(), "it is there");
             drop(client);
-            timeout(CLOSED_LOOK_EVERY * 40, stream.wait_closed()).await.expect("it is gone");
+            timeout(DISCONNECT_POLL_INTERVAL * 40, stream.wait_closed()).await.expect("it is gone");
             let mut read = Vec::new();
             stream.read_to_end(&mut read).await.expect("what it sent");
             assert_eq!(read, said);

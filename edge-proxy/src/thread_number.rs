@@ -3,10 +3,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-static NEXT: AtomicUsize = AtomicUsize::new(0);
+static NEXT_THREAD_NUMBER: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static NUMBER: usize = NEXT.fetch_add(1, Ordering::Relaxed);
+    static NUMBER: usize = NEXT_THREAD_NUMBER.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Returns the current thread's unique number.

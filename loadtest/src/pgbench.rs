@@ -19,17 +19,17 @@ const QUOTED_MODE: &str = "simple-quoted";
 /// The prefix of modes such as `masked-simple`, which run a point query that reads a masked column.
 const MASKED_PREFIX: &str = "masked-";
 /// The rows of `pgbench -i -s 10`.
-const ACCOUNTS: u32 = 1_000_000;
+const ACCOUNT_ROWS: u32 = 1_000_000;
 
 /// `connect`: a connection for each `SELECT`.
 const CONNECT_MODE: &str = "connect";
 /// The prefix of modes such as `tpcb-simple`, which run pgbench's built-in transaction of three
 /// UPDATEs, a SELECT and an INSERT.
-const WRITES_PREFIX: &str = "tpcb-";
+const WRITE_MODE_PREFIX: &str = "tpcb-";
 
 /// Returns pgbench's arguments for `mode`. A custom script, if needed, is written to `scratch`.
 fn mode_arguments(mode: &str, scratch: &Path) -> Result<Vec<String>> {
-    if let Some(protocol) = mode.strip_prefix(WRITES_PREFIX) {
+    if let Some(protocol) = mode.strip_prefix(WRITE_MODE_PREFIX) {
         return Ok(["-b", "tpcb-like", "-M", protocol].map(str::to_owned).to_vec());
     }
     if mode == CONNECT_MODE {
@@ -43,7 +43,7 @@ fn mode_arguments(mode: &str, scratch: &Path) -> Result<Vec<String>> {
         None => return Ok(["-S", "-M", mode].map(str::to_owned).to_vec()),
     };
     let path = scratch.join("point.sql");
-    std::fs::write(&path, format!("\\set aid random(1, {ACCOUNTS})\n{query}\n"))?;
+    std::fs::write(&path, format!("\\set aid random(1, {ACCOUNT_ROWS})\n{query}\n"))?;
     Ok(vec!["-f".into(), path.display().to_string(), "-M".into(), protocol.into()])
 }
 
@@ -53,7 +53,7 @@ fn mode_arguments(mode: &str, scratch: &Path) -> Result<Vec<String>> {
 /// needs its own thread, or it could wait for a connection held by another client's transaction on
 /// that thread.
 fn thread_count(mode: &str, clients: u32) -> u32 {
-    if mode.starts_with(WRITES_PREFIX) { clients } else { clients.min(2) }
+    if mode.starts_with(WRITE_MODE_PREFIX) { clients } else { clients.min(2) }
 }
 
 /// Runs pgbench against `target`. Its tables must exist (`pgbench -i`).

@@ -25,24 +25,24 @@ use crate::config_store::{ConfigStore, StoreError};
 use crate::peer::PeerRole;
 
 /// The interval between heartbeats.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before retrying a failed renewal of a certificate that is still valid.
-const RENEW_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(5 * 60);
+const RENEWAL_RETRY_DELAY: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The delay before retrying the renewal of an expired certificate, which the control plane no
 /// longer accepts.
-const RENEW_EXPIRED_AFTER: DurationMs = DurationMs::from_seconds(10);
+const EXPIRED_RENEWAL_RETRY_DELAY: DurationMs = DurationMs::from_seconds(10);
 /// The maximum number of queued messages to the control plane.
 const OUTGOING_MESSAGES_MAX: usize = 16;
 /// The maximum number of queued commands for the node.
-const COMMANDS_MAX: usize = 1_024;
+const QUEUED_COMMANDS_MAX: usize = 1_024;
 
 /// The size of the largest configuration that a node sends to a restored control plane, in bytes.
 /// It must fit in one message.
-const SAID_BYTES_MAX: usize = GRPC_MESSAGE_BYTES_MAX / 2;
+const SENT_CONFIG_BYTES_MAX: usize = GRPC_MESSAGE_BYTES_MAX / 2;
 
 /// The maximum number of queued replies to the control plane. Further replies are dropped, and the
 /// control plane stops waiting for them.
-const ANSWERS_MAX: usize = 16;
+const QUEUED_REPLIES_MAX: usize = 16;
 
 /// A command from the control plane that the node executes immediately.
 #[derive(Debug, Clone, PartialEq)]
@@ -166,8 +166,8 @@ pub fn start_follower(
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
     let (last_heard, last_heard_seen) = watch::channel(LastContact::never());
     let (removed, removed_seen) = watch::channel(None);
-    let (commands, commands_seen) = mpsc::channel(COMMANDS_MAX);
-    let (give, answers) = mpsc::channel(ANSWERS_MAX);
+    let (commands, commands_seen) = mpsc::channel(QUEUED_COMMANDS_MAX);
+    let (give, answers) = mpsc::channel(QUEUED_REPLIES_MAX);
     let mut follower = ConfigFollower {
         node,
         ports,
@@ -307,7 +307,7 @@ impl ConfigFollower {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: self.store.epoch().0,
             held: self.store.signed().cloned(),
-            says_all: self.store.size_bytes() <= SAID_BYTES_MAX,
+            says_all: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
             key_version: self.identity.borrow().key_version,
         };
         send_to_control(&send, ToControl::Hello(hello)).await?;
@@ -319,7 +319,7 @@ impl ConfigFollower {
             .map_err(|status| format_error_chain(&status))?
             .into_inner();
         self.has_sent_config = false;
-        let mut beat = tokio::time::interval(HEARTBEAT);
+        let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
         let mut joined = ChunkAssembler::default();
         // Discard replies to requests from the previous connection.
         while self.replies.try_recv().is_ok() {}
@@ -488,7 +488,8 @@ impl ConfigFollower {
         epoch: u64,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
-        let is_ahead = epoch < self.store.epoch().0 && self.store.size_bytes() <= SAID_BYTES_MAX;
+        let is_ahead =
+            epoch < self.store.epoch().0 && self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX;
         if is_ahead
             && !std::mem::replace(&mut self.has_sent_config, true)
             && let Some(known) = self.store.to_snapshot()
@@ -547,7 +548,7 @@ impl ConfigFollower {
         match renew_certificate(&self.node, &identity, now).await {
             Ok(fresh) => {
                 // A clock that is weeks ahead must not cause a renewal on every heartbeat.
-                self.renew_at = fresh.renew_at().max(now.plus(RENEW_AGAIN_AFTER));
+                self.renew_at = fresh.renew_at().max(now.plus(RENEWAL_RETRY_DELAY));
                 self.store.set_trusted_key(&fresh.config_key_id, &fresh.config_key);
                 self.identity.send_replace(Arc::new(fresh));
                 return true;
@@ -556,7 +557,7 @@ impl ConfigFollower {
             Err(error) => {
                 tracing::warn!(%error, "the certificate could not be renewed; will try again");
                 let expired = now >= identity.expires_at;
-                let wait = if expired { RENEW_EXPIRED_AFTER } else { RENEW_AGAIN_AFTER };
+                let wait = if expired { EXPIRED_RENEWAL_RETRY_DELAY } else { RENEWAL_RETRY_DELAY };
                 self.renew_at = now.plus(wait);
             }
         }

@@ -16,7 +16,7 @@ use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint};
 
 /// The connect timeout for one node, if there are others to try.
-const TRY_NEXT_AFTER: Duration = Duration::from_secs(1);
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Splits a comma-separated list of URLs, such as `https://cp-1:7443,https://cp-2:7443`.
 pub fn split_urls(list: &str) -> impl Iterator<Item = &str> {
@@ -96,7 +96,7 @@ impl FailoverConnector {
         for number in 0..self.addresses.len() {
             let number = first.wrapping_add(number);
             let Some(place) = self.addresses.get(number % self.addresses.len()) else { break };
-            match tokio::time::timeout(TRY_NEXT_AFTER, TcpStream::connect(place)).await {
+            match tokio::time::timeout(FAILOVER_CONNECT_TIMEOUT, TcpStream::connect(place)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true)?;
                     self.preferred.preferred_index.store(number, Ordering::Relaxed);

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 /// descriptors.
 pub const HANDSHAKES_MAX: usize = 256;
 /// The handshake timeout.
-pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+pub const HANDSHAKE_DURATION_MAX: Duration = Duration::from_secs(5);
 
 /// The handshakes in progress on one port, oldest first.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl HandshakeLimiter {
         self.in_progress.push_back(Arc::downgrade(&give_way));
         async move {
             let done = tokio::select! {
-                done = tokio::time::timeout(HANDSHAKE_MAX, handshake) => done.ok(),
+                done = tokio::time::timeout(HANDSHAKE_DURATION_MAX, handshake) => done.ok(),
                 () = give_way.notified() => None,
             };
             drop(give_way);

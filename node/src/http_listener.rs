@@ -19,10 +19,10 @@ use crate::client_address::{self, ProxyNetworks};
 use crate::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedConnections};
 
 /// The delay after `accept` fails, as it does when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The age after which a new connection causes the certificate files to be read again.
-const RELOAD_AFTER: Duration = Duration::from_secs(5);
+const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings of an HTTP listener.
 #[derive(Debug, Clone)]
@@ -128,7 +128,7 @@ impl RenewedCertificate {
 
     /// Returns the newest usable pair. The files may be half written, or only one of them may be new.
     fn current_acceptor(&mut self) -> &TlsAcceptor {
-        if self.read_at.elapsed() >= RELOAD_AFTER {
+        if self.read_at.elapsed() >= CERTIFICATE_RELOAD_INTERVAL {
             self.read_at = Instant::now();
             match Self::load(&self.files) {
                 Ok(new) => *self = new,
@@ -170,7 +170,7 @@ impl axum::serve::Listener for HttpListener {
                 },
             };
             let Ok((stream, address)) = accepted else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let _ = stream.set_nodelay(true);

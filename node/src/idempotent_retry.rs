@@ -16,14 +16,14 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The header that carries the request id.
-pub const REQUEST_HEADER: &str = "writ-request";
+pub const REQUEST_ID_HEADER: &str = "writ-request";
 /// The maximum length of a request id, in bytes.
-pub const REQUEST_BYTES_MAX: usize = 100;
+pub const REQUEST_ID_BYTES_MAX: usize = 100;
 /// The total time for retries. It is longer than a node waits for a leader, so a partitioned node
 /// is not the only one tried.
-const AGAIN_WITHIN: Duration = Duration::from_secs(12);
+const RETRY_WINDOW: Duration = Duration::from_secs(12);
 /// The delay between attempts.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A function that opens a channel to a different node than the last one.
 type ChannelFactory = Arc<dyn Fn() -> Option<Channel> + Send + Sync>;
@@ -72,8 +72,10 @@ impl RetryingChannel {
         let Some(others) = others else { return send_once(&mut channel, request).await };
         let (mut parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        parts.headers.insert(REQUEST_HEADER, http::HeaderValue::from_str(&random_request_id()?)?);
-        let give_up = Instant::now() + AGAIN_WITHIN;
+        parts
+            .headers
+            .insert(REQUEST_ID_HEADER, http::HeaderValue::from_str(&random_request_id()?)?);
+        let give_up = Instant::now() + RETRY_WINDOW;
         let mut fate = RetryOutcome::default();
         loop {
             let body = Body::new(Full::new(body.clone()));
@@ -88,7 +90,7 @@ impl RetryingChannel {
             if Instant::now() >= give_up {
                 return Ok(fate.final_response(answer));
             }
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             channel = others().unwrap_or(channel);
         }
     }

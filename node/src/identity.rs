@@ -20,11 +20,11 @@ use crate::idempotent_retry::RetryingChannel;
 use crate::peer::{self, ExpectedPeer, PeerRole, PeerTlsError};
 
 /// The name of the identity file in the data directory.
-const FILE: &str = "identity.pb";
+const IDENTITY_FILE: &str = "identity.pb";
 /// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The interval between the keepalive pings that detect a dead control plane.
-const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A node's certificate, private key and trust anchors.
 #[derive(Clone, PartialEq, Eq)]
@@ -58,13 +58,13 @@ impl std::fmt::Debug for NodeIdentity {
 /// Returns the path of the identity file. It contains the certificate message, the key, and the
 /// digest of the join token configured at the time, each length-delimited.
 fn identity_path(config: &NodeConfig) -> PathBuf {
-    config.data_dir.join(FILE)
+    config.data_dir.join(IDENTITY_FILE)
 }
 
 /// Returns true if a node has enrolled with this data directory.
 #[must_use]
 pub fn is_enrolled(data_dir: &Path) -> bool {
-    data_dir.join(FILE).exists()
+    data_dir.join(IDENTITY_FILE).exists()
 }
 
 /// Returns the path of the file with the control plane's last reported addresses.
@@ -216,7 +216,7 @@ fn lazy_tls_channel(
     .map_err(failed)?
     .connect_timeout(CONNECT_TIMEOUT)
     .tcp_nodelay(true)
-    .http2_keep_alive_interval(KEEP_ALIVE)
+    .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
     .keep_alive_while_idle(true);
     Ok(endpoints::connect_lazily(&endpoint, list, places))
 }

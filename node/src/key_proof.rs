@@ -11,7 +11,7 @@ use writ_model::{PrincipalId, Timestamp};
 use crate::token::{CLOCK_SKEW_SECONDS_MAX, TOKEN_BYTES_MAX, TokenError};
 
 /// The lifetime of a proof, in seconds.
-const VALID_SECONDS: i64 = 60;
+const PROOF_LIFETIME_SECONDS: i64 = 60;
 
 /// The operation that a proof authorizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,8 +92,8 @@ pub fn verified_subject(
         return Err(TokenError::Signature);
     }
     let age = now.seconds().saturating_sub(claims.iat);
-    if age >= VALID_SECONDS {
-        return Err(TokenError::Expired(age.saturating_sub(VALID_SECONDS)));
+    if age >= PROOF_LIFETIME_SECONDS {
+        return Err(TokenError::Expired(age.saturating_sub(PROOF_LIFETIME_SECONDS)));
     }
     if age < -CLOCK_SKEW_SECONDS_MAX {
         return Err(TokenError::NotYet);

@@ -11,7 +11,7 @@ const CLOCK_AHEAD_MAX: DurationMs = DurationMs::from_seconds(300);
 
 /// The minimum interval between writes to disk. After a restart, the configuration may appear older
 /// by this much.
-const KEPT_EVERY: Duration = Duration::from_secs(30);
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The last time that the control plane confirmed that this node's configuration is current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl LastContactFile {
     /// Writes the contact to disk, unless this epoch was written recently. A failed write only
     /// makes the configuration appear older after a restart.
     pub(super) fn save_if_due(&mut self, epoch: Epoch, heard: LastContact) {
-        let lately = |(of, at): &(Epoch, Instant)| *of == epoch && at.elapsed() < KEPT_EVERY;
+        let lately = |(of, at): &(Epoch, Instant)| *of == epoch && at.elapsed() < SAVE_INTERVAL;
         if self.last_saved.as_ref().is_some_and(lately) {
             return;
         }

@@ -17,9 +17,9 @@ use crate::unauthenticated::{EvictableConnection, TimeoutStart, UnauthenticatedC
 const CONNECTIONS_MAX: usize = 64;
 /// The request timeout, measured from the connection's start or the last response. A scraper with a
 /// longer interval reconnects.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`, such as when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 struct BoundedListener {
     listener: TcpListener,
@@ -38,7 +38,7 @@ impl Listener for BoundedListener {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "a connection to the metrics port could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -62,7 +62,7 @@ pub async fn serve(
         listener,
         connections: UnauthenticatedConnections::new(
             CONNECTIONS_MAX,
-            REQUEST_MAX,
+            REQUEST_WAIT_MAX,
             TimeoutStart::LastAnswer,
         ),
     };

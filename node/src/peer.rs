@@ -22,7 +22,7 @@ const SCHEME: &str = "writ://";
 
 /// The TLS handshake timeout. A suspended or half-partitioned process accepts connections but never
 /// responds, and the connect timeout does not cover the handshake.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The plane that a certificate is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -196,7 +196,7 @@ pub fn configure_tls(
     expected: impl Into<ExpectedPeer>,
     own: Option<Identity>,
 ) -> Result<Endpoint, PeerTlsError> {
-    let config = ClientTlsConfig::new().timeout(HANDSHAKE_WITHIN);
+    let config = ClientTlsConfig::new().timeout(HANDSHAKE_TIMEOUT);
     let config = match own {
         Some(own) => config.identity(own),
         None => config,

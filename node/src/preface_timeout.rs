@@ -16,7 +16,7 @@ use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
 /// The default timeout for receiving the connection preface.
-pub const PREFACE_MAX: Duration = Duration::from_secs(10);
+pub const PREFACE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 preface (RFC 9113, section 3.4), in bytes. After it, the server's pings
 /// detect silent clients.
 const PREFACE_BYTES: usize = 24;

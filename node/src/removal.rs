@@ -18,7 +18,7 @@ use super::{NodeConfig, NodeError, files};
 /// The gRPC metadata key that carries a [`v1::NodeRemoved`].
 const METADATA_KEY: &str = "writ-removed-bin";
 /// The file in the data directory that stores the removal.
-const FILE: &str = "removed.pb";
+const REMOVAL_FILE: &str = "removed.pb";
 
 /// A notice that a node was removed from the fleet, or that its name was given to another key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl NodeRemoval {
 }
 
 fn removal_file_path(data_dir: &Path) -> PathBuf {
-    data_dir.join(FILE)
+    data_dir.join(REMOVAL_FILE)
 }
 
 #[cfg(test)]

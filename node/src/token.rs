@@ -23,7 +23,7 @@ pub const TOKEN_BYTES_MAX: usize = 4_096;
 pub const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 const ISSUER: &str = "writ";
 /// The capacity of the signature cache. The cache is cleared when it is full.
-const SIGNATURES_MAX: usize = 1_024;
+const CACHED_SIGNATURES_MAX: usize = 1_024;
 
 /// The service that a token is valid for. All others reject it, so a server cannot replay a token
 /// elsewhere (C6).
@@ -356,7 +356,7 @@ impl SignatureCache {
         }
         let (key, claims) = verify_signature(token, keys)?;
         let mut known = self.0.lock();
-        if known.len() >= SIGNATURES_MAX {
+        if known.len() >= CACHED_SIGNATURES_MAX {
             known.clear();
         }
         known.insert(digest, (key.clone(), claims.clone()));

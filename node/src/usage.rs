@@ -19,14 +19,14 @@ const MINUTES_AHEAD_MAX: i64 = 1;
 /// Further counts are dropped here, but their own process keeps them.
 const COUNTS_MAX: usize = 65_536;
 /// The maximum number of those counts per node.
-const COUNTS_OF_NODE_MAX: usize = 16_384;
+const COUNTS_PER_NODE_MAX: usize = 16_384;
 /// The maximum number of counts in one report. The rest follow in the next report.
-const COUNTS_TOLD_MAX: usize = 16_384;
+const COUNTS_PER_REPORT_MAX: usize = 16_384;
 /// The most bits that an edge charges for one rolled-back change, and therefore the most accepted
 /// for one minute.
-const BITS_MAX: u64 = u32::MAX as u64;
+const LEAKED_BITS_MAX: u64 = u32::MAX as u64;
 /// The maximum length of a process name, in bytes.
-const PROCESS_BYTES_MAX: usize = 128;
+const PROCESS_NAME_BYTES_MAX: usize = 128;
 
 /// Usage by time bucket, keyed by the bucket's first minute.
 type UsageBuckets = BTreeMap<i64, Usage>;
@@ -105,14 +105,16 @@ fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
         Some((UsageCounter::Budget { rule, span }, Usage { rows: *rows, bytes: *bytes, bits: 0 }))
     };
     let (counter, usage) = match (rule.as_str(), hours) {
-        ("", _) => (UsageCounter::Bits, Usage { bits: (*bits).min(BITS_MAX), ..Usage::default() }),
+        ("", _) => {
+            (UsageCounter::Bits, Usage { bits: (*bits).min(LEAKED_BITS_MAX), ..Usage::default() })
+        }
         (_, 1) => budget(BudgetWindow::Hour)?,
         (_, 24) => budget(BudgetWindow::Day)?,
         (_, 48) => budget(BudgetWindow::Delegation)?,
         _ => return None,
     };
     let principal = principal.parse().ok()?;
-    let is_count = usage != Usage::default() && process.len() <= PROCESS_BYTES_MAX;
+    let is_count = usage != Usage::default() && process.len() <= PROCESS_NAME_BYTES_MAX;
     is_count.then(|| {
         (UsageKey { process: process.clone(), principal, counter, minute: *minute }, usage)
     })
@@ -167,7 +169,7 @@ impl UsageTable {
                     .map(|(_, n)| n)
                     .sum();
                 let of_node = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
-                if *of_node >= COUNTS_OF_NODE_MAX || all >= COUNTS_MAX {
+                if *of_node >= COUNTS_PER_NODE_MAX || all >= COUNTS_MAX {
                     return;
                 }
                 *of_node += 1;
@@ -211,7 +213,7 @@ impl UsageTable {
             process.is_none_or(|process| node_of(process) == node_of(&count.process))
         });
         let mut last = after;
-        let counts = wanted.take(COUNTS_TOLD_MAX).filter_map(|(change, count)| {
+        let counts = wanted.take(COUNTS_PER_REPORT_MAX).filter_map(|(change, count)| {
             last = *change;
             let UsageKey { process, principal, counter, minute } = count;
             let (usage, _) = self.counts.get(count)?;
@@ -372,16 +374,16 @@ mod tests {
             &bits_report(&[(&own, "user:z", 100, 1 << 63), (&own, "user:z", 104, 1)]),
             at_minute(100),
         );
-        assert!(totals_excluding(&table, "").contains(&("user:z".to_owned(), BITS_MAX)));
+        assert!(totals_excluding(&table, "").contains(&("user:z".to_owned(), LEAKED_BITS_MAX)));
     }
 
     #[test]
     fn a_node_that_fills_its_count_quota_does_not_block_other_nodes() {
         let mut table = UsageTable::default();
-        let junk: Vec<String> = (0..=COUNTS_OF_NODE_MAX).map(|n| format!("user:{n}")).collect();
+        let junk: Vec<String> = (0..=COUNTS_PER_NODE_MAX).map(|n| format!("user:{n}")).collect();
         let junk: Vec<_> = junk.iter().map(|who| ("bad/s-1", who.as_str(), 100, 1)).collect();
         table.merge(&bits_report(&junk), at_minute(100));
-        assert_eq!(table.counts.len(), COUNTS_OF_NODE_MAX);
+        assert_eq!(table.counts.len(), COUNTS_PER_NODE_MAX);
         assert!(
             !table.merge(&bits_report(&[("bad/s-2", "user:x", 100, 5)]), at_minute(100)),
             "its next process"

@@ -15,7 +15,7 @@ use crate::v1;
 
 /// The metadata key of an error that says that a command needs a second administrator. Its value is the id
 /// of the request. The value is empty if a policy was sent without a plan, so that no request was made.
-pub const APPROVAL_KEY: &str = "writ-approval";
+pub const APPROVAL_METADATA_KEY: &str = "writ-approval";
 
 fn parse_ids<T: std::str::FromStr<Err = IdError>, C: FromIterator<T>>(
     field: &'static str,

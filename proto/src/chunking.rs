@@ -12,25 +12,25 @@ use crate::v1;
 
 /// The size of the largest message that is sent without chunking, in bytes. A larger message is
 /// encoded once for all recipients.
-pub const WHOLE_BYTES_MAX: usize = 64 * 1024;
+pub const UNCHUNKED_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a chunk, in bytes.
-pub const PART_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum size of a reassembled message, in bytes. This is about 10 million classified
 /// columns.
-pub const JOINED_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub const REASSEMBLED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Returns the messages to send: `message` itself, or its chunks in order. Clones of a chunk share
 /// its bytes.
 #[must_use]
 pub fn split_into_chunks(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
-    if message.encoded_len() <= WHOLE_BYTES_MAX {
+    if message.encoded_len() <= UNCHUNKED_BYTES_MAX {
         return vec![message];
     }
     let mut rest = Bytes::from(message.encode_to_vec());
     drop(message);
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        let bytes = rest.split_to(rest.len().min(PART_BYTES_MAX));
+        let bytes = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
         let part = v1::Part { bytes, is_last: rest.is_empty() };
         parts.push(v1::ControlToEdge { message: Some(Said::Part(part)) });
     }
@@ -45,9 +45,9 @@ impl ChunkAssembler {
     /// Adds a chunk. Returns the complete message after its last chunk.
     pub fn add(&mut self, part: &v1::Part) -> Result<Option<v1::ControlToEdge>, String> {
         let bytes = self.0.len().saturating_add(part.bytes.len());
-        if bytes > JOINED_BYTES_MAX {
+        if bytes > REASSEMBLED_BYTES_MAX {
             return Err(format!(
-                "a message from the control plane exceeds {JOINED_BYTES_MAX} bytes"
+                "a message from the control plane exceeds {REASSEMBLED_BYTES_MAX} bytes"
             ));
         }
         self.0.extend_from_slice(&part.bytes);
@@ -81,14 +81,14 @@ mod tests {
             [snapshot(1_000)],
             "small ones go as they are"
         );
-        for bytes in [WHOLE_BYTES_MAX, PART_BYTES_MAX, 3 * PART_BYTES_MAX] {
+        for bytes in [UNCHUNKED_BYTES_MAX, CHUNK_BYTES_MAX, 3 * CHUNK_BYTES_MAX] {
             assert_round_trip(&snapshot(bytes));
         }
     }
 
     fn assert_round_trip(large: &v1::ControlToEdge) {
         let parts = split_into_chunks(large.clone());
-        assert!(parts.iter().all(|part| part.encoded_len() < PART_BYTES_MAX + 100));
+        assert!(parts.iter().all(|part| part.encoded_len() < CHUNK_BYTES_MAX + 100));
         let mut joined = ChunkAssembler::default();
         let mut whole = Vec::new();
         for part in parts {

@@ -6,19 +6,19 @@
 use serde_json::Value;
 
 /// The event kind that contains connection details.
-pub const DATABASE_SET: &str = "database_set";
+pub const DATABASE_SET_EVENT: &str = "database_set";
 
 /// The database fields that every reader of events may see. This is an allowlist, so new fields are
 /// hidden by default.
-const KNOWN_OF_DATABASES: [&str; 6] =
+const PUBLIC_DATABASE_FIELDS: [&str; 6] =
     ["name", "environment", "owner", "tags", "pooling", "session_attrs"];
 
-/// Returns the payload of a [`DATABASE_SET`] event without hosts, ports and credential sources.
+/// Returns the payload of a [`DATABASE_SET_EVENT`] event without hosts, ports and credential sources.
 #[must_use]
 pub fn redact_connection_details(payload: &str) -> String {
     let mut payload: Value = serde_json::from_str(payload).unwrap_or_default();
     if let Some(database) = payload.get_mut("database").and_then(Value::as_object_mut) {
-        database.retain(|name, _| KNOWN_OF_DATABASES.contains(&name.as_str()));
+        database.retain(|name, _| PUBLIC_DATABASE_FIELDS.contains(&name.as_str()));
     }
     payload.to_string()
 }

@@ -4,7 +4,7 @@
 //! first. This only reduces latency: every edge also receives the revocation in its configuration.
 
 /// The maximum number of digests that one edge reports.
-pub const GROUNDS_MAX: usize = 4_096;
+pub const CREDENTIAL_DIGESTS_MAX: usize = 4_096;
 
 /// Returns the FNV-1a hash of a principal or token id. A collision only causes an unnecessary
 /// message.
@@ -14,12 +14,12 @@ pub fn fnv1a_hash(ground: &str) -> u32 {
     ground.bytes().fold(0x811c_9dc5, step)
 }
 
-/// Sorts and deduplicates `digests`, and truncates them to [`GROUNDS_MAX`].
+/// Sorts and deduplicates `digests`, and truncates them to [`CREDENTIAL_DIGESTS_MAX`].
 #[must_use]
 pub fn sort_dedup_truncate(mut digests: Vec<u32>) -> Vec<u32> {
     digests.sort_unstable();
     digests.dedup();
-    digests.truncate(GROUNDS_MAX);
+    digests.truncate(CREDENTIAL_DIGESTS_MAX);
     digests.shrink_to_fit();
     digests
 }

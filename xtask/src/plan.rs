@@ -26,7 +26,7 @@ pub(crate) struct Stage {
 /// Builds `writ` with no optional feature and with each one alone, and then with all of them again.
 /// `--workspace` keeps the features of the dependencies, so that they are not rebuilt. The builds give way to the
 /// tests beside them, which have deadlines.
-const FEATURE_BUILDS: &str = "\
+const FEATURE_BUILDS_SCRIPT: &str = "\
 trap 'cargo build --quiet --workspace' EXIT
 for feature in '' writ/control-plane writ/edge writ/lake; do
   nice -n 19 cargo build --quiet --workspace --bin writ --no-default-features --features \"$feature\"
@@ -35,12 +35,12 @@ done";
 
 /// The instruction count needs an optimized build, for which Clippy's driver would generate other code.
 /// Without that wrapper, only a separate target directory keeps the artifacts of CI's copy apart.
-const INSTRUCTIONS: &str = "\
+const INSTRUCTION_COUNT_SCRIPT: &str = "\
 CARGO_TARGET_DIR=$CARGO_TARGET_DIR/ci/optimized env -u RUSTC_WORKSPACE_WRAPPER loadtest/instructions";
 
 /// The suites that are too slow for every change. The random seeds change every day.
 const LONG_SUITES: [(&str, &str); 8] = [
-    ("instructions", INSTRUCTIONS),
+    ("instructions", INSTRUCTION_COUNT_SCRIPT),
     (
         "generated-sql",
         "WRIT_FUZZ_STATEMENTS=40000 WRIT_FUZZ_SEED=$(date +%Y%m%d) \
@@ -90,7 +90,7 @@ pub(crate) fn ci_stages(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     let units = vec![
         Step::new("unit tests", "tests/unit -E 'not test(::alone_)'"),
         Step::new("docs", "docs/build --check"),
-        Step::new("feature builds", FEATURE_BUILDS),
+        Step::new("feature builds", FEATURE_BUILDS_SCRIPT),
     ];
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).chain(["quick"]).collect();
     let alone = Step::new("unit tests that run alone", "tests/unit -E 'test(::alone_)'");

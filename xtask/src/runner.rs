@@ -12,7 +12,7 @@ use crate::report::{self, StepTime};
 use crate::shell::{self, Outcome, file_error};
 
 /// The interval at which a stage with several queues shows the progress of its steps.
-const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs `stages` in order, prints the table of times, and fails if any step failed.
 pub(crate) fn run(checkout: &Checkout, stages: &[Stage]) -> Outcome {
@@ -69,7 +69,8 @@ impl StepRunner<'_> {
                 });
             }
             drop(running);
-            while all_ended.recv_timeout(PROGRESS_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+            while all_ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
+            {
                 for (name, log) in self.read_reports("running") {
                     println!("xtask: {name}: {}", log.lines().last().unwrap_or("running"));
                 }

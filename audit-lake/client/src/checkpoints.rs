@@ -12,7 +12,7 @@ use crate::columns::{
 use crate::{LakeError, LakeReader, Result};
 
 /// Selects checkpoints without their source heads.
-const CHECKPOINT: &str = "SELECT lake, number, tree_size, root, time, previous, key, signature, public_key FROM checkpoints";
+const SELECT_CHECKPOINTS_SQL: &str = "SELECT lake, number, tree_size, root, time, previous, key, signature, public_key FROM checkpoints";
 
 impl LakeReader {
     /// Returns the first checkpoint that matches `condition`, and the lake's public key.
@@ -41,7 +41,7 @@ impl LakeReader {
             found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
             Ok::<_, LakeError>(())
         };
-        self.for_each_row(&format!("{CHECKPOINT} {condition} LIMIT 1"), take).await?;
+        self.for_each_row(&format!("{SELECT_CHECKPOINTS_SQL} {condition} LIMIT 1"), take).await?;
         Ok(found)
     }
 

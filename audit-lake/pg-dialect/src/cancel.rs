@@ -12,7 +12,7 @@ use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, Ex
 use datafusion::error::Result;
 use datafusion::execution::session_state::SessionState;
 
-use super::error::{ENDED, pg_error, unsupported};
+use super::error::{QUERY_CANCELED, pg_error, unsupported};
 
 /// A statement's cancellation flag. It is stored in the session's options, the only session state
 /// that functions receive.
@@ -39,7 +39,7 @@ impl CancelFlag {
 
     pub(crate) fn check(&self) -> Result<()> {
         match self.0.load(Ordering::Relaxed) {
-            true => Err(pg_error(ENDED, "canceling statement")),
+            true => Err(pg_error(QUERY_CANCELED, "canceling statement")),
             false => Ok(()),
         }
     }

@@ -9,35 +9,35 @@ use writ_model::sqlstate::{
 };
 
 /// The error message for a statement that needs more disk space than it may use.
-pub const NEARLY_FULL: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
+pub const DISK_NEARLY_FULL_MESSAGE: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
 
-pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
+pub(crate) const CARDINALITY_VIOLATION: SqlState = SqlState("21000");
 pub(crate) const OUT_OF_RANGE: SqlState = SqlState("22003");
-pub(crate) const INVALID_TIME: SqlState = SqlState("22007");
+pub(crate) const INVALID_DATETIME_FORMAT: SqlState = SqlState("22007");
 pub(crate) const TIME_OUT_OF_RANGE: SqlState = SqlState("22008");
 pub(crate) const DIVISION_BY_ZERO: SqlState = SqlState("22012");
-pub(crate) const INVALID_PATTERN: SqlState = SqlState("2201B");
+pub(crate) const INVALID_REGEX: SqlState = SqlState("2201B");
 /// `invalid_parameter_value`: an argument or a setting has an invalid value.
 pub const INVALID_VALUE: SqlState = SqlState("22023");
 pub(crate) const INVALID_TEXT: SqlState = SqlState("22P02");
 pub(crate) const INVALID_BINARY: SqlState = SqlState("22P03");
 /// The statement cannot be planned, and no more specific SQLSTATE applies.
-pub(crate) const WRONG_STATEMENT: SqlState = SqlState("42000");
+pub(crate) const INVALID_STATEMENT: SqlState = SqlState("42000");
 pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
 /// `undefined_object`: the named object does not exist.
 pub const UNDEFINED_OBJECT: SqlState = SqlState("42704");
-pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
-pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
-pub(crate) const INVALID_REFERENCE: SqlState = SqlState("42P10");
+pub(crate) const GROUPING_ERROR: SqlState = SqlState("42803");
+pub(crate) const DATATYPE_MISMATCH: SqlState = SqlState("42804");
+pub(crate) const INVALID_COLUMN_REFERENCE: SqlState = SqlState("42P10");
 /// `out_of_memory`: the statement needs more memory than is available to it.
 pub const OUT_OF_MEMORY: SqlState = SqlState("53200");
 /// `query_canceled`: the statement was ended before it finished.
-pub const ENDED: SqlState = SqlState("57014");
+pub const QUERY_CANCELED: SqlState = SqlState("57014");
 /// `disk_full`: the statement needs more disk space than is available to it.
 pub const DISK_FULL: SqlState = SqlState("53100");
-const FILE_ERROR: SqlState = SqlState("58030");
+const IO_ERROR: SqlState = SqlState("58030");
 /// `internal_error`: an unexpected failure.
-pub const INTERNAL: SqlState = SqlState("XX000");
+pub const INTERNAL_ERROR: SqlState = SqlState("XX000");
 
 /// The maximum number of characters of a value that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -88,8 +88,11 @@ impl PgError {
             return Self { state: DISK_FULL, text: text.to_owned() };
         }
         // DataFusion keeps only the message of a spill error.
-        if [NEARLY_FULL, "No space left on device"].iter().any(|said| text.contains(said)) {
-            return Self { state: DISK_FULL, text: NEARLY_FULL.to_owned() };
+        if [DISK_NEARLY_FULL_MESSAGE, "No space left on device"]
+            .iter()
+            .any(|said| text.contains(said))
+        {
+            return Self { state: DISK_FULL, text: DISK_NEARLY_FULL_MESSAGE.to_owned() };
         }
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
@@ -102,10 +105,10 @@ impl PgError {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
             }
-            NOT_GROUPED => {
+            GROUPING_ERROR => {
                 let said = text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
                 let text = said.split(", currently only").next().unwrap_or(said).to_owned();
-                Self { state: NOT_GROUPED, text }
+                Self { state: GROUPING_ERROR, text }
             }
             state => Self { state, text },
         }
@@ -118,24 +121,26 @@ fn infer_sqlstate(error: &DataFusionError, text: &str) -> SqlState {
         DataFusionError::SchemaError(error, _) => match **error {
             SchemaError::FieldNotFound { .. } => UNDEFINED_COLUMN,
             SchemaError::AmbiguousReference { .. } => AMBIGUOUS_COLUMN,
-            _ => WRONG_STATEMENT,
+            _ => INVALID_STATEMENT,
         },
         DataFusionError::Plan(_) => plan_error_sqlstate(text),
         DataFusionError::NotImplemented(_) => NOT_SUPPORTED,
         DataFusionError::ResourcesExhausted(_) => OUT_OF_MEMORY,
-        DataFusionError::Execution(_) if text.contains("more than one row") => SEVERAL_ROWS,
+        DataFusionError::Execution(_) if text.contains("more than one row") => {
+            CARDINALITY_VIOLATION
+        }
         DataFusionError::Execution(_) | DataFusionError::Configuration(_) => INVALID_VALUE,
         DataFusionError::ArrowError(error, _) => match **error {
             ArrowError::DivideByZero => DIVISION_BY_ZERO,
             ArrowError::ArithmeticOverflow(_) => OUT_OF_RANGE,
             ArrowError::CastError(_) | ArrowError::ParseError(_) => INVALID_TEXT,
             ArrowError::InvalidArgumentError(_) => INVALID_VALUE,
-            _ => INTERNAL,
+            _ => INTERNAL_ERROR,
         },
         DataFusionError::IoError(_)
         | DataFusionError::ObjectStore(_)
-        | DataFusionError::External(_) => FILE_ERROR,
-        _ => INTERNAL,
+        | DataFusionError::External(_) => IO_ERROR,
+        _ => INTERNAL_ERROR,
     }
 }
 
@@ -146,10 +151,10 @@ fn plan_error_sqlstate(text: &str) -> SqlState {
     if says(&["Invalid function", "No function matches", "failed to match any signature"]) {
         UNDEFINED_FUNCTION
     } else if says(&["must be in GROUP BY", "must appear in the GROUP BY"]) {
-        NOT_GROUPED
+        GROUPING_ERROR
     } else if says(&["oerce", "annot cast", "incompatible"]) {
-        WRONG_TYPE
+        DATATYPE_MISMATCH
     } else {
-        WRONG_STATEMENT
+        INVALID_STATEMENT
     }
 }

@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 
 /// The number of times the parser may start an expression, as (base allowance, allowance per
 /// token).
-const STEPS_MAX: (usize, usize) = (10_000, 8);
+const PARSER_STEPS_MAX: (usize, usize) = (10_000, 8);
 
 /// The dialect and the remaining step budget for one statement.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub struct BoundedDialect {
 impl BoundedDialect {
     /// Creates a parser for `tokens`, and resets the step budget according to their number.
     pub fn parser(&self, tokens: Vec<Token>) -> Parser<'_> {
-        self.steps_left.set(STEPS_MAX.0 + STEPS_MAX.1 * tokens.len());
+        self.steps_left.set(PARSER_STEPS_MAX.0 + PARSER_STEPS_MAX.1 * tokens.len());
         Parser::new(self).with_tokens(tokens)
     }
 }

@@ -43,19 +43,22 @@ use values::{PgTimeZone, PgType, PgValue};
 pub const DATABASE: &str = "writ";
 
 /// Starts a suffix that only distinguishes a column or table from others with the same name.
-pub const MARK: char = '\u{1f}';
+pub const SUFFIX_MARKER: char = '\u{1f}';
 
 /// The maximum length of an identifier, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
 /// Returns a column name as the client sees it: without its suffix, and truncated.
 fn display_name(name: &str) -> &str {
-    &name[..name.find(MARK).unwrap_or(name.len()).min(name.floor_char_boundary(NAME_BYTES_MAX))]
+    &name[..name
+        .find(SUFFIX_MARKER)
+        .unwrap_or(name.len())
+        .min(name.floor_char_boundary(NAME_BYTES_MAX))]
 }
 
 /// Removes the internal name suffixes from a DataFusion message.
 pub fn strip_name_suffixes(text: &str) -> String {
-    let mut parts = text.split(MARK);
+    let mut parts = text.split(SUFFIX_MARKER);
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         // The name of a generated column consists only of its suffix.

@@ -21,7 +21,7 @@ use futures::{StreamExt, TryStreamExt};
 use crate::passthrough_exec::ExecutionStrategy;
 
 /// The size of the set of seen rows at which it is reset, in bytes.
-const KNOWN_BYTES_MAX: usize = 2 * 1024 * 1024;
+const SEEN_ROWS_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 type JoinInputPlan = Arc<dyn ExecutionPlan>;
 
@@ -91,6 +91,6 @@ fn mark_unseen_rows(
         number.checked_sub(before).and_then(|new| is_due.get_mut(new)).is_some_and(std::mem::take)
     };
     let first = BooleanArray::from(numbers.into_iter().map(is_first).collect::<Vec<_>>());
-    *known = Some(all).filter(|all| all.size() <= KNOWN_BYTES_MAX);
+    *known = Some(all).filter(|all| all.size() <= SEEN_ROWS_BYTES_MAX);
     Ok(first)
 }

@@ -14,20 +14,20 @@ use writ_model::sqlstate::SqlState;
 use super::wire::FatalError;
 
 /// The maximum number of connections that have not logged in yet. One more evicts the oldest.
-pub const LOGINS_MAX: usize = 256;
+pub const PENDING_LOGINS_MAX: usize = 256;
 /// The maximum number of concurrent auditor sessions. All other users share a separate limit of the
 /// same size.
 pub const SESSIONS_MAX: usize = 128;
 /// The maximum number of concurrent sessions for one person, including their agents' sessions.
 pub const SESSIONS_PER_PERSON_MAX: usize = 32;
-/// The number of slots reserved for people with fewer than [`FEW_SESSIONS`], so that a few
+/// The number of slots reserved for people with fewer than [`SESSIONS_PER_CLIENT_TOOL`], so that a few
 /// dashboards cannot lock everyone else out.
 const SESSIONS_RESERVED: usize = 32;
 /// The number of sessions that a client tool needs: one for the catalog and one for queries.
-const FEW_SESSIONS: usize = 2;
+const SESSIONS_PER_CLIENT_TOOL: usize = 2;
 
 /// PostgreSQL's SQLSTATE `too_many_connections`.
-const TOO_MANY: SqlState = SqlState("53300");
+const TOO_MANY_CONNECTIONS: SqlState = SqlState("53300");
 
 /// Tracks the pending logins and open sessions on the port.
 #[derive(Debug, Default)]
@@ -84,7 +84,7 @@ impl SessionAdmission {
     pub(super) fn admit_login(self: &Arc<Self>) -> LoginSlot {
         let evicted = CancellationToken::new();
         let mut logins = self.logins.lock();
-        if logins.pending.len() >= LOGINS_MAX
+        if logins.pending.len() >= PENDING_LOGINS_MAX
             && let Some((_, oldest)) = logins.pending.pop_first()
         {
             oldest.cancel();
@@ -111,17 +111,17 @@ impl SessionAdmission {
         let all: usize = alike.map(|(_, count)| count).sum();
         let theirs = sessions.get(&whose).copied().unwrap_or(0);
         let is_crowded = all + SESSIONS_RESERVED >= SESSIONS_MAX;
-        if theirs >= if is_crowded { FEW_SESSIONS } else { SESSIONS_PER_PERSON_MAX } {
+        if theirs >= if is_crowded { SESSIONS_PER_CLIENT_TOOL } else { SESSIONS_PER_PERSON_MAX } {
             let text = format!(
                 "{person} has {theirs} sessions with the lake already, and {all} of {SESSIONS_MAX} are open; close some of them first"
             );
-            return Err(FatalError::new(TOO_MANY, text));
+            return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
         }
         if all >= SESSIONS_MAX {
             let text = format!(
                 "{all} sessions with the lake are open already; try again when some have ended"
             );
-            return Err(FatalError::new(TOO_MANY, text));
+            return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
         }
         sessions.insert(whose.clone(), theirs + 1);
         Ok(SqlSessionSlot { admission: Arc::clone(self), person: whose })
@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn oldest_pending_login_is_evicted_at_the_limit() {
         let admission = Arc::new(SessionAdmission::default());
-        let mut logins: Vec<LoginSlot> = (0..LOGINS_MAX).map(|_| admission.admit_login()).collect();
+        let mut logins: Vec<LoginSlot> =
+            (0..PENDING_LOGINS_MAX).map(|_| admission.admit_login()).collect();
         assert!(logins.iter().all(|login| !login.evicted.is_cancelled()));
         // One that has logged in makes room.
         drop(logins.pop());
@@ -158,12 +159,12 @@ mod tests {
         let open = |name: &str| admission.admit_session(&person(name), false);
         let mut places: Vec<SqlSessionSlot> =
             (0..SESSIONS_PER_PERSON_MAX).map(|_| open("erin").expect("a place")).collect();
-        assert_eq!(open("erin").expect_err("too many").state, TOO_MANY);
+        assert_eq!(open("erin").expect_err("too many").state, TOO_MANY_CONNECTIONS);
         places.push(open("root").expect("another's"));
         for n in places.len()..SESSIONS_MAX {
-            places.push(open(&format!("u{}", n / FEW_SESSIONS)).expect("a place"));
+            places.push(open(&format!("u{}", n / SESSIONS_PER_CLIENT_TOOL)).expect("a place"));
         }
-        assert_eq!(open("last").expect_err("all are taken").state, TOO_MANY);
+        assert_eq!(open("last").expect_err("all are taken").state, TOO_MANY_CONNECTIONS);
         admission.admit_session(&person("last"), true).expect("auditors have places of their own");
         drop(places.remove(0));
         open("last").expect("one has ended");

@@ -21,19 +21,19 @@ use writ_lake_query::memory::resource_ledger::proc_fd_path;
 use writ_lake_query::workers::WorkerRoster;
 
 /// The temporary name of a socket while it is being bound.
-const SOCKET: &str = "sql.sock";
+const TEMP_SOCKET_NAME: &str = "sql.sock";
 /// The environment variable that holds the lake's public checkpoint key.
-pub(crate) const KEY_VARIABLE: &str = "WRIT_LAKE_KEY";
+pub(crate) const PUBLIC_KEY_ENV_VAR: &str = "WRIT_LAKE_KEY";
 /// Allocator settings that return freed memory to the system promptly: mimalloc after a delay in
 /// milliseconds and without huge pages, and the C library at once for large blocks. Otherwise the
 /// memory of successive large queries would add up.
-const GIVE_BACK: [(&str, &str); 3] = [
+const ALLOCATOR_ENV_VARS: [(&str, &str); 3] = [
     ("MIMALLOC_PURGE_DELAY", "50"),
     ("MIMALLOC_ALLOW_THP", "0"),
     ("MALLOC_MMAP_THRESHOLD_", "524288"),
 ];
 /// The logging variables that a child process inherits.
-const VARIABLES: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
+const INHERITED_ENV_VARS: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
 
 /// A program that calls [`serve`](crate::sql_process::serve) with its last argument.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl UnlinkedSocket {
         // A socket address is limited to 108 bytes. Going through the directory's descriptor allows
         // a path of any length.
         let directory = open(directory, OFlags::DIRECTORY)?;
-        let path = proc_fd_path(&directory).join(SOCKET);
+        let path = proc_fd_path(&directory).join(TEMP_SOCKET_NAME);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             // Left by a process that was killed just here.
@@ -109,11 +109,13 @@ impl ProcessLauncher {
             .args(&self.program.arguments)
             .arg(&self.tables)
             .env_clear()
-            .envs(VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .envs(
+                INHERITED_ENV_VARS.iter().filter_map(|name| Some((name, std::env::var_os(name)?))),
+            )
             .env("TMPDIR", spill)
-            .envs(GIVE_BACK)
+            .envs(ALLOCATOR_ENV_VARS)
             .envs([account])
-            .env(KEY_VARIABLE, self.key.to_string())
+            .env(PUBLIC_KEY_ENV_VAR, self.key.to_string())
             .stdin(Stdio::from(listener))
             .stdout(Stdio::from(OwnedFd::from(watched)))
             // Only the lake should receive Ctrl-C. It then stops this process.

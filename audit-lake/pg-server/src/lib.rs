@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
 use admission::{LoginSlot, SessionAdmission};
+pub use admission::{PENDING_LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
 use auditor::AuditorHeader;
 use login::{AuthenticatedClient, LoginResult};
 use recorder::LakeRecorder;
 pub use relay::MESSAGE_BYTES_MAX;
-pub use session::STATEMENT_MAX;
+pub use session::STATEMENT_TIME_MAX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{broadcast, watch};
@@ -45,11 +45,11 @@ use writ_node::token::VerifiedToken;
 use crate::sql_host::{SessionConnector, SessionEndpoint};
 
 /// The time limit from connecting to sending the password.
-pub const LOGIN_MAX: Duration = Duration::from_secs(15);
+pub const LOGIN_TIME_MAX: Duration = Duration::from_secs(15);
 /// The time limit for handling a cancel request.
-const CANCEL_MAX: Duration = Duration::from_secs(5);
+const CANCEL_REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long connections stay open after shutdown begins, so that clients can be notified.
-const STOP_MAX: Duration = Duration::from_millis(500);
+const SHUTDOWN_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The authenticated identity of an auditor.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,13 +146,17 @@ impl PortUsage {
 /// Serves auditors until the lake stops, and then notifies them of the shutdown.
 pub async fn serve(listener: TcpListener, ports: PgPorts) {
     let sum_up = async {
-        while tokio::time::timeout(refused_logins::PERIOD, ports.stop.cancelled()).await.is_err() {
+        while tokio::time::timeout(refused_logins::RATE_LIMIT_PERIOD, ports.stop.cancelled())
+            .await
+            .is_err()
+        {
             ports.stop.run_until_cancelled(ports.recorder.flush_refusal_summary()).await;
         }
     };
     tokio::join!(accept_connections(listener, &ports), sum_up);
     // Records that are queued by then are committed when the lake closes.
-    let _slow_disk = tokio::time::timeout(STOP_MAX, ports.recorder.flush_refusal_summary()).await;
+    let _slow_disk =
+        tokio::time::timeout(SHUTDOWN_WAIT_MAX, ports.recorder.flush_refusal_summary()).await;
 }
 
 async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
@@ -167,7 +171,7 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
         tasks.spawn(async move {
             let overdue = async {
                 ports.stop.cancelled().await;
-                tokio::time::sleep(STOP_MAX).await;
+                tokio::time::sleep(SHUTDOWN_WAIT_MAX).await;
             };
             let ended = tokio::select! {
                 ended = handle_connection(socket, peer, &ports, login) => ended,
@@ -190,7 +194,7 @@ async fn handle_connection(
     login: LoginSlot,
 ) -> io::Result<()> {
     let opened = tokio::select! {
-        opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, peer, ports)) => opened??,
+        opened = tokio::time::timeout(LOGIN_TIME_MAX, login::log_in(socket, peer, ports)) => opened??,
         () = login.evicted.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
     };
     match opened {
@@ -229,7 +233,8 @@ async fn forward_cancel_request(packet: &[u8], ports: &PgPorts) -> io::Result<()
     for way in ports.connector.active_endpoints() {
         heard.push(tell(way));
     }
-    let heard = tokio::time::timeout(CANCEL_MAX, futures::future::join_all(heard)).await?;
+    let heard =
+        tokio::time::timeout(CANCEL_REQUEST_TIME_MAX, futures::future::join_all(heard)).await?;
     heard.into_iter().try_for_each(|heard| heard.map(drop))
 }
 

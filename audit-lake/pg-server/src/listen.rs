@@ -12,7 +12,7 @@ use writ_lake_query::lake_error::LakeError;
 
 /// The pause after a failed accept, such as when file descriptors run out. An immediate retry would
 /// spin.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Listens on `address`. `option` is the configuration option to name in an error.
 pub async fn bind(address: SocketAddr, option: &'static str) -> Result<TcpListener, LakeError> {
@@ -35,7 +35,7 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

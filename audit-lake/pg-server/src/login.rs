@@ -21,7 +21,7 @@ const STARTUP_BYTES_MAX: usize = 10_000;
 /// The maximum size of the password message, in bytes. It fits a token with room to spare.
 const PASSWORD_BYTES_MAX: usize = 16_384;
 /// The size of the length and code fields that start every pre-login packet, in bytes.
-const PACKET_HEAD_BYTES: usize = 8;
+const PACKET_HEADER_BYTES: usize = 8;
 
 /// The request codes of packets that do not start a session.
 const SSL_REQUEST: u32 = 80_877_103;
@@ -32,7 +32,7 @@ const MAJOR_VERSION: u32 = 3;
 /// The newest supported minor protocol version. There is no version 3.1.
 const MINOR_VERSION: u32 = 2;
 /// The prefix of protocol extension options. None is supported.
-const PROTOCOL_OPTION: &str = "_pq_.";
+const PROTOCOL_OPTION_PREFIX: &str = "_pq_.";
 
 /// The outcome of the login phase.
 pub(super) enum LoginResult {
@@ -166,12 +166,12 @@ struct StartupPacket {
 async fn read_startup_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<StartupPacket> {
     let (length, code) = (client.read_u32().await?, client.read_u32().await?);
     let size = length as usize;
-    if !(PACKET_HEAD_BYTES..=STARTUP_BYTES_MAX).contains(&size) {
+    if !(PACKET_HEADER_BYTES..=STARTUP_BYTES_MAX).contains(&size) {
         return Err(invalid_data_error("this is not the PostgreSQL protocol"));
     }
     let mut bytes = [length.to_be_bytes(), code.to_be_bytes()].concat();
     bytes.resize(size, 0);
-    client.read_exact(&mut bytes[PACKET_HEAD_BYTES..]).await?;
+    client.read_exact(&mut bytes[PACKET_HEADER_BYTES..]).await?;
     Ok(StartupPacket { code, bytes })
 }
 
@@ -210,13 +210,13 @@ impl StartupRequest {
             return Err(FatalError::new(NOT_SUPPORTED, text));
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut fields = packet.bytes[PACKET_HEAD_BYTES..].split(|byte| *byte == 0);
+        let mut fields = packet.bytes[PACKET_HEADER_BYTES..].split(|byte| *byte == 0);
         let (mut parameters, mut unsupported_options) = (Vec::new(), Vec::new());
         while let (Some(name), Some(value)) = (fields.next(), fields.next())
             && !name.is_empty()
         {
             let name = text(name);
-            if name.starts_with(PROTOCOL_OPTION) {
+            if name.starts_with(PROTOCOL_OPTION_PREFIX) {
                 unsupported_options.push(name);
             } else {
                 parameters.push((name, text(value)));
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     async fn packet_with(code: u32, parameters: &[u8]) -> io::Result<StartupPacket> {
-        let length = u32::try_from(PACKET_HEAD_BYTES + parameters.len()).expect("short");
+        let length = u32::try_from(PACKET_HEADER_BYTES + parameters.len()).expect("short");
         let bytes = [length.to_be_bytes().as_slice(), &code.to_be_bytes(), parameters].concat();
         read_startup_packet(&mut bytes.as_slice()).await
     }

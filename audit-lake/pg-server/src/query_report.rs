@@ -20,12 +20,12 @@ use writ_audit::record::{BindValue, BindValues};
 use writ_lake_query::plan::read_detection::LakeReadFlag;
 
 /// The interval after which an identical query is recorded again.
-const AGAIN_AFTER: Duration = Duration::from_secs(3_600);
+const DEDUP_WINDOW: Duration = Duration::from_secs(3_600);
 /// The maximum number of recorded queries that a session remembers for deduplication.
-const KNOWN_MAX: usize = 4_096;
+const DEDUP_ENTRIES_MAX: usize = 4_096;
 /// The column by which a client tails the audit log: it asks for rows after the last value it has
 /// seen.
-const PLACE: &str = "lake_index";
+const LAKE_INDEX_COLUMN: &str = "lake_index";
 
 /// The value of a parameter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -200,11 +200,11 @@ impl QueryReporterState {
             .unwrap_or_default();
         let shape: [u8; 32] = Sha256::digest(shape).into();
         let is_known =
-            |(at, known): &(Instant, i64)| now.duration_since(*at) < AGAIN_AFTER && from >= *known;
+            |(at, known): &(Instant, i64)| now.duration_since(*at) < DEDUP_WINDOW && from >= *known;
         if self.last_reported.get(&shape).is_some_and(is_known) {
             return false;
         }
-        if self.last_reported.len() >= KNOWN_MAX {
+        if self.last_reported.len() >= DEDUP_ENTRIES_MAX {
             self.last_reported.clear();
         }
         self.last_reported.insert(shape, (now, from));
@@ -233,8 +233,9 @@ fn is_in_lake_order(query: &Query) -> bool {
     let is_table = |from: &TableWithJoins| {
         from.joins.is_empty() && matches!(from.relation, TableFactor::Table { alias: None, .. })
     };
-    let is_place =
-        |order: &OrderBy| order.to_string().eq_ignore_ascii_case(&format!("ORDER BY {PLACE}"));
+    let is_place = |order: &OrderBy| {
+        order.to_string().eq_ignore_ascii_case(&format!("ORDER BY {LAKE_INDEX_COLUMN}"))
+    };
     query.with.is_none()
         && matches!(select.from.as_slice(), [from] if is_table(from))
         && query.order_by.as_ref().is_none_or(is_place)
@@ -247,7 +248,8 @@ fn lake_index_bound(condition: &mut Expr) -> Option<&mut String> {
         let found = lake_index_bound(left);
         return if found.is_some() { found } else { lake_index_bound(right) };
     }
-    let is_place = matches!(left.as_ref(), Expr::Identifier(name) if name.value == PLACE);
+    let is_place =
+        matches!(left.as_ref(), Expr::Identifier(name) if name.value == LAKE_INDEX_COLUMN);
     let Expr::Value(number) = right.as_mut() else { return None };
     match &mut number.value {
         Value::Number(number, _) if is_place && *op == BinaryOperator::Gt => Some(number),

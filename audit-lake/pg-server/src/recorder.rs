@@ -28,10 +28,10 @@ use writ_node::atomic_file::{self, FileAccess};
 use super::refused_logins::RefusalLimiter;
 
 /// The file that stores the end of the lake's own record chain.
-const FILE: &str = "own_records.json";
-/// The number of bytes of queries that one principal may have recorded per [`SHARE_LASTS`].
-const SHARE_BYTES_MAX: usize = 64 * 1024 * 1024;
-const SHARE_LASTS: Duration = Duration::from_secs(3_600);
+const CHAIN_END_FILE: &str = "own_records.json";
+/// The number of bytes of queries that one principal may have recorded per [`QUOTA_PERIOD`].
+const QUOTA_BYTES_MAX: usize = 64 * 1024 * 1024;
+const QUOTA_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// The queued records, and the chain state after them.
 type QueuedRecords = Result<(PendingCommit, ChainState), IngestError>;
@@ -76,7 +76,7 @@ pub struct OwnChainEndFile {
 impl OwnChainEndFile {
     /// Loads the file from the directory `private`, which only the lake writes.
     pub fn read(private: &Path) -> Arc<Self> {
-        let file = private.join(FILE);
+        let file = private.join(CHAIN_END_FILE);
         let last = std::fs::read(&file).ok();
         let last = last.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A first start counts as following a clean shutdown.
@@ -162,10 +162,10 @@ impl LakeRecorder {
     /// Charges `bytes` to the quota of `id`. Returns false if the quota is exceeded.
     pub(super) fn try_charge_quota(&self, id: &PrincipalId, bytes: usize) -> bool {
         let mut shares = self.quotas.lock();
-        shares.retain(|_, (since, _)| since.elapsed() < SHARE_LASTS);
+        shares.retain(|_, (since, _)| since.elapsed() < QUOTA_PERIOD);
         let (_, used) = shares.entry(id.clone()).or_insert_with(|| (Instant::now(), 0));
         *used = used.saturating_add(bytes);
-        *used <= SHARE_BYTES_MAX
+        *used <= QUOTA_BYTES_MAX
     }
 
     /// Records a query. On success the record is committed, and its loss would be detected.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use writ_audit::record::ConnectionRefused;
 
-/// The number of refusals recorded per [`PERIOD`]. Of the rest, only the last is recorded, with
+/// The number of refusals recorded per [`RATE_LIMIT_PERIOD`]. Of the rest, only the last is recorded, with
 /// their count, when the period ends.
-const RECORDED_MAX: u64 = 60;
-pub(super) const PERIOD: Duration = Duration::from_secs(60);
+const RECORDS_PER_PERIOD_MAX: u64 = 60;
+pub(super) const RATE_LIMIT_PERIOD: Duration = Duration::from_secs(60);
 /// The length to which client-supplied names are truncated, in bytes. It is PostgreSQL's limit, and
 /// shorter than any token.
 pub(super) const NAME_BYTES_MAX: usize = 63;
@@ -37,15 +37,18 @@ impl RefusalLimiter {
         }
         self.count += 1;
         self.last = Some(refused);
-        self.last.take_if(|_| self.count <= RECORDED_MAX)
+        self.last.take_if(|_| self.count <= RECORDS_PER_PERIOD_MAX)
     }
 
     /// Returns the summary to record at the end of the period. The count starts the reason, where a
     /// client cannot forge it.
     pub(super) fn into_summary(self) -> Option<ConnectionRefused> {
         let last = self.last?;
-        let reason =
-            format!("the last of {} more in a minute, {}", self.count - RECORDED_MAX, last.reason);
+        let reason = format!(
+            "the last of {} more in a minute, {}",
+            self.count - RECORDS_PER_PERIOD_MAX,
+            last.reason
+        );
         Some(ConnectionRefused { reason, ..last })
     }
 }

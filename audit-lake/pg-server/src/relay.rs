@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use tokio::net::UnixStream;
 use writ_model::sqlstate::{CANNOT_CONNECT_NOW, CONNECTION_FAILURE, TOO_LARGE};
 
-use super::wire::{ERROR, FatalError, FrameTracker, SessionOutput, TERMINATE};
+use super::wire::{ERROR_RESPONSE_TYPE, FatalError, FrameTracker, SessionOutput, TERMINATE_TYPE};
 
 /// The size of the relay's buffer, in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -19,17 +19,17 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// values, so that exceeding those gives an error without ending the session.
 pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// The time limit for a session to start.
-const BEGIN_MAX: Duration = Duration::from_secs(15);
+const SESSION_START_TIME_MAX: Duration = Duration::from_secs(15);
 /// The time limit for sending the final error. Without it, a client that does not read would keep
 /// its session slot.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+const FINAL_ERROR_SEND_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The interval at which a client is probed while the relay is not reading from it. If it has
 /// closed with data still unread, only a write reveals that.
-const KNOCK_EVERY: Duration = Duration::from_millis(200);
+const CLIENT_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The probe: a `ParameterStatus`, which is valid between any two messages, for a setting that
 /// never changes.
-const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
+const CLIENT_PROBE_MESSAGE: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
 
 /// State that the client-to-session direction shares with the opposite direction.
 #[derive(Debug, Default)]
@@ -78,20 +78,22 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
         refusal = watch.wait_for_end() => Some(refusal),
     };
     if let Some(refusal) = &refusal {
-        let _unheard =
-            tokio::time::timeout(LAST_WORDS_MAX, answers.close_with_error(&mut to_client, refusal))
-                .await;
+        let _unheard = tokio::time::timeout(
+            FINAL_ERROR_SEND_TIME_MAX,
+            answers.close_with_error(&mut to_client, refusal),
+        )
+        .await;
     }
     Ok(refusal)
 }
 
-/// Starts a session. Fails if it does not respond within [`BEGIN_MAX`].
+/// Starts a session. Fails if it does not respond within [`SESSION_START_TIME_MAX`].
 async fn start_session(session: &mut UnixStream, startup: &[u8]) -> Result<(), FatalError> {
     let begun = async {
         session.write_all(startup).await?;
         session.readable().await
     };
-    match tokio::time::timeout(BEGIN_MAX, begun).await {
+    match tokio::time::timeout(SESSION_START_TIME_MAX, begun).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) | Err(_) => {
             let text = "the lake's SQL process is not responding; try again, and check the lake's log if the problem persists";
@@ -126,7 +128,7 @@ async fn forward_requests<C: AsyncRead>(
             );
             return Ok(Some(FatalError::new(TOO_LARGE, text)));
         }
-        signs.sent_terminate.store(frames.last_message_type() == TERMINATE, Ordering::Relaxed);
+        signs.sent_terminate.store(frames.last_message_type() == TERMINATE_TYPE, Ordering::Relaxed);
         signs.is_backpressured.store(true, Ordering::Relaxed);
         to_session.write_all(bytes).await?;
         signs.is_backpressured.store(false, Ordering::Relaxed);
@@ -153,10 +155,11 @@ impl ResponseForwarder {
     ) -> io::Result<Option<FatalError>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let Ok(read) = tokio::time::timeout(KNOCK_EVERY, from_session.read(&mut chunk)).await
+            let Ok(read) =
+                tokio::time::timeout(CLIENT_PROBE_INTERVAL, from_session.read(&mut chunk)).await
             else {
                 if signs.is_backpressured.load(Ordering::Relaxed) && self.frames.is_at_boundary() {
-                    self.write_to_client(to_client, KNOCK).await?;
+                    self.write_to_client(to_client, CLIENT_PROBE_MESSAGE).await?;
                 }
                 continue;
             };
@@ -164,7 +167,7 @@ impl ResponseForwarder {
             let read = read.unwrap_or(0);
             if read == 0 {
                 let in_order = signs.sent_terminate.load(Ordering::Relaxed)
-                    || self.frames.last_message_type() == ERROR;
+                    || self.frames.last_message_type() == ERROR_RESPONSE_TYPE;
                 let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
                 return Ok((!in_order).then(|| FatalError::new(CONNECTION_FAILURE, text)));
             }
@@ -221,7 +224,7 @@ mod tests {
     use writ_model::sqlstate::AUTHENTICATION;
 
     use super::*;
-    use crate::wire::{QUESTION, encode_message};
+    use crate::wire::{QUERY_REPORT_TYPE, encode_message};
 
     /// Asks only for the right to read.
     struct AuthorizationOnly<F>(F);
@@ -319,7 +322,10 @@ mod tests {
             session.write_all(&encode_message(b'Z', b"I")).await.expect("ready");
             session.read_exact(&mut [0; 10]).await.expect("the start and the end");
         };
-        assert_eq!(run_relay(&[encode_message(TERMINATE, b"")], in_order, || Ok(())).await.0, None);
+        assert_eq!(
+            run_relay(&[encode_message(TERMINATE_TYPE, b"")], in_order, || Ok(())).await.0,
+            None
+        );
         // Nothing can be said in the middle of a message.
         let cut = async |mut session: UnixStream| {
             session.write_all(&encode_message(b'D', b"half of it")[..9]).await.expect("half");
@@ -332,9 +338,9 @@ mod tests {
     async fn result_is_withheld_if_its_query_cannot_be_recorded() {
         let session = async |mut session: UnixStream| {
             let said = [
-                encode_message(QUESTION, b"recorded"),
+                encode_message(QUERY_REPORT_TYPE, b"recorded"),
                 encode_message(b'D', b"an answer"),
-                encode_message(QUESTION, b"lost"),
+                encode_message(QUERY_REPORT_TYPE, b"lost"),
                 encode_message(b'D', b"another"),
             ];
             session.write_all(&said.concat()).await.expect("said");

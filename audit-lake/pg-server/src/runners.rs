@@ -18,38 +18,39 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use writ_lake_query::memory::resident_memory;
 use writ_lake_query::memory::resident_memory::{
-    GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, ResidentSizes,
+    ABORT_GROWTH_BYTES_MIN, MEMORY_CHECK_INTERVAL, RESIDENT_BYTES_MAX, ResidentSizes,
 };
 use writ_lake_query::memory::resource_ledger::{
-    LEDGER_VARIABLE, LedgerSlot, OF_AUDITORS, RUNNERS_MAX, ResourceLedger, SharedResource,
+    AUDITOR_PROCESS_SLOT, LedgerSlot, RUNNER_SLOT_ENV_VAR, RUNNERS_MAX, ResourceLedger,
+    SharedResource,
 };
-use writ_lake_query::task_tracker::{GRACE, WORKED_MIN};
+use writ_lake_query::task_tracker::{CANCEL_GRACE_PERIOD, STUCK_CPU_TIME_MIN};
 use writ_lake_query::workers::WorkerRoster;
-use writ_lake_store::disk_space::{SHORT_BYTES, has_free};
+use writ_lake_store::disk_space::{LOW_SPACE_BYTES, has_free};
 use writ_node::directory::ensure_private_directory;
 
 use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
 
 /// The total resident size at which the largest runner is killed at once, in bytes. Its statements
 /// are cancelled at a lower limit.
-const CEILING_BYTES: u64 = 750 * 1024 * 1024;
+const HARD_RESIDENT_BYTES_MAX: u64 = 750 * 1024 * 1024;
 /// The time that the total may exceed the lower limit before the largest runner is killed. The
 /// memory is then held by cursors, or was never released.
-const TOO_LARGE_MAX: Duration = Duration::from_secs(1);
+const TIME_OVER_SOFT_LIMIT_MAX: Duration = Duration::from_secs(1);
 /// The memory that runners of non-auditors may use on top of what auditors leave free, in bytes.
-const BESIDE_AUDITORS_BYTES: u64 = 150 * 1024 * 1024;
+const NON_AUDITOR_EXTRA_BYTES: u64 = 150 * 1024 * 1024;
 /// The interval between measurements while no runner is leased.
-const LOOK_AT_REST_EVERY: Duration = Duration::from_secs(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The grace period for leftover work of a completed statement, if killing its runner would also
 /// abort other statements.
-const GRACE_BESIDE_OTHERS: Duration = Duration::from_secs(5);
+const SHARED_RUNNER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The grace period for leftover work in a runner that gets no CPU time.
-const GRACE_WITHOUT_WORK: Duration = Duration::from_secs(10);
+const STARVED_RUNNER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The time after the last free runner is leased at which a spare is started, for the next person
 /// or as a replacement.
-const SPARE_AFTER: Duration = Duration::from_millis(200);
+const SPARE_RUNNER_START_DELAY: Duration = Duration::from_millis(200);
 /// The idle time after which a free runner is stopped. The first free runner is always kept.
-const FREE_MAX: Duration = Duration::from_secs(60);
+const RUNNER_IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The pool of runners.
 #[derive(Debug)]
@@ -177,7 +178,7 @@ impl RunnerPool {
             let spill = self.spill.join(at.to_string());
             // On a full disk, the runner can still answer queries that fit in memory.
             let _none = ensure_private_directory(&spill);
-            let account = (LEDGER_VARIABLE, self.ledger.slot_name(at));
+            let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
             let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());
             let runner = RunnerProcess { id, socket, started, kill, ended, sizes, cause };
@@ -230,17 +231,17 @@ impl RunnerPool {
             let all = self.enforce_memory_limit(account, &mut had_room);
             if !self.resize_pool(all) {
                 let _either =
-                    tokio::time::timeout(LOOK_AT_REST_EVERY, self.leased.notified()).await;
+                    tokio::time::timeout(IDLE_CHECK_INTERVAL, self.leased.notified()).await;
                 had_room = Instant::now();
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
         }
     }
 
     /// Kills runners that have spill files when the disk is nearly full. An idle cursor could
     /// otherwise hold them for hours.
     fn enforce_disk_reserve(&self) {
-        if has_free(&self.spill, SHORT_BYTES) {
+        if has_free(&self.spill, LOW_SPACE_BYTES) {
             return;
         }
         for (at, place) in self.slots.lock().iter().enumerate() {
@@ -265,11 +266,11 @@ impl RunnerPool {
             + sizes.iter().map(|it| it.0).sum::<u64>();
         account.set(SharedResource::Resident, here);
         let mut all = match account.index() {
-            OF_AUDITORS => here,
+            AUDITOR_PROCESS_SLOT => here,
             _ => {
                 here + account
                     .others_usage(SharedResource::Resident)
-                    .saturating_sub(BESIDE_AUDITORS_BYTES)
+                    .saturating_sub(NON_AUDITOR_EXTRA_BYTES)
             }
         };
         while all > RESIDENT_BYTES_MAX
@@ -284,9 +285,16 @@ impl RunnerPool {
             *place.runner.sizes.lock() =
                 ResidentSizes { runner: *own, total: if is_largest { all } else { 0 } };
         }
-        match sizes.last().filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > GROWN_BYTES_MIN)
+        match sizes
+            .last()
+            .filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > ABORT_GROWTH_BYTES_MIN)
         {
-            Some(_) if all <= CEILING_BYTES && had_room.elapsed() <= TOO_LARGE_MAX => return all,
+            Some(_)
+                if all <= HARD_RESIDENT_BYTES_MAX
+                    && had_room.elapsed() <= TIME_OVER_SOFT_LIMIT_MAX =>
+            {
+                return all;
+            }
             Some((_, largest)) => largest.kill(KillReason::TooLarge),
             None => {}
         }
@@ -299,12 +307,12 @@ impl RunnerPool {
         let mut places = self.slots.lock();
         let alive = || places.iter().flatten().filter(|place| place.is_alive());
         for free in alive().filter(|place| place.is_free()).skip(1) {
-            if free.since.elapsed() > FREE_MAX {
+            if free.since.elapsed() > RUNNER_IDLE_TIME_MAX {
                 free.runner.kill.cancel();
             }
         }
         let longest = alive().filter(|it| !it.is_free()).map(|it| it.since.elapsed()).max();
-        let is_wanted = longest.is_some_and(|taken| taken > SPARE_AFTER)
+        let is_wanted = longest.is_some_and(|taken| taken > SPARE_RUNNER_START_DELAY)
             && all < RESIDENT_BYTES_MAX / 2
             && !alive().any(RunnerSlot::is_free);
         if is_wanted && let Some(Err(error)) = self.spawn_runner(&mut *places) {
@@ -339,17 +347,19 @@ impl RunnerLease {
     /// ended. `is_urgent` returns true once the statement was cancelled.
     pub(crate) async fn kill_when_overdue(&self, is_urgent: impl Fn() -> bool) {
         let (ended, before) = (Instant::now(), resident_memory::cpu_time(self.runner.id));
-        tokio::time::sleep(GRACE).await;
-        while ended.elapsed() < GRACE_WITHOUT_WORK {
+        tokio::time::sleep(CANCEL_GRACE_PERIOD).await;
+        while ended.elapsed() < STARVED_RUNNER_GRACE_PERIOD {
             let worked =
                 resident_memory::cpu_time(self.runner.id).zip(before).map(|(now, then)| now - then);
             let is_alone = self.with_slot(|place| place.people.values().sum::<usize>() == 1);
-            if worked.is_none_or(|worked| worked >= WORKED_MIN)
-                && (is_urgent() || is_alone != Some(false) || ended.elapsed() > GRACE_BESIDE_OTHERS)
+            if worked.is_none_or(|worked| worked >= STUCK_CPU_TIME_MIN)
+                && (is_urgent()
+                    || is_alone != Some(false)
+                    || ended.elapsed() > SHARED_RUNNER_GRACE_PERIOD)
             {
                 break;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
         }
         self.with_slot(|place| place.kill(KillReason::Stubborn));
         self.runner.ended.cancelled().await;

@@ -16,7 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use writ_lake_query::lake_error::LakeError;
-use writ_lake_query::memory::resource_ledger::{OF_AUDITORS, ResourceLedger, SESSIONS_VARIABLE};
+use writ_lake_query::memory::resource_ledger::{
+    AUDITOR_PROCESS_SLOT, ResourceLedger, SESSION_SLOT_ENV_VAR,
+};
 use writ_lake_query::scope::ReadScope;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_query::workers::WorkerRoster;
@@ -26,12 +28,12 @@ use crate::launch::{ProcessLauncher, SqlProgram, UnlinkedSocket};
 use crate::session::{QueryExecutor, RunnerLocation, SqlSessions};
 
 /// The minimum time between two starts, so that a crashing process does not spin.
-const RESTART_AFTER: Duration = Duration::from_secs(1);
+const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The number of attempts to remove the spill directory at shutdown. The next start removes any
 /// remainder.
-const REMOVALS_MAX: usize = 8;
+const SPILL_REMOVAL_ATTEMPTS_MAX: usize = 8;
 /// The spill directories under the data directory: one for auditors, and one for other readers.
-const SPILLS: [&str; 2] = ["sql-spill", "sql-spill-others"];
+const SPILL_DIRECTORIES: [&str; 2] = ["sql-spill", "sql-spill-others"];
 
 /// The place where SQL sessions run.
 #[derive(Debug, Clone)]
@@ -130,12 +132,13 @@ impl SqlHost {
             ));
         };
         let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
-        let [auditors, others] = [OF_AUDITORS, OF_AUDITORS + 1].map(|place| {
+        let [auditors, others] = [AUDITOR_PROCESS_SLOT, AUDITOR_PROCESS_SLOT + 1].map(|place| {
             let (socket, listener) =
                 UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
             let (program, tables) = (program.clone(), tables.to_owned());
             let launcher = ProcessLauncher { program, tables, key: engine.public_key() };
-            let (spill, ledger) = (data_dir.join(SPILLS[place]), (Arc::clone(&ledger), place));
+            let (spill, ledger) =
+                (data_dir.join(SPILL_DIRECTORIES[place]), (Arc::clone(&ledger), place));
             let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         });
@@ -176,7 +179,7 @@ impl ProcessSupervisor {
     /// Starts the process and restarts it whenever it exits. Kills it when `stop` is cancelled.
     async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
         while !stop.is_cancelled() {
-            let next = Instant::now() + RESTART_AFTER;
+            let next = Instant::now() + RESTART_INTERVAL_MIN;
             match self.run_once(roster.clone(), &stop).await {
                 Ok(()) => break,
                 Err(error) => {
@@ -187,7 +190,7 @@ impl ProcessSupervisor {
         }
         // Spill files hold record contents in cleartext. Runners outlive their sessions briefly,
         // and may still create one.
-        for _ in 0..REMOVALS_MAX {
+        for _ in 0..SPILL_REMOVAL_ATTEMPTS_MAX {
             match std::fs::remove_dir_all(&self.spill) {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
                 _ => break,
@@ -206,7 +209,7 @@ impl ProcessSupervisor {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => ensure_private_directory(&self.spill)?,
         }
-        let account = (SESSIONS_VARIABLE, self.ledger.0.slot_name(self.ledger.1));
+        let account = (SESSION_SLOT_ENV_VAR, self.ledger.0.slot_name(self.ledger.1));
         self.launcher
             .start(self.listener.try_clone()?, &self.spill, account)?
             .run(roster, stop)

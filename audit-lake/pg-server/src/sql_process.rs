@@ -18,14 +18,14 @@ use writ_lake_query::lake_error::LakeError;
 use writ_lake_query::memory::memory_pool::QueryMemoryPool;
 use writ_lake_query::memory::resident_memory;
 use writ_lake_query::memory::resource_ledger::{
-    LEDGER_VARIABLE, LedgerSlot, SESSIONS_VARIABLE, SharedResource,
+    LedgerSlot, RUNNER_SLOT_ENV_VAR, SESSION_SLOT_ENV_VAR, SharedResource,
 };
 use writ_lake_query::sql::{QUERY_MEMORY_BYTES_MAX, SqlEngine};
 use writ_lake_query::workers::{WorkerPool, WorkerRoster};
 use writ_lake_store::delta::log_follower::LogFollower;
 
-use crate::launch::{KEY_VARIABLE, ProcessLauncher, SqlProgram};
-use crate::listen::ACCEPT_PAUSE;
+use crate::launch::{PUBLIC_KEY_ENV_VAR, ProcessLauncher, SqlProgram};
+use crate::listen::ACCEPT_RETRY_DELAY;
 use crate::runners::RunnerPool;
 use crate::session::{QueryExecutor, RunnerLocation, SqlSessions};
 
@@ -37,19 +37,19 @@ const NICENESS: i32 = 5;
 /// The maximum number of threads for blocking file I/O.
 const BLOCKING_THREADS_MAX: usize = 16;
 /// The address space limit excluding stacks, in bytes. The process dies if it needs more.
-const MEMORY_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
+const ADDRESS_SPACE_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 /// The file and value that make this process the first victim of the Linux OOM killer.
-const FIRST_TO_GO: (&str, &str) = ("/proc/self/oom_score_adj", "1000");
+const OOM_SCORE_ADJUSTMENT: (&str, &str) = ("/proc/self/oom_score_adj", "1000");
 /// The interval of the runtime's heartbeat, and between polls of the lake's log. Polling leaves the
 /// next statement few commits to catch up on.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const HEARTBEAT_AND_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between checks by the watchdog thread.
-const WATCH_EVERY: Duration = Duration::from_millis(100);
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time that all threads may be busy parsing statements before the process exits, so that a
 /// restart can serve others.
-const STUCK_MAX: Duration = Duration::from_secs(30);
+const RUNTIME_STALL_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the worker thread count. It exceeds the core count, because a sort can hold a thread per
 /// core for seconds and must not delay the next query.
@@ -61,7 +61,7 @@ fn worker_thread_count() -> usize {
 pub fn configure_runtime(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
     // Threads and runners inherit the session process's priority. If this fails, they run at normal
     // priority.
-    if std::env::var_os(SESSIONS_VARIABLE).is_some() {
+    if std::env::var_os(SESSION_SLOT_ENV_VAR).is_some() {
         let _refused = rustix::process::nice(NICENESS);
     }
     runtime
@@ -78,7 +78,7 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     let (listener, key) = (inherited_listener(), lake_public_key());
     let (listener, key) =
         (listener.map_err(LakeError::SqlProcess)?, key.map_err(LakeError::SqlProcess)?);
-    match std::env::var(LEDGER_VARIABLE) {
+    match std::env::var(RUNNER_SLOT_ENV_VAR) {
         Ok(account) => {
             set_process_name("writ-runner");
             let account = LedgerSlot::open(&account).map_err(LakeError::SqlProcess)?;
@@ -104,7 +104,8 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     arguments.pop();
     let program = SqlProgram { program: "/proc/self/exe".into(), arguments };
     let launch = ProcessLauncher { program, tables: tables.to_owned(), key };
-    let account = LedgerSlot::open(&std::env::var(SESSIONS_VARIABLE).map_err(io::Error::other)?)?;
+    let account =
+        LedgerSlot::open(&std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?)?;
     let runners = RunnerPool::start(launch, std::env::temp_dir(), roster)?;
     let sessions = SqlSessions::new(RunnerLocation::Apart(Arc::clone(&runners)));
     let serve = |stream| {
@@ -156,20 +157,20 @@ pub fn set_process_name(name: &str) {
 }
 
 fn lake_public_key() -> io::Result<PublicKey> {
-    let key = std::env::var(KEY_VARIABLE).map_err(io::Error::other)?;
+    let key = std::env::var(PUBLIC_KEY_ENV_VAR).map_err(io::Error::other)?;
     key.parse().map_err(io::Error::other)
 }
 
 /// Limits this process's address space, disables core dumps, and makes it the OOM killer's first
 /// victim.
 pub fn limit_memory() -> io::Result<()> {
-    let most =
-        MEMORY_BYTES_MAX + ((worker_thread_count() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
+    let most = ADDRESS_SPACE_BYTES_MAX
+        + ((worker_thread_count() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
     let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
     setrlimit(Resource::As, limit(most))?;
     // A core dump would contain audit records, and would delay the restart.
     setrlimit(Resource::Core, limit(0))?;
-    let (file, score) = FIRST_TO_GO;
+    let (file, score) = OOM_SCORE_ADJUSTMENT;
     if let Err(error) = std::fs::write(file, score) {
         tracing::debug!(%error, "could not set oom_score_adj");
     }
@@ -184,7 +185,7 @@ impl RuntimeHeartbeat {
     async fn run_heartbeat(&self) {
         loop {
             *self.0.lock() = Some(Instant::now());
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(HEARTBEAT_AND_POLL_INTERVAL).await;
         }
     }
 
@@ -196,7 +197,7 @@ impl RuntimeHeartbeat {
             tracing::error!("SQL sessions exceeded the memory limit; exiting");
             std::process::exit(1)
         }
-        if self.0.lock().is_some_and(|last| last.elapsed() > STUCK_MAX) {
+        if self.0.lock().is_some_and(|last| last.elapsed() > RUNTIME_STALL_TIME_MAX) {
             tracing::error!("SQL sessions are blocking all threads; exiting");
             std::process::exit(1)
         }
@@ -212,7 +213,7 @@ fn start_watchdog(
     look: impl Fn() + Send + 'static,
 ) -> io::Result<()> {
     let parent = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
-    parent.set_read_timeout(Some(WATCH_EVERY))?;
+    parent.set_read_timeout(Some(WATCHDOG_INTERVAL))?;
     let (mut parent, mut line) = (BufReader::new(parent), Vec::new());
     // The parent sends only worker rosters.
     let mut hear = move || match parent.read_until(b'\n', &mut line) {
@@ -245,7 +246,7 @@ fn inherited_listener() -> io::Result<UnixListener> {
 
 async fn follow_log(follower: Arc<LogFollower>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(HEARTBEAT_AND_POLL_INTERVAL).await;
         let follower = Arc::clone(&follower);
         let caught_up = tokio::task::spawn_blocking(move || follower.catch_up()).await;
         // The next query reports the error.
@@ -273,7 +274,7 @@ async fn accept_connections<F: Future<Output = io::Result<()>> + Send + 'static>
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

@@ -18,9 +18,9 @@ use super::{AuditorIdentity, PgPorts};
 
 /// The interval at which an idle session's authorization is checked. Authorization also expires
 /// with time, without any notification.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const AUTHORIZATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The bytes charged for the rest of a query's record: names, address and hashes.
-const BESIDE_QUESTION_BYTES: usize = 512;
+const QUERY_RECORD_OVERHEAD_BYTES: usize = 512;
 
 /// The authorization and audit checks for one session.
 pub(super) struct SessionWatcher<'a> {
@@ -75,7 +75,7 @@ impl RelayHooks for SessionWatcher<'_> {
             let why = tokio::select! {
                 () = self.ports.stop.cancelled() => Some("the lake is shutting down; connect again when it is back"),
                 () = self.wait_for_logout() => Some("an administrator has ended your sessions"),
-                () = tokio::time::sleep(LOOK_EVERY) => None,
+                () = tokio::time::sleep(AUTHORIZATION_CHECK_INTERVAL) => None,
             };
             // C6: no session outlives its token.
             if let Some(refusal) = self
@@ -100,7 +100,7 @@ impl RelayHooks for SessionWatcher<'_> {
         let recorder = &self.ports.recorder;
         if !recorder.try_charge_quota(
             &self.identity.token.actor().principal.id,
-            question.len() + BESIDE_QUESTION_BYTES,
+            question.len() + QUERY_RECORD_OVERHEAD_BYTES,
         ) {
             let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
             return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));

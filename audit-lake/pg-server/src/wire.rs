@@ -3,15 +3,15 @@
 use writ_model::sqlstate::SqlState;
 
 /// The size of a message header: the type byte and the length field.
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 /// The size of the length field, which the length includes.
 const LENGTH_BYTES: usize = 4;
 /// The type byte of `ErrorResponse`.
-pub(super) const ERROR: u8 = b'E';
+pub(super) const ERROR_RESPONSE_TYPE: u8 = b'E';
 /// The type byte of `NotificationResponse`, which a session uses to report a query for auditing.
-pub(super) const QUESTION: u8 = b'A';
+pub(super) const QUERY_REPORT_TYPE: u8 = b'A';
 /// The type byte of `Terminate`.
-pub(super) const TERMINATE: u8 = b'X';
+pub(super) const TERMINATE_TYPE: u8 = b'X';
 
 /// The error with which a connection is closed, as it is sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl FatalError {
             body.push('\0');
         }
         body.push('\0');
-        encode_message(ERROR, body.as_bytes())
+        encode_message(ERROR_RESPONSE_TYPE, body.as_bytes())
     }
 }
 
@@ -84,7 +84,7 @@ impl FrameTracker {
                 part(self.kind, &bytes[..inside], self.remaining == 0);
             }
             let (head, later) = bytes[inside..]
-                .split_at_checked(HEAD_BYTES - self.header.len())
+                .split_at_checked(HEADER_BYTES - self.header.len())
                 .unwrap_or((&bytes[inside..], &[]));
             self.header.extend(head);
             bytes = later;
@@ -104,7 +104,7 @@ impl FrameTracker {
     pub(super) fn split_reports(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
         let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.partial_report));
         self.advance_with(bytes, |kind, part, is_last| {
-            if kind != QUESTION {
+            if kind != QUERY_REPORT_TYPE {
                 match said.last_mut() {
                     Some(SessionOutput::Answer(answer)) => answer.extend(part),
                     _ => said.push(SessionOutput::Answer(part.to_vec())),
@@ -113,7 +113,7 @@ impl FrameTracker {
             }
             question.extend(part);
             if is_last {
-                said.push(SessionOutput::Question(question.split_off(HEAD_BYTES)));
+                said.push(SessionOutput::Question(question.split_off(HEADER_BYTES)));
                 question.clear();
             }
         });
@@ -157,17 +157,17 @@ mod tests {
                 at += chunk.len();
                 assert_eq!(frames.is_at_boundary(), ends.contains(&at), "{size}: {at}");
             }
-            assert_eq!((longest, frames.last_message_type()), (304, ERROR), "{size}");
+            assert_eq!((longest, frames.last_message_type()), (304, ERROR_RESPONSE_TYPE), "{size}");
         }
     }
     #[test]
     fn query_reports_are_extracted_for_any_chunk_size() {
         let stream = [
             encode_message(b'Z', b"I"),
-            encode_message(QUESTION, b"one"),
-            encode_message(QUESTION, b"two"),
+            encode_message(QUERY_REPORT_TYPE, b"one"),
+            encode_message(QUERY_REPORT_TYPE, b"two"),
             encode_message(b'D', &[7; 30]),
-            encode_message(QUESTION, b""),
+            encode_message(QUERY_REPORT_TYPE, b""),
             encode_message(b'C', b"x"),
         ]
         .concat();

@@ -82,7 +82,7 @@ fn ocsf_event_inputs() -> impl Iterator<Item = (&'static str, Expr)> {
             ),
         )
     };
-    [(ocsf::TIME, millis), (ocsf::BYTES, octet_length(ident(ocsf::TEXT)))]
+    [(ocsf::TIME_COLUMN, millis), (ocsf::SQL_LENGTH_COLUMN, octet_length(ident(ocsf::SQL_COLUMN)))]
         .into_iter()
         .chain(ocsf::untruncated_columns().map(|name| (name, ident(name))))
         .chain(ocsf::truncated_columns().map(cut))

@@ -41,7 +41,7 @@ use crate::scan::{ScanFile, ScanRequest, may_be_long};
 pub(crate) const RECORDS_URL: &str = "writ-lake://records";
 const DERIVED_URL: &str = "writ-lake://derived";
 /// The column that holds a record's position in the lake.
-const INDEX_COLUMN: &str = "lake_index";
+const LAKE_INDEX_COLUMN: &str = "lake_index";
 
 /// Registers the directories of the lake in `lake` as object stores.
 pub(crate) fn register_stores(runtime: &RuntimeEnv, lake: &Path) -> Result<()> {
@@ -108,7 +108,7 @@ fn min_lake_index(filters: &[Expr]) -> u64 {
             Operator::GtEq | Operator::Eq => *value,
             _ => return None,
         };
-        (column.name == INDEX_COLUMN).then(|| u64::try_from(value).unwrap_or(0))
+        (column.name == LAKE_INDEX_COLUMN).then(|| u64::try_from(value).unwrap_or(0))
     };
     filters.iter().filter_map(least).max().unwrap_or(0)
 }
@@ -252,7 +252,7 @@ impl TableProvider for LakeTableProvider {
             return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(&wanted)?))));
         }
         let inside = index_range.map(|Range { start, end }| {
-            let index = || ident(INDEX_COLUMN);
+            let index = || ident(LAKE_INDEX_COLUMN);
             index().gt_eq(lit(to_bigint(start))).and(index().lt(lit(to_bigint(end))))
         });
         let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));

@@ -28,7 +28,7 @@ use crate::parquet_reader::ReadExec;
 
 /// Low-cardinality columns with short values. They are dictionary-encoded, so a filter is evaluated
 /// once per distinct value.
-const OF_FEW_VALUES: [&str; 17] = [
+const LOW_CARDINALITY_COLUMNS: [&str; 17] = [
     "actor_kind",
     "actor_user",
     "column_name",
@@ -48,7 +48,7 @@ const OF_FEW_VALUES: [&str; 17] = [
     "tag",
 ];
 /// Other string columns that are never long.
-const SHORT: [&str; 11] = [
+const SHORT_STRING_COLUMNS: [&str; 11] = [
     "application_name",
     "approval_id",
     "chain",
@@ -63,15 +63,15 @@ const SHORT: [&str; 11] = [
 ];
 /// The maximum number of rows that a filter buffers. Emitting them early lets a top-N sort prune
 /// later files.
-const GATHERED_ROWS_MAX: usize = 64;
+const FILTER_BUFFER_ROWS_MAX: usize = 64;
 /// The assumed size of a value when DataFusion chooses a join's build side, in bytes.
-const VALUE_BYTES: usize = 16;
+const ESTIMATED_VALUE_BYTES: usize = 16;
 
 /// Returns true if a column can have long values.
 pub(crate) fn may_be_long(column: &Field) -> bool {
     let name = column.name().as_str();
     let is_text = matches!(column.data_type(), DataType::Utf8 | DataType::Binary);
-    is_text && !OF_FEW_VALUES.contains(&name) && !SHORT.contains(&name)
+    is_text && !LOW_CARDINALITY_COLUMNS.contains(&name) && !SHORT_STRING_COLUMNS.contains(&name)
 }
 
 /// A file to scan.
@@ -119,7 +119,7 @@ pub(crate) fn estimate_statistics(
     let (rows, columns) = (sum(|file| file.rows), read.fields());
     let has_texts = columns.iter().any(|column| may_be_long(column));
     let long = if has_texts { sum(|file| file.long_values.total_bytes()) } else { 0 };
-    let bytes = rows.saturating_mul(VALUE_BYTES * columns.len()).saturating_add(long);
+    let bytes = rows.saturating_mul(ESTIMATED_VALUE_BYTES * columns.len()).saturating_add(long);
     Statistics::new_unknown(schema)
         .with_num_rows(Precision::Inexact(rows))
         .with_total_byte_size(Precision::Inexact(bytes))
@@ -129,7 +129,7 @@ pub(crate) fn estimate_statistics(
 fn comparison_only_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
     let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
-    columns.retain(|name| OF_FEW_VALUES.contains(name));
+    columns.retain(|name| LOW_CARDINALITY_COLUMNS.contains(name));
     filter.apply(|expr| {
         let compared = match expr {
             Expr::BinaryExpr(BinaryExpr {
@@ -199,7 +199,7 @@ impl ScanRequest<'_> {
         let planning = PhysicalPlanningContext::default();
         let physical =
             |expr: &Expr| create_physical_expr(expr, &schema, state.execution_props(), &planning);
-        let gathered = state.config().batch_size().min(GATHERED_ROWS_MAX);
+        let gathered = state.config().batch_size().min(FILTER_BUFFER_ROWS_MAX);
         let kept = FilterExecBuilder::new(physical(filter)?, all).with_batch_size(gathered);
         let kept = kept.apply_projection(Some((0..self.columns.len()).collect()))?.build()?;
         let wanted =

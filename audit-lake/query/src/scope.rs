@@ -9,21 +9,23 @@ use datafusion::error::Result;
 use datafusion::functions::expr_fn::{concat, contains};
 use datafusion::prelude::{DataFrame, Expr, ident, lit, when};
 use serde::{Deserialize, Serialize};
-pub use writ_model::principal::lake_reach::{OF_ENVIRONMENT, PrincipalReach, READER_GROUPS};
+pub use writ_model::principal::lake_reach::{
+    ENVIRONMENT_READER_PREFIX, PrincipalReach, READER_GROUPS,
+};
 
 use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::ViewAsTable;
 
 /// The column with the database planner's row estimate. The statement's author was never shown it,
 /// so only auditors may see it (E3).
-const OF_AUDITORS: &str = "rows_expected";
+const AUDITOR_ONLY_COLUMN: &str = "rows_expected";
 /// The columns that quote a statement. Its constants may be unmarked copies of masked values, and
 /// an approval request keeps all of them. Database owners therefore see only their own (E3).
-const QUOTES: [&str; 3] = ["statement_text", "bind_values", "opaque"];
+const STATEMENT_CONTENT_COLUMNS: [&str; 3] = ["statement_text", "bind_values", "opaque"];
 /// The column that holds the requester's reason in an approval request.
-const REASON: &str = "reason";
+const REASON_COLUMN: &str = "reason";
 /// A column that only the table of approval requests has.
-const APPROVERS: &str = "approved_by";
+const APPROVERS_COLUMN: &str = "approved_by";
 
 /// The records that a reader may see: the intersection of several principals' reaches. An agent has
 /// one for itself, and one for each principal in its chain. A principal that may read everything
@@ -133,12 +135,12 @@ impl ReadScope {
         let of_all = |is: fn(&PrincipalReach, &DFSchema) -> Expr| {
             self.0.iter().map(|reach| is(reach, &schema)).fold(lit(true), Expr::and)
         };
-        let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS);
+        let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
         let shown = |name: &str| {
             let is_shown = match name {
-                OF_AUDITORS => of_all(audited_rows_filter),
-                REASON if is_of_requests => of_all(audited_or_own_filter),
-                _ if QUOTES.contains(&name) => of_all(audited_or_own_filter),
+                AUDITOR_ONLY_COLUMN => of_all(audited_rows_filter),
+                REASON_COLUMN if is_of_requests => of_all(audited_or_own_filter),
+                _ if STATEMENT_CONTENT_COLUMNS.contains(&name) => of_all(audited_or_own_filter),
                 _ => return Ok(ident(name)),
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))

@@ -34,14 +34,14 @@ use writ_lake_store::records::columns;
 use writ_lake_store::records::row::to_bigint;
 use writ_lake_store::views::{EVENTS, VIEWS};
 use writ_model::time::Timestamp;
-use writ_proto::redaction::DATABASE_SET;
+use writ_proto::redaction::DATABASE_SET_EVENT;
 
 use crate::lake_error::from_store;
 use crate::memory::memory_pool::{MemoryShare, QueryMemoryPool};
 use crate::memory::spill::SpillManager;
 use crate::plan::cooperative_join::CooperativeJoins;
 use crate::plan::pin_snapshot::PinSnapshot;
-use crate::plan::result_limits::{LimitResultSizes, ROWS_AT_ONCE};
+use crate::plan::result_limits::{DEFAULT_BATCH_ROWS, LimitResultSizes};
 use crate::plan::window_memory::ReserveWindowMemory;
 use crate::provider::{LakeTableProvider, RowSubset, ViewAsTable, register_stores};
 use crate::scope::ReadScope;
@@ -53,9 +53,9 @@ use crate::{internal_udfs, parquet_reader, proof_tables};
 /// memory.
 pub const QUERY_MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The number of checkpoints per batch.
-const CHECKPOINTS_AT_ONCE: usize = 1_024;
+const CHECKPOINTS_PER_BATCH: usize = 1_024;
 /// The name of the memory share for the lake's internal queries.
-const OURSELVES: &str = "";
+const INTERNAL_MEMORY_SHARE_NAME: &str = "";
 /// An internal table from which other views are built.
 const EVENTS_TABLE: &str = "events";
 /// The system catalog schema.
@@ -91,7 +91,7 @@ pub fn build_runtime(
     spill: SpillManager,
 ) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
-        .with_memory_pool(shares.share_for(OURSELVES))
+        .with_memory_pool(shares.share_for(INTERNAL_MEMORY_SHARE_NAME))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
         .build_arc()?;
     register_stores(&runtime, lake)?;
@@ -138,7 +138,7 @@ impl SqlEngine {
 
     /// Creates an isolated session with unrestricted access to all tables.
     pub async fn session(&self) -> Result<SessionContext> {
-        self.scoped_session(self.memory_share(OURSELVES), &ReadScope::ALL).await
+        self.scoped_session(self.memory_share(INTERNAL_MEMORY_SHARE_NAME), &ReadScope::ALL).await
     }
 
     /// Creates a session that takes its memory from `share`, and sees only the records in `scope`.
@@ -173,7 +173,7 @@ impl SqlEngine {
             .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)
-            .with_batch_size(ROWS_AT_ONCE);
+            .with_batch_size(DEFAULT_BATCH_ROWS);
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let records =
             context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
@@ -331,7 +331,7 @@ async fn register_pg_catalog(context: &SessionContext) -> Result<()> {
 fn redact_records(records: DataFrame) -> Result<DataFrame> {
     let names = records.schema().fields().iter().map(|field| field.name().clone());
     let instead = |name: &str, value: Expr| {
-        let says_where = ident("event_kind").eq(lit(DATABASE_SET));
+        let says_where = ident("event_kind").eq(lit(DATABASE_SET_EVENT));
         when(says_where, value).otherwise(ident(name)).map(|shown| shown.alias(name))
     };
     let shown = names.map(|name| match name.as_str() {
@@ -452,7 +452,7 @@ impl PartitionStream for CheckpointsPartition {
                 checkpoint_bundles::read_all(this.lake.directory()).map_err(from_store)?.peekable();
             Ok(std::iter::from_fn(move || {
                 all.peek()?;
-                let next = all.by_ref().take(CHECKPOINTS_AT_ONCE);
+                let next = all.by_ref().take(CHECKPOINTS_PER_BATCH);
                 let shown = next
                     .map(|signed| signed.map(CheckpointsTableRow::from))
                     .collect::<Result<Vec<_>, _>>();

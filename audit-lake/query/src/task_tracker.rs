@@ -14,12 +14,12 @@ use tokio::sync::RwLock;
 
 /// The time that work may continue after cancellation. Including the process kill, it ends within a
 /// second.
-pub const GRACE: Duration = Duration::from_millis(600);
+pub const CANCEL_GRACE_PERIOD: Duration = Duration::from_millis(600);
 /// The CPU time below which a process is considered starved during the grace period, not stuck.
-pub const WORKED_MIN: Duration = Duration::from_millis(200);
+pub const STUCK_CPU_TIME_MIN: Duration = Duration::from_millis(200);
 
 tokio::task_local! {
-    static CURRENT: QueryTasks;
+    static CURRENT_VERSION_STAGE: QueryTasks;
 }
 
 /// A shared handle that pauses, resumes or ends all tasks of one query.
@@ -59,7 +59,7 @@ impl QueryTasks {
     /// Runs `step` as part of this query. Returns `None` if the query has ended.
     pub fn run_step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _on_a_thread = self.0.running.try_read().ok()?;
-        Some(CURRENT.sync_scope(self.clone(), step))
+        Some(CURRENT_VERSION_STAGE.sync_scope(self.clone(), step))
     }
 
     /// Suspends the tasks that DataFusion has spawned.
@@ -89,7 +89,7 @@ impl JoinSetTracer for QueryTaskTracer {
         &self,
         mut task: BoxFuture<'static, TaskOutput>,
     ) -> BoxFuture<'static, TaskOutput> {
-        let Ok(work) = CURRENT.try_get() else { return task };
+        let Ok(work) = CURRENT_VERSION_STAGE.try_get() else { return task };
         work.clone().track(poll_fn(move |cx| {
             if let Some(waiting) = &mut *work.0.paused.lock() {
                 waiting.push(cx.waker().clone());

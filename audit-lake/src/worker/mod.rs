@@ -43,7 +43,7 @@ use crate::auth::TokenAuthenticator;
 use crate::{app, grpc, tls};
 
 /// The spill directory, relative to the worker's data directory.
-const SPILL: &str = "sql-spill";
+const SPILL_DIRECTORY: &str = "sql-spill";
 /// The number of streams that may be reset before they are accepted. One more closes the
 /// connection. A query that ends early resets all of its streams.
 const RESET_STREAMS_MAX: usize = 1_024;
@@ -102,7 +102,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     }
     ensure_private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
     // A killed worker leaves its spill files behind.
-    let spill = node.data_dir.join(SPILL);
+    let spill = node.data_dir.join(SPILL_DIRECTORY);
     let _none = std::fs::remove_dir_all(&spill);
     ensure_private_directory(&spill).map_err(file_error(&spill))?;
     let listener = listen::bind(listen, "listen").await?;

@@ -11,11 +11,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use writ_lake_query::memory::resident_memory;
-use writ_lake_query::memory::resident_memory::{LOOK_EVERY, PROCESS_BYTES_MAX};
-use writ_lake_query::task_tracker::{GRACE, QueryTasks, WORKED_MIN};
+use writ_lake_query::memory::resident_memory::{MEMORY_CHECK_INTERVAL, PROCESS_BYTES_MAX};
+use writ_lake_query::task_tracker::{CANCEL_GRACE_PERIOD, QueryTasks, STUCK_CPU_TIME_MIN};
 
 /// The longest that all threads may be too busy to notice even the end of a request.
-const DEAF_MAX: Duration = Duration::from_secs(30);
+const UNRESPONSIVE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The requests that have ended while their work is still running.
 #[derive(Clone, Default)]
@@ -48,7 +48,8 @@ impl StuckWorkDetector {
         let mut all = self.0.lock();
         all.retain_mut(|it| (&mut it.end).now_or_never().is_none());
         all.iter().any(|it| {
-            it.since.elapsed() > GRACE && process_cpu_time() >= it.cpu_time_at_end + WORKED_MIN
+            it.since.elapsed() > CANCEL_GRACE_PERIOD
+                && process_cpu_time() >= it.cpu_time_at_end + STUCK_CPU_TIME_MIN
         })
     }
 
@@ -60,8 +61,9 @@ impl StuckWorkDetector {
             resident_memory::resident_bytes(std::process::id())
                 .is_some_and(|bytes| bytes > PROCESS_BYTES_MAX)
         };
-        while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX && !is_too_large() {
-            std::thread::sleep(5 * LOOK_EVERY);
+        while !self.is_any_overdue() && asked.1.elapsed() < UNRESPONSIVE_TIME_MAX && !is_too_large()
+        {
+            std::thread::sleep(5 * MEMORY_CHECK_INTERVAL);
             if asked.0.is_finished() {
                 asked = (runtime.spawn(async {}), Instant::now());
             }

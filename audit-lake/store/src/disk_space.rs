@@ -6,7 +6,7 @@ use std::path::Path;
 /// The free space that spilling must leave, in bytes.
 pub const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
 /// The free space below which existing spill files must be released, in bytes.
-pub const SHORT_BYTES: u64 = RESERVE_BYTES / 2;
+pub const LOW_SPACE_BYTES: u64 = RESERVE_BYTES / 2;
 
 /// Returns true if the file system of `path` has more than `bytes` free, or if that cannot be
 /// determined.

@@ -13,7 +13,7 @@ use writ_model::ids::{EnvironmentName, PrincipalId, StatementId};
 use writ_model::time::Timestamp;
 
 /// The domain-separation prefix of a signed order.
-const CONTEXT: &[u8] = b"writ erasure v1\n";
+const SIGNING_CONTEXT: &[u8] = b"writ erasure v1\n";
 
 /// Selects the statements and lake queries to erase. A record must match every field that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ impl ErasureOrder {
 
     fn bytes_to_sign(&self) -> Vec<u8> {
         // Serializing strings and numbers cannot fail.
-        [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
+        [SIGNING_CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 
     /// Signs the order with `key`.

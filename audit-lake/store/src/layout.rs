@@ -11,12 +11,12 @@ pub const TABLES_DIRECTORY: &str = "tables";
 /// extension `.pub`.
 pub const CHECKPOINT_KEY_FILE: &str = "keys/checkpoint.key";
 /// The directory, inside the lake's, that holds one log head for each control-plane stream.
-pub const HEADS: &str = "heads";
+pub const LOG_HEADS_DIRECTORY: &str = "heads";
 
 /// Removes the temporary files that a crash left in the lake in `lake`. The caller must hold its lock.
 pub fn remove_temporary_files(lake: &Path) {
     atomic_file::remove_temporary_files(lake);
-    for directory in crate::bucket::DIRECTORIES {
+    for directory in crate::bucket::METADATA_DIRECTORIES {
         atomic_file::remove_temporary_files(&lake.join(directory));
     }
 }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
-use writ_model::config::{Database, SHARED_CONNECTIONS};
+use writ_model::config::{Database, POOL_SIZE_DEFAULT};
 use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
@@ -326,7 +326,7 @@ impl DatabaseSpec {
             },
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),
             pooling: self.pooling.unwrap_or(PoolingMode::Session),
-            connections_max: self.connections_max.map_or(SHARED_CONNECTIONS, Into::into),
+            connections_max: self.connections_max.map_or(POOL_SIZE_DEFAULT, Into::into),
             label: parse_optional("label", self.label.as_ref())?.unwrap_or_default(),
             roles: roles.collect::<Result<_>>()?,
             tags: self.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect(),

@@ -20,7 +20,7 @@ use crate::failure::{Failure, Result};
 
 /// The reason of the tags that the file owns. Other tags, such as those of a deployment's copies, are never removed.
 const TAG_REASON: &str = "declared in writ.yaml";
-const HARMLESS: &str = "harmless";
+const HARMLESS_TAG: &str = "harmless";
 
 /// A template to propose, and its database.
 pub(super) type TemplateStep = Step<(String, TemplateProposal)>;
@@ -79,19 +79,18 @@ pub(super) async fn column_tag_steps(
         for (name, tag) in &spec.columns {
             if tag.is_empty() {
                 return Err(Failure::usage(format!(
-                    "{name} has an empty tag; to unmask it, write {HARMLESS}"
+                    "{name} has an empty tag; to unmask it, write {HARMLESS_TAG}"
                 )));
             }
-            let old = known
-                .iter()
-                .find(|it| path(it) == *name)
-                .map_or("unclassified", |it| if it.tag.is_empty() { HARMLESS } else { &it.tag });
+            let old = known.iter().find(|it| path(it) == *name).map_or("unclassified", |it| {
+                if it.tag.is_empty() { HARMLESS_TAG } else { &it.tag }
+            });
             let label = format!("tag of {name} in {database}");
             let pinned = (old == tag).then(|| format!("{tag}, now set by hand"));
             let details = vec![pinned.unwrap_or_else(|| format!("{old} → {tag}"))];
             let [schema, relation, column] = split_column_path(name)?;
             let (database, tag) =
-                (database.clone(), if tag == HARMLESS { String::new() } else { tag.clone() });
+                (database.clone(), if tag == HARMLESS_TAG { String::new() } else { tag.clone() });
             let set = v1::OverrideClassification {
                 database,
                 schema,

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use writ_model::config::CredentialRef;
-use writ_model::config::SHARED_CONNECTIONS;
+use writ_model::config::POOL_SIZE_DEFAULT;
 use writ_model::label::LabelMode;
 use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
@@ -138,7 +138,7 @@ pub(crate) struct AddDatabase {
     #[arg(long, default_value = "session")]
     pub(crate) pooling: PoolingMode,
     /// Size of each edge's connection pool, with --pooling transaction
-    #[arg(long, value_name = "N", default_value_t = SHARED_CONNECTIONS, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = POOL_SIZE_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) connections_max: u16,
     /// Identity to report to the server in application_name: none, principal or session
     #[arg(long, value_name = "LABEL", default_value_t)]

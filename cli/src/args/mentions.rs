@@ -8,7 +8,7 @@ use clap::{ArgAction, Command, CommandFactory};
 use super::Cli;
 
 /// The files and directories to scan, relative to the repository root.
-const READ: [&str; 11] = [
+const SCANNED_PATHS: [&str; 11] = [
     "README.md",
     "SECURITY.md",
     "docs",
@@ -125,7 +125,7 @@ fn find_unknown_argument(line: &str) -> Option<String> {
 fn every_command_mentioned_in_docs_and_messages_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut all = Vec::new();
-    READ.iter().for_each(|path| collect_source_files(root.join(path), &mut all));
+    SCANNED_PATHS.iter().for_each(|path| collect_source_files(root.join(path), &mut all));
     let (mut count, mut wrong) = (0, Vec::new());
     for path in all {
         let text = fs::read_to_string(&path).expect("a text");

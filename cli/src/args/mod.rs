@@ -52,7 +52,7 @@ pub(crate) use setup::{ApplyArgs, ChangesFormat, InitArgs, JoinArgs, MachineArgs
 pub(crate) use tokens::TokenCommand;
 
 /// The heading under which `--help` lists the global options.
-const GLOBAL_OPTIONS: &str = "Global options";
+const GLOBAL_OPTIONS_HEADING: &str = "Global options";
 
 /// An identity-aware gateway for PostgreSQL.
 #[derive(Debug, Parser)]
@@ -68,19 +68,19 @@ pub(crate) struct Cli {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GlobalOptions {
     /// Control plane URL; separate several with commas
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "WRIT_CONTROL_PLANE", value_name = "URL")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "WRIT_CONTROL_PLANE", value_name = "URL")]
     pub(crate) control_plane: Option<String>,
     /// File with your token (mode 0600); or set WRIT_TOKEN
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "WRIT_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "WRIT_TOKEN_FILE", value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Your token (insecure: visible in the process list)
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, hide = true)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, hide = true)]
     pub(crate) token: Option<String>,
     /// Certificate of Writ's CA (PEM)
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "WRIT_CA", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING, env = "WRIT_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
     /// Print output as JSON
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS_HEADING)]
     pub(crate) json: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory, Parser};
 
-use super::{Cli, GLOBAL_OPTIONS, parse_duration_ms};
+use super::{Cli, GLOBAL_OPTIONS_HEADING, parse_duration_ms};
 
 /// Returns `command` and all commands below it, each with its full name.
 fn all_commands(name: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
@@ -50,7 +50,8 @@ fn help_shows_no_empty_default() {
 fn global_options_are_listed_under_their_own_heading() {
     for (name, mut command) in command_tree() {
         let help = command.render_help().to_string();
-        let (own, global) = help.split_once(&format!("\n{GLOBAL_OPTIONS}:\n")).expect(&name);
+        let (own, global) =
+            help.split_once(&format!("\n{GLOBAL_OPTIONS_HEADING}:\n")).expect(&name);
         for option in ["--control-plane <", "--token-file <", "--ca <", "--json"] {
             assert!(!own.contains(option), "{name}: {help}");
             assert_eq!(global.matches(option).count(), 1, "{name}: {help}");

@@ -15,10 +15,10 @@ use crate::output::{print_note, say};
 use crate::settings::ClientSettings;
 
 /// Maximum number of accounts in one review command.
-const AT_ONCE: usize = 1_000;
+const ACCOUNTS_PER_COMMAND_MAX: usize = 1_000;
 
 /// The header of the CSV template. The `groups` column is informational.
-const TITLE: &str = "who,answer,why,groups";
+const CSV_HEADER: &str = "who,answer,why,groups";
 
 /// The reviewer's decision on one account.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ struct ReviewAnswer {
 fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     let text = text.trim_start_matches('\u{feff}');
-    let has_groups = text.starts_with(TITLE);
+    let has_groups = text.starts_with(CSV_HEADER);
     for (number, line) in (1..).zip(text.lines()) {
         let mut cells = line.splitn(3, ',').map(str::trim);
         let (id, answer) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
@@ -137,7 +137,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         }
         None if io::stdin().is_terminal() => prompt_for_answers(&accounts)?,
         None => {
-            say!("{TITLE}");
+            say!("{CSV_HEADER}");
             accounts.iter().for_each(|a| say!("{},,,{}", a.id, a.groups.join(" ")));
             return Ok(CommandOutcome::Done);
         }
@@ -160,7 +160,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     let count = reviewed.len();
     // The token may have expired during the review.
     let (mut admin, mut last) = (client::connect(settings).await?, None);
-    for accounts in reviewed.chunks(AT_ONCE) {
+    for accounts in reviewed.chunks(ACCOUNTS_PER_COMMAND_MAX) {
         let review = v1::ReviewAccess { accounts: accounts.to_vec() };
         last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);
     }
@@ -209,8 +209,9 @@ mod tests {
         let said = |keep, note: &str| ReviewAnswer { keep, note: note.to_owned() };
         assert_eq!(read.get("user:eve"), Some(&said(false, "left, in May")));
         assert_eq!((read.get("user:dana"), read.len()), (Some(&said(true, "")), 2));
-        let filled = parse_answers(&format!("{TITLE}\nuser:eve,keep,\"here, still\",dba admins"))
-            .expect("answers");
+        let filled =
+            parse_answers(&format!("{CSV_HEADER}\nuser:eve,keep,\"here, still\",dba admins"))
+                .expect("answers");
         assert_eq!(filled.get("user:eve"), Some(&said(true, "here, still")), "without the groups");
         assert!(
             parse_answers("user:dana,maybe").is_err() && parse_answers("a,keep\na,keep").is_err()

@@ -19,24 +19,24 @@ use crate::{pg_client, token_exchange};
 /// The name of the lake's only database.
 const LAKE_DATABASE: &str = "lake";
 /// Interval at which a cursor polls for new rows.
-const TAIL_EVERY: Duration = Duration::from_millis(500);
+const TAIL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest delay between attempts to reach the lake.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of rows that a cursor fetches per query.
 const TAIL_ROWS_MAX: usize = 500;
 /// The query that `writ audit tail` follows.
-const TAILED: &str = "SELECT lake_index, source, seq, time, statement_id, session_id, actor_user, on_behalf_of, client_address, database, \
+const TAIL_QUERY: &str = "SELECT lake_index, source, seq, time, statement_id, session_id, actor_user, on_behalf_of, client_address, database, \
     decision, effect, sqlstate, rows, statement_text FROM statements";
 /// Queries for the index of the newest record, tried in order. The first avoids a full scan, but
 /// only covers the last hour, and only auditors can read `records`.
-const NEWEST: [&str; 2] = [
+const NEWEST_INDEX_QUERIES: [&str; 2] = [
     "SELECT max(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'",
     "SELECT max(lake_index) FROM statements",
 ];
 /// Query for the lake's current time, in microseconds since the Unix epoch.
-const NOW_US: &str = "SELECT (extract(epoch FROM now()) * 1000000)::bigint";
+const NOW_US_QUERY: &str = "SELECT (extract(epoch FROM now()) * 1000000)::bigint";
 /// The `lake_index` that precedes the first record.
-pub(super) const BEFORE_ALL: i64 = -1;
+pub(super) const INDEX_BEFORE_FIRST: i64 = -1;
 
 /// Runs a `writ audit` subcommand.
 pub(crate) async fn run(
@@ -278,8 +278,9 @@ impl LakeCursor {
         after: LakePosition,
         client: &tokio_postgres::Client,
     ) -> Result<Self> {
-        let mut index = after.index.min(newest_lake_index(client).await?.unwrap_or(BEFORE_ALL));
-        let ingested_by_us = query_number(client, NOW_US).await?;
+        let mut index =
+            after.index.min(newest_lake_index(client).await?.unwrap_or(INDEX_BEFORE_FIRST));
+        let ingested_by_us = query_number(client, NOW_US_QUERY).await?;
         if let Some(then) = after.ingested_by_us {
             let later = format!(
                 "SELECT min(lake_index) FROM records WHERE lake_index <= {index} AND received_at > to_timestamp(0) + interval '{then} microseconds'"
@@ -301,7 +302,7 @@ impl LakeCursor {
     ) -> Result<Vec<Value>> {
         loop {
             if self.is_caught_up {
-                tokio::time::sleep(TAIL_EVERY).await;
+                tokio::time::sleep(TAIL_POLL_INTERVAL).await;
             }
             let (rows, last) = (&self.query, self.last.index);
             let newer = format!(
@@ -310,8 +311,10 @@ impl LakeCursor {
             let found = run_query(client, &newer).await?;
             self.is_caught_up = found.rows.len() < TAIL_ROWS_MAX;
             if let Some(index) = found.rows.last().and_then(|row| first_number(row)) {
-                self.last =
-                    LakePosition { index, ingested_by_us: query_number(client, NOW_US).await? };
+                self.last = LakePosition {
+                    index,
+                    ingested_by_us: query_number(client, NOW_US_QUERY).await?,
+                };
                 return Ok(found.into_json_objects());
             }
         }
@@ -330,7 +333,7 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
                 Some(client) => client,
                 None => connect_and_note_scope(settings, lake).await?,
             };
-            let mut cursor = LakeCursor::new(TAILED.to_owned(), place, &client).await?;
+            let mut cursor = LakeCursor::new(TAIL_QUERY.to_owned(), place, &client).await?;
             loop {
                 place = cursor.last;
                 cursor
@@ -355,7 +358,7 @@ pub(super) struct ReconnectBackoff {
 
 impl Default for ReconnectBackoff {
     fn default() -> Self {
-        let backoff = Backoff::new(Duration::from_secs(1), PAUSE_MAX);
+        let backoff = Backoff::new(Duration::from_secs(1), RECONNECT_DELAY_MAX);
         Self { backoff, attempt_started: Instant::now() }
     }
 }
@@ -371,9 +374,9 @@ impl ReconnectBackoff {
         tokio::time::sleep(pause).await;
     }
 
-    /// Returns the next delay. An attempt that lasted `PAUSE_MAX` resets it, even without new rows.
+    /// Returns the next delay. An attempt that lasted `RECONNECT_DELAY_MAX` resets it, even without new rows.
     fn next_delay(&mut self, got_further: bool, now: Instant) -> Duration {
-        if got_further || now >= self.attempt_started + PAUSE_MAX {
+        if got_further || now >= self.attempt_started + RECONNECT_DELAY_MAX {
             self.backoff.reset();
         }
         let pause = self.backoff.next_delay();
@@ -384,7 +387,7 @@ impl ReconnectBackoff {
 
 /// Returns the `lake_index` of the newest record that the session can see, if there is one.
 pub(super) async fn newest_lake_index(client: &tokio_postgres::Client) -> Result<Option<i64>> {
-    for query in NEWEST {
+    for query in NEWEST_INDEX_QUERIES {
         if let Some(place) = query_number(client, query).await? {
             return Ok(Some(place));
         }

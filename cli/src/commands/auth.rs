@@ -150,14 +150,14 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
 fn delete_saved_logins() -> Result<()> {
     let current = saved_login_path()
         .ok_or_else(|| Failure::usage("could not locate the saved login; set HOME"))?;
-    [current.with_file_name(crate::settings::PREVIOUS_LOGIN), current].iter().try_for_each(|path| {
-        match std::fs::remove_file(path) {
+    [current.with_file_name(crate::settings::PREVIOUS_LOGIN_FILE), current].iter().try_for_each(
+        |path| match std::fs::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(file_error(path, error))
             }
             _ => Ok(()),
-        }
-    })
+        },
+    )
 }
 
 /// Reads a secret from standard input.

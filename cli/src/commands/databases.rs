@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use writ_model::config::BEHIND_POOLER;
+use writ_model::config::BEHIND_POOLER_REASON;
 use writ_model::config::CredentialRef;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -17,9 +17,9 @@ use crate::settings::ClientSettings;
 
 /// How long to wait for an edge to reach a new database. This includes reading the catalog, and the
 /// edge's next heartbeat, which it sends every two seconds.
-const REACH_WITHIN: Duration = Duration::from_secs(15);
+const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval at which the edges' status is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Prints the result of a submitted command, the epoch in which it takes effect, and any follow-up
 /// steps.
@@ -100,7 +100,7 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
     let reach = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
     if reach == DatabaseReachability::Pooler {
         return Err(Failure::other(format!(
-            "{name} cannot be served: {BEHIND_POOLER}. Add it again with the host and port of PostgreSQL itself \
+            "{name} cannot be served: {BEHIND_POOLER_REASON}. Add it again with the host and port of PostgreSQL itself \
                      (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
         )));
     }
@@ -185,7 +185,7 @@ impl DatabaseReachability {
                 edges.join(", ")
             ),
             Self::Failed(edge, cause) => format!("it was NOT reached by {edge}: {cause}"),
-            Self::Pooler => BEHIND_POOLER.to_owned(),
+            Self::Pooler => BEHIND_POOLER_REASON.to_owned(),
             Self::NoEdge => format!(
                 "the connection was not tested: no edge of {environment} is connected (`writ edges list`)"
             ),
@@ -225,7 +225,7 @@ impl DatabaseReachability {
     }
 }
 
-/// Polls until an edge has reached the database, for at most [`REACH_WITHIN`].
+/// Polls until an edge has reached the database, for at most [`REACHABILITY_TIMEOUT`].
 async fn poll_reachability(
     admin: &mut AdminClient,
     name: &str,
@@ -237,11 +237,11 @@ async fn poll_reachability(
         let edges = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
         let reach = DatabaseReachability::from_edge_status(edges, name, environment, epoch);
         if !matches!(reach, DatabaseReachability::Not(_) | DatabaseReachability::Failed(..))
-            || began.elapsed() > REACH_WITHIN
+            || began.elapsed() > REACHABILITY_TIMEOUT
         {
             return Ok(reach);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

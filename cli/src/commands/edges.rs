@@ -57,7 +57,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
 }
 
 /// Interval at which the nodes' status is polled. Edges send a heartbeat every two seconds.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn drain(
     settings: &ClientSettings,
@@ -73,7 +73,7 @@ async fn drain(
         // An earlier heartbeat may describe a previous drain, or miss the newest session.
         let said_before = draining_edge_status(&mut admin, &edge).await?.last_seen_micros;
         while !is_drained(&mut admin, &edge, said_before).await? {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     let done = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
@@ -127,15 +127,15 @@ async fn remove(settings: &ClientSettings, node: String) -> Result<CommandOutcom
 }
 
 /// How long nodes have to apply a new epoch before they are reported.
-const TAKEN_WITHIN: Duration = Duration::from_secs(5);
+const EPOCH_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the name and state of each node that has not applied `epoch` within [`TAKEN_WITHIN`].
+/// Returns the name and state of each node that has not applied `epoch` within [`EPOCH_APPLY_TIMEOUT`].
 /// Revoked access may still work on those nodes.
 pub(crate) async fn lagging_nodes(
     admin: &mut client::AdminClient,
     epoch: u64,
 ) -> Result<Vec<String>> {
-    let until = tokio::time::Instant::now() + TAKEN_WITHIN;
+    let until = tokio::time::Instant::now() + EPOCH_APPLY_TIMEOUT;
     loop {
         let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
         let late = reply.edges.into_iter().filter(|edge| !has_applied_epoch(edge, epoch));
@@ -149,7 +149,7 @@ pub(crate) async fn lagging_nodes(
         if late.is_empty() || tokio::time::Instant::now() >= until {
             return Ok(late);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -23,11 +23,11 @@ use crate::output::{OutputFormat, format_time, print_result, print_rows};
 use crate::settings::ClientSettings;
 
 /// Number of random bytes in a generated password.
-const MADE_BYTES: usize = 24;
+const GENERATED_PASSWORD_BYTES: usize = 24;
 /// Minimum length of a user-supplied password, in characters.
-const CHARS_MIN: usize = 16;
+const PASSWORD_CHARS_MIN: usize = 16;
 /// Maximum length of a password, in bytes. Servers reject longer password messages.
-const BYTES_MAX: usize = 900;
+const PASSWORD_BYTES_MAX: usize = 900;
 
 /// Runs a `writ identities password` subcommand.
 pub(crate) async fn run(
@@ -126,7 +126,7 @@ fn random_bytes<const N: usize>() -> [u8; N] {
 }
 
 fn generate_password() -> Secret<String> {
-    Secret::new(URL_SAFE_NO_PAD.encode(random_bytes::<MADE_BYTES>()))
+    Secret::new(URL_SAFE_NO_PAD.encode(random_bytes::<GENERATED_PASSWORD_BYTES>()))
 }
 
 fn read_password() -> Result<Secret<String>> {
@@ -139,9 +139,9 @@ fn read_password() -> Result<Secret<String>> {
 }
 
 fn validate_length(password: &str) -> Result<Secret<String>> {
-    if password.chars().count() < CHARS_MIN || password.len() > BYTES_MAX {
+    if password.chars().count() < PASSWORD_CHARS_MIN || password.len() > PASSWORD_BYTES_MAX {
         return Err(Failure::usage(format!(
-            "a password must have at least {CHARS_MIN} characters and at most {BYTES_MAX} bytes; omit --stdin to generate one"
+            "a password must have at least {PASSWORD_CHARS_MIN} characters and at most {PASSWORD_BYTES_MAX} bytes; omit --stdin to generate one"
         )));
     }
     Ok(Secret::new(password.to_owned()))
@@ -203,7 +203,7 @@ mod tests {
         let made = generate_password();
         validate_length(made.expose()).expect("what is made here");
         assert_ne!(made, generate_password());
-        for bad in ["", "fifteen-letters", &"x".repeat(BYTES_MAX + 1)] {
+        for bad in ["", "fifteen-letters", &"x".repeat(PASSWORD_BYTES_MAX + 1)] {
             assert_eq!(validate_length(bad).expect_err("refused").exit_code(), 2, "{bad}");
         }
     }

@@ -1,17 +1,18 @@
 //! `writ audit ask`: the predefined audit questions.
 
 use serde_json::{Value, json};
-use writ_audit::questions::{self, AuditQuestion, LIMIT, QUESTIONS, QuestionParameter};
+use writ_audit::questions::{self, AuditQuestion, LIMIT_PARAMETER, QUESTIONS, QuestionParameter};
 
 use crate::failure::{Failure, Result};
 use crate::output::{OutputFormat, print_json, say};
 
 /// Parameters that nearly every question takes. The list mentions them only once.
-const COMMON: [&str; 3] = ["since", "until", "limit"];
+const COMMON_PARAMETERS: [&str; 3] = ["since", "until", "limit"];
 /// A date before all records.
-const EVER: &str = "1970-01-01";
+const EARLIEST_DATE: &str = "1970-01-01";
 /// Parameters that filter by an exact name.
-const NAMES: [&str; 6] = ["table", "schema", "column", "person", "database", "environment"];
+const NAME_FILTER_PARAMETERS: [&str; 6] =
+    ["table", "schema", "column", "person", "database", "environment"];
 
 /// A question with its parameters filled in.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
     // empty result.
     let is_said = |name: &str| pairs.iter().any(|(said, _)| *said == name);
     if is_said("until") && !is_said("since") && question.render_sql(&pairs).is_ok() {
-        pairs.push(("since", EVER));
+        pairs.push(("since", EARLIEST_DATE));
     }
     let query = question.render_sql(&pairs).map_err(usage)?;
     let Some(limit) = question.row_limit(&pairs) else {
@@ -52,7 +53,7 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
         });
     };
     let more = limit.saturating_add(1).to_string();
-    pairs.push((LIMIT, &more));
+    pairs.push((LIMIT_PARAMETER, &more));
     let one_more = question.render_sql(&pairs).map_err(usage)?;
     Ok(PreparedQuestion {
         question,
@@ -65,7 +66,9 @@ pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<Prepare
 /// Returns a hint for an empty result that was filtered by name. Without it, a misspelled name
 /// would look like proof that nothing happened.
 pub(super) fn empty_result_hint(values: &[String]) -> Option<String> {
-    let is_name = |value: &&str| value.split_once('=').is_some_and(|(of, _)| NAMES.contains(&of));
+    let is_name = |value: &&str| {
+        value.split_once('=').is_some_and(|(of, _)| NAME_FILTER_PARAMETERS.contains(&of))
+    };
     let names: Vec<&str> = values.iter().map(String::as_str).filter(is_name).collect();
     (!names.is_empty()).then(|| {
         let names = names.join(" ");
@@ -123,7 +126,7 @@ fn format_question_list() -> String {
 
 /// Formats a question's parameters, except the common ones: `table=… [column, schema, database]`.
 fn format_parameters(parameters: &[QuestionParameter]) -> String {
-    let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
+    let own = parameters.iter().filter(|one| !COMMON_PARAMETERS.contains(&one.name));
     let (needed, others): (Vec<&QuestionParameter>, Vec<&QuestionParameter>) =
         own.partition(|one| one.is_required);
     let mut words: Vec<String> = needed.iter().map(|one| format!("{}=…", one.name)).collect();
@@ -167,7 +170,7 @@ mod tests {
             let needed = needed.map(|one| format!("{}=x", one.name));
             let values: Vec<String> = needed.chain(["until=2026-01-01".to_owned()]).collect();
             let query = prepare_question(question.name, &values).expect("a question").query;
-            assert!(query.contains(EVER), "{query}");
+            assert!(query.contains(EARLIEST_DATE), "{query}");
         }
     }
 

@@ -10,7 +10,7 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::postgres::{PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
-use super::state_files::{DevSettings, SECRETS};
+use super::state_files::{DevSettings, SECRETS_DIRECTORY};
 use crate::client::{AdminClient, submit};
 use crate::commands::environments::default_environment;
 use crate::failure::{Failure, Result, file_error};
@@ -20,7 +20,7 @@ use crate::settings::write_private;
 /// The environment of `writ dev`. The default guardrails are strictest in `prod`.
 pub(super) const ENVIRONMENT: &str = "prod";
 /// Lifetime of a join token, in milliseconds.
-const JOIN_VALID_MS: u64 = 10 * 60 * 1_000;
+const JOIN_TOKEN_LIFETIME_MS: u64 = 10 * 60 * 1_000;
 /// An SSLRequest: its length, and the request code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 /// The time in which an external database must say whether it offers TLS.
@@ -38,7 +38,7 @@ pub(super) struct SamplePrincipal {
 }
 
 /// The sample principals in creation order. An agent comes after the user that it acts for.
-pub(super) const SAMPLES: [SamplePrincipal; 7] = [
+pub(super) const SAMPLE_PRINCIPALS: [SamplePrincipal; 7] = [
     sample("DEVELOPER", "user:dana", "Dana (developer)", &["developers"], ""),
     sample("ADMIN", "user:ada", "Ada (administrator)", &["admins"], ""),
     sample("DBA1", "user:dbora", "Dbora (DBA)", &["dba"], ""),
@@ -71,7 +71,7 @@ pub(super) async fn run(
         submit_ignoring_conflict(admin, default_environment(ENVIRONMENT)).await?;
     }
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
-    for sample in &SAMPLES {
+    for sample in &SAMPLE_PRINCIPALS {
         if people.iter().all(|p| p.id != sample.id) {
             submit(admin, add_principal_command(sample)).await?;
         }
@@ -155,7 +155,7 @@ async fn database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::Databas
                 None if offers_tls(&target).await? => v1::UpstreamTls::Require,
                 None => v1::UpstreamTls::Disable,
             };
-            let password_file = dir.join(SECRETS).join("database.password");
+            let password_file = dir.join(SECRETS_DIRECTORY).join("database.password");
             write_private(&password_file, &target.password)?;
             (target, password_file, tls)
         }
@@ -269,7 +269,7 @@ pub(super) async fn join_token_if_needed(
     let request = v1::IssueJoinTokenRequest {
         kind: kind.into(),
         environment,
-        valid_ms: JOIN_VALID_MS,
+        valid_ms: JOIN_TOKEN_LIFETIME_MS,
         replaces: if is_enrolled { name.to_owned() } else { String::new() },
     };
     Ok(Some(

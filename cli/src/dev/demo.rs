@@ -93,7 +93,7 @@ const CLIENTS: [DemoClient; 6] = [
 
 /// Statements that are held. A sample DBA approves (`true`) or denies those with a verdict after a
 /// few seconds. The others wait for the user until they expire.
-const HELD: [(&str, Option<bool>); 4] = [
+const HELD_STATEMENTS: [(&str, Option<bool>); 4] = [
     (
         "/* OPS-311 restock after the inventory count */\nUPDATE products SET stock = stock + 10",
         Some(true),
@@ -111,7 +111,7 @@ const HELD: [(&str, Option<bool>); 4] = [
 /// The DBA who decides. The other one is left to the user.
 const APPROVER: &str = "user:dboris";
 /// The average time until that DBA decides, and until a held statement is sent again.
-const DECISION_MS: u64 = 10_000;
+const DECISION_DELAY_MS: u64 = 10_000;
 const HOLD_PAUSE_MS: u64 = 60_000;
 /// The average delay after an error.
 const RETRY_MS: u64 = 5_000;
@@ -152,7 +152,7 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
         };
         tokio::spawn(repeat(RETRY_MS, move || run_random_statements(client, target.clone())));
     }
-    for (sql, verdict) in HELD {
+    for (sql, verdict) in HELD_STATEMENTS {
         let (dir, target) = (Arc::clone(&dir), developer.clone());
         tokio::spawn(repeat(HOLD_PAUSE_MS, move || {
             run_held_statement(Arc::clone(&dir), target.clone(), sql, verdict)
@@ -202,7 +202,7 @@ async fn run_held_statement(
     let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "psql").await?;
     let decide = async {
         let Some(approve) = verdict else { return Ok(()) };
-        sleep_with_jitter(DECISION_MS).await;
+        sleep_with_jitter(DECISION_DELAY_MS).await;
         let (mut dba, _) = sample_logins::log_in(&dir, APPROVER).await?;
         let pending =
             dba.list_approvals(v1::ListApprovalsRequest::default()).await?.into_inner().approvals;

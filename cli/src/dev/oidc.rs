@@ -8,20 +8,20 @@ use std::process::{Child, Command};
 use writ_proto::v1;
 use writ_proto::v1::federation_setting::Kind;
 
-use super::state_files::{DevSettings, SECRETS};
+use super::state_files::{DevSettings, SECRETS_DIRECTORY};
 use super::{launch, print_progress, ready, sample_logins};
 use crate::commands::identity_providers::{add_trust_change, scim_token_trust};
 use crate::failure::{Failure, Result};
 use crate::settings::{read_or_create_secret, write_private};
 
 /// The last major version that runs on Debian 12's Node.js.
-const PACKAGE: &str = "oidc-provider@8.8.1";
+const NPM_PACKAGE: &str = "oidc-provider@8.8.1";
 const SCRIPT: &str = include_str!("oidc/provider.mjs");
 const USERS: &str = include_str!("oidc/users.json");
 /// The provider's name in Writ.
-const NAME: &str = "sample";
+const PROVIDER_NAME: &str = "sample";
 /// The provider's groups, and the groups that they grant in Writ.
-const MAPPINGS: [(&str, &str); 5] = [
+const GROUP_MAPPINGS: [(&str, &str); 5] = [
     ("Engineering", "developers"),
     ("Platform", "admins"),
     ("Database Team", "dba"),
@@ -40,7 +40,7 @@ pub(super) fn issuer_url(choices: &DevSettings) -> String {
 
 /// Returns the provider's SCIM token.
 pub(super) fn scim_secret(dir: &Path) -> Result<String> {
-    read_or_create_secret(&dir.join(SECRETS).join("scim.token"))
+    read_or_create_secret(&dir.join(SECRETS_DIRECTORY).join("scim.token"))
 }
 
 /// Installs the provider unless it is installed. An edited `users.json` is kept.
@@ -51,13 +51,13 @@ pub(super) fn install(dir: &Path) -> Result<()> {
     if home.join("users.json").exists() {
         return Ok(());
     }
-    print_progress(&format!("identity provider: installing {PACKAGE}"));
+    print_progress(&format!("identity provider: installing {NPM_PACKAGE}"));
     let mut npm = Command::new("npm");
-    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", PACKAGE, "--prefix"]);
+    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", NPM_PACKAGE, "--prefix"]);
     let output = npm.arg(&home).output().map_err(|error| nodejs_start_error(&error))?;
     if !output.status.success() {
         let reason = String::from_utf8_lossy(&output.stderr);
-        return Err(Failure::other(format!("could not install {PACKAGE}: {reason}")));
+        return Err(Failure::other(format!("could not install {NPM_PACKAGE}: {reason}")));
     }
     write_private(&home.join("users.json"), USERS)
 }
@@ -95,17 +95,21 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
     };
     ready::poll_until("the identity provider", alive, listens).await?;
     let provider = Kind::Provider(v1::IdentityProvider {
-        name: NAME.to_owned(),
+        name: PROVIDER_NAME.to_owned(),
         issuer: Some(v1::TokenIssuer { url: issuer_url(choices), ca_pem: String::new() }),
         client_id: "writ".to_owned(),
         ..v1::IdentityProvider::default()
     });
-    let mappings = MAPPINGS.map(|(provider_group, group)| {
+    let mappings = GROUP_MAPPINGS.map(|(provider_group, group)| {
         let (provider_group, group) = (provider_group.to_owned(), group.to_owned());
-        Kind::Mapping(v1::GroupMapping { provider: NAME.to_owned(), provider_group, group })
+        Kind::Mapping(v1::GroupMapping {
+            provider: PROVIDER_NAME.to_owned(),
+            provider_group,
+            group,
+        })
     });
 
-    for trust in [provider, scim_token_trust(NAME.to_owned(), &scim_secret(dir)?)]
+    for trust in [provider, scim_token_trust(PROVIDER_NAME.to_owned(), &scim_secret(dir)?)]
         .into_iter()
         .chain(mappings)
     {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::print_progress;
-use super::state_files::{DevSettings, SECRETS, check_port};
+use super::state_files::{DevSettings, SECRETS_DIRECTORY, check_port};
 use crate::failure::{Failure, Result, file_error};
 use crate::pg_client;
 use crate::pg_client::PgTarget;
@@ -23,12 +23,12 @@ pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
 /// The role that can also change rows.
 pub(super) const WRITER_ROLE: &str = "shop_writer";
 /// The sample database.
-pub(super) const SHOP: &str = "shop";
+pub(super) const SHOP_DATABASE: &str = "shop";
 /// The sample's tables and rows.
 const SHOP_SQL: &str = include_str!("../../assets/shop.sql");
 /// The users to run PostgreSQL as if this process is root, because PostgreSQL refuses to run as
 /// root.
-const UNPRIVILEGED: [&str; 2] = ["postgres", "nobody"];
+const UNPRIVILEGED_OS_USERS: [&str; 2] = ["postgres", "nobody"];
 
 /// An operating system user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ fn postgres_os_account() -> Result<Option<OsAccount>> {
     }
     let users = std::fs::read_to_string("/etc/passwd")
         .map_err(|e| file_error(Path::new("/etc/passwd"), e))?;
-    UNPRIVILEGED.iter().find_map(|name| find_account(&users, name)).map(Some).ok_or_else(|| {
+    UNPRIVILEGED_OS_USERS.iter().find_map(|name| find_account(&users, name)).map(Some).ok_or_else(|| {
         Failure::other("PostgreSQL cannot run as root, and neither the user postgres nor the user nobody exists; run as another user")
     })
 }
@@ -145,17 +145,17 @@ impl<'a> PrivatePostgres<'a> {
 
     /// The file with the edge's password.
     pub(super) fn password_file(&self) -> PathBuf {
-        self.dir.join(SECRETS).join("shop_app.password")
+        self.dir.join(SECRETS_DIRECTORY).join("shop_app.password")
     }
 
     /// The file with the password of the restricted role or the writer role.
     pub(super) fn role_password_file(&self, role: &str) -> PathBuf {
-        self.dir.join(SECRETS).join(format!("{role}.password"))
+        self.dir.join(SECRETS_DIRECTORY).join(format!("{role}.password"))
     }
 
     /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
     pub(super) async fn harden(&self, mut script: String) -> Result<()> {
-        let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP)?).await?;
+        let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP_DATABASE)?).await?;
         for role in [RESTRICTED_ROLE, WRITER_ROLE] {
             let password = read_or_create_secret(&self.role_password_file(role))?;
             script.push_str(&format!("ALTER ROLE {role} PASSWORD '{password}';"));
@@ -165,7 +165,7 @@ impl<'a> PrivatePostgres<'a> {
 
     /// Returns the target for a direct connection to the shop, as the edge's login role.
     pub(super) fn direct_target(&self) -> Result<PgTarget> {
-        self.target(APP_ROLE, &read_or_create_secret(&self.password_file())?, SHOP)
+        self.target(APP_ROLE, &read_or_create_secret(&self.password_file())?, SHOP_DATABASE)
     }
 
     fn target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
@@ -184,7 +184,9 @@ impl<'a> PrivatePostgres<'a> {
             host: address.ip().to_string(),
             port: address.port(),
             user: SUPERUSER.to_owned(),
-            password: read_or_create_secret(&self.dir.join(SECRETS).join("postgres.password"))?,
+            password: read_or_create_secret(
+                &self.dir.join(SECRETS_DIRECTORY).join("postgres.password"),
+            )?,
             dbname,
             ca: None,
         })
@@ -226,7 +228,8 @@ impl<'a> PrivatePostgres<'a> {
         let _ = std::fs::remove_dir_all(&fresh);
         std::fs::create_dir_all(&fresh).map_err(|error| file_error(&fresh, error))?;
         let password = home.join("initial.password");
-        let text = read_or_create_secret(&self.dir.join(SECRETS).join("postgres.password"))?;
+        let text =
+            read_or_create_secret(&self.dir.join(SECRETS_DIRECTORY).join("postgres.password"))?;
         crate::settings::write_private(&password, &text)?;
         for path in [home, &fresh, &password] {
             if let Some(account) = postgres_os_account()? {
@@ -321,9 +324,10 @@ impl<'a> PrivatePostgres<'a> {
             root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
         }
         if count("SELECT 1 FROM pg_database WHERE datname = 'shop'").await? == 0 {
-            let create = format!("CREATE DATABASE {SHOP} OWNER {APP_ROLE}");
+            let create = format!("CREATE DATABASE {SHOP_DATABASE} OWNER {APP_ROLE}");
             root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
-            let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP)?).await?;
+            let shop =
+                pg_client::connect_without_tls(&self.superuser_target(SHOP_DATABASE)?).await?;
             let own = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
             shop.batch_execute(&own).await.map_err(|e| sample_db_error(&e))?;
         }

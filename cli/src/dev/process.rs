@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a process may take to exit before it is killed.
-const END_TIMEOUT: Duration = Duration::from_secs(15);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns true if `pid` is a running `writ` process that belongs to `dir`. Process IDs are reused,
 /// so the ID alone proves nothing.
@@ -53,19 +53,19 @@ fn has_dir_open(pid: u32, dir: &Path) -> bool {
         .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|target| target.as_path() == dir))
 }
 
-/// Sends SIGTERM to `pid`, and SIGKILL if it has not exited within [`END_TIMEOUT`]. Does nothing if
+/// Sends SIGTERM to `pid`, and SIGKILL if it has not exited within [`EXIT_TIMEOUT`]. Does nothing if
 /// the process does not belong to `dir`.
 pub(super) fn terminate(pid: u32, dir: &Path) {
     let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let Some(id) = id.filter(|_| is_running_in(pid, dir)) else { return };
     let _ = kill_process(id, Signal::TERM);
-    let deadline = Instant::now() + END_TIMEOUT;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     while is_running_in(pid, dir) {
         if Instant::now() >= deadline {
             let _ = kill_process(id, Signal::KILL);
             return;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
         let cmdline = format!("/proc/{}/cmdline", child.id());
         while !std::fs::read_to_string(&cmdline).expect("running").contains("read line") {
             assert!(child.try_wait().expect("asked").is_none(), "bash exited");
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let counts = is_running_in(child.id(), dir);
         child.kill().expect("ended");

@@ -18,7 +18,7 @@ use crate::pg_client::PgTarget;
 /// How long a plane may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls `ask` until it succeeds. Fails as soon as `alive` fails, or with the last error from `ask`
 /// after the timeout.
@@ -41,7 +41,7 @@ where
                     "{what} is not ready after {seconds} s: {failure}"
                 )));
             }
-            Err(_) => tokio::time::sleep(ASK_EVERY).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use writ_node::token::Audience;
 use writ_proto::v1;
 
-use super::bootstrap::{ENVIRONMENT, SAMPLES, SamplePrincipal};
+use super::bootstrap::{ENVIRONMENT, SAMPLE_PRINCIPALS, SamplePrincipal};
 use super::launch::config_path;
 use crate::args::Plane;
 use crate::client::{self, AdminClient};
@@ -95,10 +95,10 @@ async fn invite_and_redeem(machine: &ClientSettings, id: &str, path: &Path) -> R
     Ok(login_key::redeem_invitation(machine, &invitation, &key).await?.token)
 }
 
-/// Issues the tokens of each sample principal, in the order of [`SAMPLES`].
+/// Issues the tokens of each sample principal, in the order of [`SAMPLE_PRINCIPALS`].
 pub(super) async fn issue_all_tokens(dir: &Path) -> Result<Vec<SampleTokens>> {
     let mut tokens = Vec::new();
-    for sample in &SAMPLES {
+    for sample in &SAMPLE_PRINCIPALS {
         tokens.push(issue_tokens_for(dir, sample).await?);
     }
     Ok(tokens)

@@ -6,12 +6,12 @@ use std::process::{Child, Command};
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
-use super::bootstrap::{self, ENVIRONMENT, SAMPLES, SamplePrincipal};
+use super::bootstrap::{self, ENVIRONMENT, SAMPLE_PRINCIPALS, SamplePrincipal};
 use super::env::{self, EnvFile, pid_variable_name};
 use super::launch::{self, StartedPlanes, config_path};
 use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::sample_logins::SampleTokens;
-use super::state_files::{DevSettings, RunFile, SECRETS, resolve_settings};
+use super::state_files::{DevSettings, RunFile, SECRETS_DIRECTORY, resolve_settings};
 use super::{demo, oidc, print_progress, process, ready, sample_logins, state_files};
 use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
@@ -27,8 +27,8 @@ const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 /// The host name that clients use, as written to `dev.env`.
 const HOST: &str = "localhost";
 /// The names of the nodes.
-const EDGE: &str = "edge-1";
-const LAKE: &str = "lake-1";
+const EDGE_NAME: &str = "edge-1";
+const LAKE_NAME: &str = "lake-1";
 /// The name of the lake's only database.
 const LAKE_DATABASE: &str = "lake";
 /// Timeout for a detached start as a whole.
@@ -114,7 +114,7 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     command.arg("dev").arg("--data-dir").arg(dir).args(demo.then_some("--demo"));
     if std::env::var_os("WRIT_LOG").is_none() {
         // The output goes to a log file, so use the servers' log level.
-        command.env("WRIT_LOG", logging::OF_SERVERS);
+        command.env("WRIT_LOG", logging::DEFAULT_SERVER_FILTER);
     }
     // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
     launch::detach_from_terminal(&mut command, &log)?;
@@ -257,8 +257,8 @@ async fn join_token_for(
     plane: Plane,
 ) -> Result<Option<String>> {
     let (kind, name) = match plane {
-        Plane::Edge => (v1::NodeKind::Edge, EDGE),
-        _ => (v1::NodeKind::Lake, LAKE),
+        Plane::Edge => (v1::NodeKind::Edge, EDGE_NAME),
+        _ => (v1::NodeKind::Lake, LAKE_NAME),
     };
     let has_certificate = writ_node::is_enrolled(&dir.join(plane.name()));
     bootstrap::join_token_if_needed((admin, dir), kind, name, has_certificate).await
@@ -283,7 +283,7 @@ fn ca_file(dir: &Path) -> PathBuf {
 
 fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> LakeFile {
     LakeFile {
-        name: LAKE.to_owned(),
+        name: LAKE_NAME.to_owned(),
         data_dir: dir.join("lake"),
         ingest_listen: choices.lake_ingest_addr(),
         sql_listen: choices.client_listen_addr(choices.lake_sql_addr()),
@@ -304,7 +304,7 @@ fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
 
 fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> EdgeFile {
     EdgeFile {
-        name: EDGE.to_owned(),
+        name: EDGE_NAME.to_owned(),
         environment: ENVIRONMENT.to_owned(),
         data_dir: dir.join("edge"),
         listen: choices.client_listen_addr(choices.edge_addr()),
@@ -330,14 +330,14 @@ fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         statements_per_second: 0,
         statements_per_second_of_agents: 500,
         buffer_bytes_max: 1024 * 1024 * 1024,
-        credentials_dir: dir.join(SECRETS),
+        credentials_dir: dir.join(SECRETS_DIRECTORY),
         credential_sources: Vec::new(),
         credential_hosts: Vec::new(),
         database_idle_seconds: None,
         always_watched: choices
             .database_url
             .is_none()
-            .then(|| super::postgres::SHOP.to_owned())
+            .then(|| super::postgres::SHOP_DATABASE.to_owned())
             .into_iter()
             .collect(),
         trusted_proxies: Vec::new(),
@@ -367,7 +367,8 @@ struct SampleTargets<'a> {
 
 impl SampleTargets<'_> {
     fn find_sample(&self, role: &str) -> Result<(&SamplePrincipal, &SampleTokens)> {
-        let found = SAMPLES.iter().zip(self.tokens).find(|(sample, _)| sample.role == role);
+        let found =
+            SAMPLE_PRINCIPALS.iter().zip(self.tokens).find(|(sample, _)| sample.role == role);
         found.ok_or_else(|| Failure::other(format!("no sample principal {role}")))
     }
 
@@ -407,7 +408,7 @@ impl SampleTargets<'_> {
         let edge = |sample: &SamplePrincipal| {
             Ok((sample.role.to_lowercase(), self.edge_target(sample.role)?))
         };
-        let mut services = SAMPLES.iter().map(edge).collect::<Result<Vec<_>>>()?;
+        let mut services = SAMPLE_PRINCIPALS.iter().map(edge).collect::<Result<Vec<_>>>()?;
         services.push(("lake".to_owned(), self.lake_target("AUDITOR")?));
         Ok(services)
     }
@@ -428,7 +429,7 @@ impl SampleTargets<'_> {
         };
         env.set("WRIT_DIRECT_URL", direct);
         env.set("PGSERVICEFILE", services_file(dir).display());
-        for (sample, tokens) in SAMPLES.iter().zip(self.tokens) {
+        for (sample, tokens) in SAMPLE_PRINCIPALS.iter().zip(self.tokens) {
             env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
             env.set(format!("WRIT_URL_{}", sample.role), self.edge_target(sample.role)?.url());
         }
@@ -520,7 +521,7 @@ mod tests {
             edge: format!("password-of-{}", sample.role),
             lake: Some(format!("lake-password-of-{}", sample.role)),
         };
-        let tokens: Vec<SampleTokens> = SAMPLES.iter().map(tokens).collect();
+        let tokens: Vec<SampleTokens> = SAMPLE_PRINCIPALS.iter().map(tokens).collect();
         let targets = SampleTargets {
             dir: dir.path(),
             settings: &choices,

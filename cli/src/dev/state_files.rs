@@ -13,11 +13,11 @@ use crate::failure::{Failure, Result, file_error};
 use crate::settings::write_private;
 
 /// The subdirectory that holds passwords.
-pub(super) const SECRETS: &str = "secrets";
+pub(super) const SECRETS_DIRECTORY: &str = "secrets";
 /// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
 /// Maximum number of consecutive ports used.
-const PORTS: u16 = 10;
+const PORT_COUNT: u16 = 10;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +112,7 @@ pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
 pub(super) fn check_port(address: SocketAddr) -> Result<()> {
     TcpListener::bind(address).map(drop).map_err(|error| {
         Failure::other(format!(
-            "port {} is taken ({error}); stop the process that uses it, or choose another --port-base (up to {PORTS} consecutive ports are needed)",
+            "port {} is taken ({error}); stop the process that uses it, or choose another --port-base (up to {PORT_COUNT} consecutive ports are needed)",
             address.port()
         ))
     })
@@ -150,8 +150,11 @@ pub(super) fn resolve_settings(
         },
     };
     choices.port_base = port_base.unwrap_or(choices.port_base);
-    if choices.port_base > u16::MAX - PORTS {
-        return Err(Failure::usage(format!("--port-base must be at most {}", u16::MAX - PORTS)));
+    if choices.port_base > u16::MAX - PORT_COUNT {
+        return Err(Failure::usage(format!(
+            "--port-base must be at most {}",
+            u16::MAX - PORT_COUNT
+        )));
     }
     write_toml(&path, &choices)?;
     Ok(choices)

@@ -11,7 +11,7 @@ const SKEW_WARNING_MS: u64 = 5_000;
 /// A clock that is off by more fails, because tokens are then about to be refused.
 const SKEW_FAILURE_MS: u64 = 30_000;
 /// The longest acceptable wait of an audit record, in milliseconds.
-const LAG_MS_MAX: u64 = 30_000;
+const AUDIT_LAG_MS_MAX: u64 = 30_000;
 
 pub(super) fn check_members(report: &mut Report, status: &v1::ClusterStatusReply) {
     const CHECK: &str = "control plane";
@@ -195,7 +195,7 @@ pub(super) fn check_audit(
                 message,
                 "See \"If an edge and the lake disagree\" in the operations guide.",
             );
-        } else if node.audit_lag_ms > LAG_MS_MAX {
+        } else if node.audit_lag_ms > AUDIT_LAG_MS_MAX {
             let message = format!(
                 "records of {} have waited {} for the lake",
                 node.id,
@@ -210,7 +210,7 @@ pub(super) fn check_audit(
     }
     report.pass_if_no_findings(
         CHECK,
-        format!("no record has waited longer than {}", format_duration(LAG_MS_MAX)),
+        format!("no record has waited longer than {}", format_duration(AUDIT_LAG_MS_MAX)),
     );
 }
 

@@ -1,7 +1,7 @@
 //! The checks that query each database through an edge, as the caller. The lake records them.
 
 use tokio_postgres::Client;
-use writ_model::config::BEHIND_POOLER;
+use writ_model::config::BEHIND_POOLER_REASON;
 use writ_model::config::{LoginKind, is_protected};
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
@@ -13,15 +13,15 @@ use crate::failure::Result;
 use crate::pg_client;
 use crate::settings::ClientSettings;
 
-const REACHED: &str = "databases";
+const REACHABILITY_CHECK: &str = "databases";
 const ROLE: &str = "database role";
 /// The maximum number of tables or privileges that one finding names.
-const NAMED_MAX: usize = 3;
+const LISTED_ITEMS_MAX: usize = 3;
 
 /// The attributes of the edge's login role that let a statement escape PostgreSQL's own checks.
-const ATTRIBUTES: &str = "SELECT rolsuper, rolcreaterole, rolreplication, rolbypassrls FROM pg_roles WHERE rolname = session_user";
+const ROLE_ATTRIBUTES_QUERY: &str = "SELECT rolsuper, rolcreaterole, rolreplication, rolbypassrls FROM pg_roles WHERE rolname = session_user";
 /// The tables that the role cannot read, and so cannot sample for classification.
-const UNREADABLE: &str = "\
+const UNREADABLE_TABLES_QUERY: &str = "\
     SELECT n.nspname || '.' || c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
     AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT')) ORDER BY 1";
@@ -29,8 +29,8 @@ const UNREADABLE: &str = "\
 /// Lists the first few items, and counts the rest.
 fn abbreviate_list(items: &[String], separator: &str) -> String {
     let named =
-        items.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(separator);
-    match items.len().saturating_sub(NAMED_MAX) {
+        items.iter().take(LISTED_ITEMS_MAX).map(String::as_str).collect::<Vec<_>>().join(separator);
+    match items.len().saturating_sub(LISTED_ITEMS_MAX) {
         0 => named,
         more => format!("{named} and {more} more"),
     }
@@ -66,14 +66,17 @@ pub(super) async fn check(
 ) {
     if databases.is_empty() {
         return report.warn(
-            REACHED,
+            REACHABILITY_CHECK,
             "there is no database",
             "Add one with `writ apply -f writ.yaml`.",
         );
     }
     let served: Vec<_> =
         databases.iter().filter_map(|it| Some((it, serving_edge(report, it, nodes)?))).collect();
-    report.pass_if_no_findings(REACHED, "every edge reaches the databases of its environment");
+    report.pass_if_no_findings(
+        REACHABILITY_CHECK,
+        "every edge reaches the databases of its environment",
+    );
     let mut is_complete = served.len() == databases.len();
     for (database, edge) in &served {
         let name = qualified_name(&database.environment, &database.name);
@@ -109,11 +112,11 @@ fn serving_edge<'a>(
         let fix = format!(
             "Start an edge, or add one with `writ join-token edge --environment {environment}`."
         );
-        report.fail(REACHED, format!("no edge serves {name}"), fix);
+        report.fail(REACHABILITY_CHECK, format!("no edge serves {name}"), fix);
     }
     for edge in edges().filter(|it| it.unreachable_databases.contains(&database.name)) {
         let fix = match edge.behind_pooler.contains(&database.name) {
-            true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER}."),
+            true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER_REASON}."),
             false => "Check the host, the password file, `tls` and pg_hba.conf.".to_owned(),
         };
         let cause = edge
@@ -121,7 +124,7 @@ fn serving_edge<'a>(
             .get(&database.name)
             .map(|it| format!(": {it}"))
             .unwrap_or_default();
-        report.fail(REACHED, format!("{} has not reached {name}{cause}", edge.id), fix);
+        report.fail(REACHABILITY_CHECK, format!("{} has not reached {name}{cause}", edge.id), fix);
     }
     edges()
         .find(|it| !it.draining && !it.unreachable_databases.contains(&database.name))
@@ -177,7 +180,7 @@ async fn check_login_role(
     role: &str,
 ) -> Result<()> {
     let quoted = format!("\"{}\"", role.replace('"', "\"\""));
-    for row in pg_client::query_rows(session, ATTRIBUTES).await? {
+    for row in pg_client::query_rows(session, ROLE_ATTRIBUTES_QUERY).await? {
         let attributes =
             ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"].into_iter().enumerate();
         for (index, attribute) in attributes.filter(|(index, _)| row.get(*index) == Some("t")) {
@@ -189,7 +192,7 @@ async fn check_login_role(
             report.add(severity, ROLE, format!("{role} on {name} has {attribute}"), fix);
         }
     }
-    let tables: Vec<String> = pg_client::query_rows(session, UNREADABLE)
+    let tables: Vec<String> = pg_client::query_rows(session, UNREADABLE_TABLES_QUERY)
         .await?
         .iter()
         .filter_map(|row| row.get(0).map(str::to_owned))

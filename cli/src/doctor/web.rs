@@ -12,7 +12,7 @@ use crate::output::format_relative;
 const CHECK: &str = "web certificates";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// ACME clients renew a certificate earlier than this before its expiry, in microseconds.
-const WARNING_MICROS: i64 = 7 * 24 * 3_600 * 1_000_000;
+const EXPIRY_WARNING_MICROS: i64 = 7 * 24 * 3_600 * 1_000_000;
 
 /// Returns the expiry of the certificate at `url`, in microseconds.
 async fn fetch_cert_expiry(url: &str) -> Result<i64, String> {
@@ -57,7 +57,7 @@ pub(super) async fn check_certificates(
                 format!("that of {name} at {url} expired {}", format_relative(end, now)),
                 fix,
             ),
-            Ok(end) if end < now + WARNING_MICROS => report.warn(
+            Ok(end) if end < now + EXPIRY_WARNING_MICROS => report.warn(
                 CHECK,
                 format!("that of {name} at {url} expires {}", format_relative(end, now)),
                 fix,

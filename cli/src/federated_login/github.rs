@@ -13,7 +13,7 @@ use crate::settings::decode_jwt_payload;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const REPLY_BYTES_MAX: usize = 64 * 1024;
 /// The time for which a given JWT must still be valid to be used, in seconds.
-const LEFT_SECONDS_MIN: i64 = 30;
+const JWT_REMAINING_SECONDS_MIN: i64 = 30;
 
 /// The job's token endpoint.
 #[derive(Debug, Clone)]
@@ -45,7 +45,7 @@ impl JobTokenSource {
     pub(super) async fn fetch(&self) -> Result<String> {
         let lasts = |token: &&String| {
             decode_jwt_payload::<Value>(token).and_then(|it| it["exp"].as_i64())
-                > Some(now_micros() / 1_000_000 + LEFT_SECONDS_MIN)
+                > Some(now_micros() / 1_000_000 + JWT_REMAINING_SECONDS_MIN)
         };
         if let Some(given) = self.given_token.as_ref().map(Secret::expose).filter(lasts) {
             return Ok(given.clone());

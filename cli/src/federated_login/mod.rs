@@ -18,7 +18,7 @@ use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// The extra wait after a provider has asked for slower polling (RFC 8628, section 3.5).
-const SLOW_DOWN: Duration = Duration::from_secs(5);
+const SLOW_DOWN_DELAY: Duration = Duration::from_secs(5);
 
 /// Logs the user in at the identity provider. Returns `None` if there is no provider and `args`
 /// does not ask for one.
@@ -69,7 +69,7 @@ async fn log_in_with_device_code(
         if !reply.token.is_empty() {
             return Ok(reply);
         }
-        interval += SLOW_DOWN * u32::from(reply.slow_down);
+        interval += SLOW_DOWN_DELAY * u32::from(reply.slow_down);
     }
 }
 

@@ -10,7 +10,7 @@ use writ_audit_lake::{CommitIntervals, SqlHost, SqlProgram, worker};
 use writ_evidence::Moment;
 use writ_lake_pg_server::sql_process;
 pub(crate) use writ_lake_pg_server::sql_process::configure_runtime as prepare_sql;
-use writ_lake_query::workers::{SHARE_BYTES, WorkerPoolConfig};
+use writ_lake_query::workers::{DEFAULT_SCAN_BYTES_PER_CORE, WorkerPoolConfig};
 use writ_lake_store::bucket::Bucket;
 use writ_lake_store::erasure::ErasureFilter;
 use writ_lake_store::retention::RetentionConfig;
@@ -32,7 +32,7 @@ const REASON_BYTES_MAX: usize = 500;
 
 fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
     let bucket = file.bucket.as_deref().map(Bucket::open).transpose();
-    let share_bytes = file.worker_share_bytes.unwrap_or(SHARE_BYTES);
+    let share_bytes = file.worker_share_bytes.unwrap_or(DEFAULT_SCAN_BYTES_PER_CORE);
     Ok(LakeConfig {
         bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
         name: file.name,

@@ -16,7 +16,7 @@ use crate::setup::token::IssuedToken;
 /// A file in the data directory of a node that asks to become a voter. It contains the node's ID.
 const PROMOTE_FILE: &str = "promote";
 /// The wait between two requests for a promotion.
-const PROMOTE_EVERY: Duration = Duration::from_millis(500);
+const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns client settings that prove access to this node's keys.
 #[cfg(feature = "control-plane")]
@@ -128,7 +128,7 @@ pub(super) async fn become_voter(config: ControlPlaneFile) {
     };
     while let Err(failure) = promote().await {
         tracing::debug!(%failure, "this node is not a voter yet");
-        tokio::time::sleep(PROMOTE_EVERY).await;
+        tokio::time::sleep(PROMOTION_RETRY_INTERVAL).await;
     }
     tracing::info!("this node is now a voter");
     let _ = std::fs::remove_file(path);

@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::failure::{CommandOutcome, Failure, Result};
 
 /// The variable that holds the notification socket's address. It is set only under systemd.
-const SOCKET: &str = "NOTIFY_SOCKET";
+const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// Notifies the service manager that this process is ready. A failure is only logged, because the
 /// service manager times out by itself.
@@ -26,7 +26,7 @@ pub(super) async fn replace_edge(config: Option<&Path>) -> Result<CommandOutcome
     let path = directory.path().join("notify");
     let readiness = tokio::net::UnixDatagram::bind(&path).map_err(failed)?;
     let mut edge = tokio::process::Command::new(std::env::current_exe().map_err(failed)?);
-    edge.args(["edge", "--take-over"]).env(SOCKET, &path);
+    edge.args(["edge", "--take-over"]).env(SOCKET_VARIABLE, &path);
     if let Some(config) = config {
         edge.arg("--config").arg(config);
     }
@@ -41,7 +41,8 @@ pub(super) async fn replace_edge(config: Option<&Path>) -> Result<CommandOutcome
 }
 
 fn notify(message: &str) {
-    let Some(socket) = std::env::var(SOCKET).ok().filter(|socket| !socket.is_empty()) else {
+    let Some(socket) = std::env::var(SOCKET_VARIABLE).ok().filter(|socket| !socket.is_empty())
+    else {
         return;
     };
     if let Err(error) = send_to_socket(&socket, message) {

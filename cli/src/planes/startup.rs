@@ -83,7 +83,7 @@ pub(super) fn now() -> Timestamp {
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
     use writ_control_plane::app::{
-        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_VALID, FirstLogin, start,
+        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_LIFETIME, FirstLogin, start,
     };
     let (http, console) = super::http::listener_configs(&file)?;
     let ports = ControlPlanePorts {
@@ -115,7 +115,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         host_names: file.host_names,
         lake_ingest: file.lake_ingest,
         token_valid: writ_model::DurationMs::from_seconds(file.token_valid_seconds),
-        federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_VALID),
+        federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_LIFETIME),
         first_login,
         lake_sql: file.lake_sql,
         lake_public_address: file.lake_public_address,

@@ -12,13 +12,13 @@ use crate::failure::{Failure, Result, file_error};
 use crate::settings::ClientSettings;
 
 /// The time after which a pod gives up. Kubernetes then restarts it and shows the error.
-const ENROLL_WITHIN: Duration = Duration::from_secs(5 * 60);
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// The wait between two attempts.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Repeats `attempt` until it succeeds, because the pods of a new installation start in any order.
 async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let (deadline, mut logged) = (Instant::now() + ENROLL_WITHIN, None);
+    let (deadline, mut logged) = (Instant::now() + ENROLL_TIMEOUT, None);
     let attempts = async {
         loop {
             match attempt().await {

@@ -8,10 +8,10 @@ use crate::args::{MachineArgs, Plane};
 
 const PORT_BASE: u16 = 7400;
 /// The offsets from the first port, which is the control plane's.
-const EDGE: u16 = 1;
-pub(super) const LAKE_INGEST: u16 = 2;
-pub(super) const LAKE_SQL: u16 = 3;
-const CONSOLE: u16 = 8;
+const EDGE_PORT_OFFSET: u16 = 1;
+pub(super) const LAKE_INGEST_PORT_OFFSET: u16 = 2;
+pub(super) const LAKE_SQL_PORT_OFFSET: u16 = 3;
+const CONSOLE_PORT_OFFSET: u16 = 8;
 
 /// Returns the port at `offset` from the machine's first one.
 pub(super) fn port_at_offset(machine: &MachineArgs, offset: u16) -> u16 {
@@ -53,7 +53,7 @@ impl NewConfig {
             Plane::Edge => {
                 config.add_listener(
                     "listen",
-                    machine.edge_port.unwrap_or(port(EDGE)),
+                    machine.edge_port.unwrap_or(port(EDGE_PORT_OFFSET)),
                     Ipv4Addr::UNSPECIFIED,
                 );
                 config.set("credentials_dir", layout::credentials_dir().display().to_string());
@@ -63,12 +63,24 @@ impl NewConfig {
             Plane::ControlPlane => {
                 config.add_listener("listen", port(0), Ipv4Addr::UNSPECIFIED);
                 config.text += "# To reach the console from other machines, also set http_cert_file, http_key_file and console_url.\n";
-                config.add_listener("console_listen", port(CONSOLE), Ipv4Addr::LOCALHOST);
+                config.add_listener(
+                    "console_listen",
+                    port(CONSOLE_PORT_OFFSET),
+                    Ipv4Addr::LOCALHOST,
+                );
                 port(6)
             }
             Plane::Lake => {
-                config.add_listener("ingest_listen", port(LAKE_INGEST), Ipv4Addr::UNSPECIFIED);
-                config.add_listener("sql_listen", port(LAKE_SQL), Ipv4Addr::UNSPECIFIED);
+                config.add_listener(
+                    "ingest_listen",
+                    port(LAKE_INGEST_PORT_OFFSET),
+                    Ipv4Addr::UNSPECIFIED,
+                );
+                config.add_listener(
+                    "sql_listen",
+                    port(LAKE_SQL_PORT_OFFSET),
+                    Ipv4Addr::UNSPECIFIED,
+                );
                 port(7)
             }
         };

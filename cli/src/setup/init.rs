@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 use writ_proto::v1;
 
-use super::configs::{LAKE_INGEST, LAKE_SQL, NewConfig, port_at_offset};
+use super::configs::{LAKE_INGEST_PORT_OFFSET, LAKE_SQL_PORT_OFFSET, NewConfig, port_at_offset};
 use super::join;
 use super::machine::{self, PendingSetup};
 use super::token::{ClusterToken, IssuedToken};
@@ -104,8 +104,12 @@ fn control_plane_config(host: &str, args: &InitArgs) -> Result<(NewConfig, bool)
     let lake =
         machine::public_host_name(&MachineArgs { host: Some(lake), ..args.machine.clone() })?;
     let mut config = NewConfig::new(Plane::ControlPlane, host, &args.machine);
-    config.set("lake_ingest", format!("{lake}:{}", port_at_offset(&args.machine, LAKE_INGEST)));
-    config.set("lake_sql", format!("{lake}:{}", port_at_offset(&args.machine, LAKE_SQL)));
+    config.set(
+        "lake_ingest",
+        format!("{lake}:{}", port_at_offset(&args.machine, LAKE_INGEST_PORT_OFFSET)),
+    );
+    config
+        .set("lake_sql", format!("{lake}:{}", port_at_offset(&args.machine, LAKE_SQL_PORT_OFFSET)));
     config.set("first_admin", args.admin.strip_prefix("user:").unwrap_or(&args.admin));
     Ok((config, lake == host || args.plane.is_none()))
 }

@@ -32,8 +32,9 @@ pub(super) async fn set_up_node(
     }
     let ingest_port =
         token.cluster.lake_ingest.rsplit(':').next().and_then(|it| it.parse::<u16>().ok());
-    let port_base =
-        args.port_base.or(ingest_port.and_then(|it| it.checked_sub(super::configs::LAKE_INGEST)));
+    let port_base = args
+        .port_base
+        .or(ingest_port.and_then(|it| it.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET)));
     let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
     let (config, mut setup) = (NewConfig::new(plane, &host, args), PendingSetup::default());

@@ -16,14 +16,14 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
-static VERSION: LazyLock<String> = LazyLock::new(|| {
+static CONTENT_HASH: LazyLock<String> = LazyLock::new(|| {
     let digest = Sha256::digest(ASSETS.map(|(_, _, content)| content).concat());
     hex::encode(&digest[..6])
 });
 
 /// Returns an asset's URL. It changes with the content, so browsers can cache it.
 pub(crate) fn url(name: &str) -> String {
-    format!("/assets/{name}?v={}", *VERSION)
+    format!("/assets/{name}?v={}", *CONTENT_HASH)
 }
 
 pub(crate) async fn serve(Path(name): Path<String>) -> Response {

@@ -20,7 +20,7 @@ use url::Url;
 use writ_evidence::Moment;
 use writ_evidence::checks::TestKind;
 use writ_evidence::details::ItemDetail;
-use writ_evidence::evidence::{RESULTS, TestStatus};
+use writ_evidence::evidence::{RESULTS_FILE, TestStatus};
 
 use crate::error::PageResult;
 use crate::lake::sql_timestamp;
@@ -31,11 +31,11 @@ use crate::user::SignedInUser;
 pub(crate) const CONCURRENT_EXPORTS_MAX: usize = 1;
 /// The time after which an export is stopped, and for which a finished pack can be downloaded.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-const PACK_KEPT: Duration = Duration::from_secs(30 * 60);
+const PACK_RETENTION: Duration = Duration::from_secs(30 * 60);
 /// An edge without a counter reading for this long is late.
-const READINGS_WITHIN_MICROS: i64 = 5 * 60 * 1_000_000;
+const COUNTER_READING_AGE_MICROS_MAX: i64 = 5 * 60 * 1_000_000;
 /// The number of exceptions that are kept for each test. The pack has all of them.
-const DETAILS_MAX: usize = 10;
+const EXCEPTIONS_PER_TEST_MAX: usize = 10;
 
 /// The options of an export.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl EvidenceExport {
             let result = result
                 .unwrap_or_else(|_| Err(io::Error::other("the export took more than 10 minutes")));
             sender.send_replace(Some(result.map(Arc::new).map_err(|error| error.to_string())));
-            tokio::time::sleep(PACK_KEPT).await;
+            tokio::time::sleep(PACK_RETENTION).await;
             // A later export would have stopped this task, so the session's export is this one.
             drop(session.upgrade().and_then(|session| session.export.lock().take()));
         });
@@ -163,7 +163,7 @@ async fn latest_reported_time(
     let query = format!(
         "SELECT min(last) AS last FROM (SELECT max(\"at\") AS last FROM records \
          WHERE kind = 'server_sessions' AND \"at\" > {} GROUP BY source, database_name) readings",
-        sql_timestamp(now.micros() - READINGS_WITHIN_MICROS)
+        sql_timestamp(now.micros() - COUNTER_READING_AGE_MICROS_MAX)
     );
     let last = user.lake_session().await?.query_row(query).await?.and_then(|row| row.time("last"));
     Ok(last.map(Moment::from_micros).filter(|last| from < *last && *last < now).unwrap_or(now))
@@ -197,7 +197,8 @@ async fn run_export_command(
         ));
     };
     let finish = move || {
-        let results = serde_json::from_reader(BufReader::new(File::open(pack.join(RESULTS))?))?;
+        let results =
+            serde_json::from_reader(BufReader::new(File::open(pack.join(RESULTS_FILE))?))?;
         let mut archive = tar::Builder::new(tempfile::tempfile_in(scratch.path())?);
         archive.mode(tar::HeaderMode::Deterministic);
         archive.append_dir_all(&name, &pack)?;
@@ -206,7 +207,7 @@ async fn run_export_command(
     tokio::task::spawn_blocking(finish).await?
 }
 
-/// Reads the first [`DETAILS_MAX`] elements of a list, and skips the rest.
+/// Reads the first [`EXCEPTIONS_PER_TEST_MAX`] elements of a list, and skips the rest.
 fn first_details<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ItemDetail>, D::Error> {
     struct PrefixVisitor;
     impl<'de> Visitor<'de> for PrefixVisitor {
@@ -217,7 +218,7 @@ fn first_details<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ItemD
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
             let mut first = Vec::new();
             while let Some(detail) = list.next_element()? {
-                first.extend((first.len() < DETAILS_MAX).then_some(detail));
+                first.extend((first.len() < EXCEPTIONS_PER_TEST_MAX).then_some(detail));
             }
             Ok(first)
         }

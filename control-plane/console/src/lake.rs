@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// The lake allows only 128 sessions, so few connections are kept, and not for long.
 const IDLE_CONNECTIONS_MAX: usize = 2;
-const IDLE_MAX: Duration = Duration::from_secs(40);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(40);
 /// A connection is not reused if its token expires within this time, in microseconds.
 const TOKEN_MARGIN_MICROS: i64 = 30_000_000;
 
@@ -195,9 +195,9 @@ impl Drop for LakeSession {
         }
         let pool = Weak::clone(&self.pool);
         tokio::spawn(async move {
-            tokio::time::sleep(IDLE_MAX).await;
+            tokio::time::sleep(IDLE_TIME_MAX).await;
             if let Some(pool) = pool.upgrade() {
-                pool.lock().retain(|(since, _)| since.elapsed() < IDLE_MAX);
+                pool.lock().retain(|(since, _)| since.elapsed() < IDLE_TIME_MAX);
             }
         });
     }

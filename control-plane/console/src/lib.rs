@@ -105,7 +105,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/agents", get(agents::show_agents))
         .route("/agents/stop", post(agents::stop_delegation))
         .route(
-            oauth::consent::PATH,
+            oauth::consent::AUTHORIZE_PATH,
             get(oauth::consent::show_consent).post(oauth::consent::submit_consent),
         )
         .route("/rules", get(rules::show_rules))

@@ -22,9 +22,9 @@ use crate::view::{Page, query_url};
 const LOGIN_COOKIE: &str = "writ-login";
 /// The same for a fresh login. The session cookie does not do, because a thief may share it.
 const STEP_UP_COOKIE: &str = "writ-step-up";
-const LOGIN_VALID: DurationMs = DurationMs::from_seconds(15 * 60);
+const LOGIN_COOKIE_LIFETIME: DurationMs = DurationMs::from_seconds(15 * 60);
 /// The maximum length of the path to return to, in bytes. It must fit into the login cookie.
-const NEXT_BYTES_MAX: usize = 1_600;
+const RETURN_PATH_BYTES_MAX: usize = 1_600;
 
 /// The query parameters of the sign-in routes.
 #[derive(Default, Deserialize)]
@@ -53,7 +53,8 @@ pub(crate) fn redirect(console: &Console, path: &str) -> Response {
 }
 
 fn local_path_or_root(path: &str) -> &str {
-    let is_valid = path.len() <= NEXT_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_valid =
+        path.len() <= RETURN_PATH_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
     if is_valid && path.starts_with('/') { path } else { "/" }
 }
 
@@ -160,7 +161,7 @@ pub(crate) async fn redirect_to_provider(
     );
     let name = login_cookie_name(&login.state);
     let value = [login.state, login.attempt, next, provider].join(".");
-    let cookie = console.set_cookie(&name, &value, LOGIN_VALID);
+    let cookie = console.set_cookie(&name, &value, LOGIN_COOKIE_LIFETIME);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
 }
 
@@ -217,8 +218,10 @@ pub(crate) async fn start_step_up(
     // The content security policy does not let a form redirect to another site.
     let refresh = (header::REFRESH, format!("0; url={}", login.url));
     let step_up_cookie = user.console.random_secret();
-    let cookie =
-        (header::SET_COOKIE, user.console.set_cookie(STEP_UP_COOKIE, &step_up_cookie, LOGIN_VALID));
+    let cookie = (
+        header::SET_COOKIE,
+        user.console.set_cookie(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME),
+    );
     *user.session.pending_vote.lock() = Some(PendingVote { login, step_up_cookie, vote });
     Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
 }

@@ -18,7 +18,7 @@ use crate::login::PendingVote;
 use crate::pages::impact::RecentUsersLookup;
 
 /// The maximum lifetime of a session.
-pub(crate) const SESSION_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
+pub(crate) const SESSION_LIFETIME: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
 /// The maximum number of sessions per user. A further one ends the oldest.
 const SESSIONS_PER_USER_MAX: usize = 16;
 /// The name of the session cookie, before [`Console::cookie_name`] qualifies it.
@@ -58,7 +58,7 @@ pub(crate) struct BrowserSession {
 
 impl BrowserSession {
     fn is_unexpired(&self, now: Timestamp) -> bool {
-        now < self.started_at.plus(SESSION_VALID)
+        now < self.started_at.plus(SESSION_LIFETIME)
     }
 
     /// Returns the user's token, and renews it first if that is due.
@@ -130,7 +130,7 @@ impl Console {
             sessions.remove(&oldest);
         }
         sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
-        self.set_cookie(SESSION_COOKIE, &id, SESSION_VALID)
+        self.set_cookie(SESSION_COOKIE, &id, SESSION_LIFETIME)
     }
 
     fn session_key(&self, headers: &HeaderMap) -> Option<[u8; 32]> {

@@ -11,7 +11,7 @@ use writ_model::{DurationMs, Timestamp};
 use crate::GROUP_ADMINS;
 use crate::decide::{CommandContext, level_raised_event, require_member, require_system};
 use crate::envelope::EventEnvelope;
-use crate::event::{Event, EventHash, LEVEL};
+use crate::event::{Event, EventHash, LATEST_FORMAT_LEVEL};
 use crate::identity::administrator_rule;
 use crate::key_rotation::{self, KeyCommand};
 use crate::persistent_map::PersistentMap;
@@ -19,7 +19,7 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The maximum lifetime of a node's invitation.
-pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum length of a node's address, in bytes: a 253-character host name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -94,7 +94,7 @@ pub(crate) fn decide(
     match command {
         ClusterCommand::InviteNode { hash, expires_at } => {
             require_system(actor)?;
-            if *expires_at > at.plus(INVITATION_VALID_MAX) {
+            if *expires_at > at.plus(INVITATION_LIFETIME_MAX) {
                 return Err(Refusal::Invalid(
                     "a node's invitation is valid for at most 24 hours".to_owned(),
                 ));
@@ -146,7 +146,7 @@ pub(crate) fn decide(
 }
 
 fn level_raise_event(state: &ControlState) -> Option<Event> {
-    (state.log.level < LEVEL).then(|| level_raised_event(LEVEL))
+    (state.log.level < LATEST_FORMAT_LEVEL).then(|| level_raised_event(LATEST_FORMAT_LEVEL))
 }
 
 pub(crate) fn apply_node_invited(state: &mut ControlState, envelope: &EventEnvelope) {

@@ -14,7 +14,7 @@ use crate::persistent_map::PersistentMap;
 use crate::state::ControlState;
 
 /// The maximum number of departed nodes listed in a configuration.
-const DEPARTURES_TOLD_MAX: usize = 256;
+const LISTED_DEPARTED_NODES_MAX: usize = 256;
 
 impl ControlState {
     /// Returns the configuration for the edges of `environment`, or for lakes if it is `None`.
@@ -98,7 +98,7 @@ impl ControlState {
     /// if the log is restored from an older backup.
     #[must_use]
     pub fn recent_departures(departures: &DepartedNodes) -> BTreeSet<(EdgeId, [u8; 32])> {
-        let newest = departures.values().rev().take(DEPARTURES_TOLD_MAX);
+        let newest = departures.values().rev().take(LISTED_DEPARTED_NODES_MAX);
         newest.map(|gone| (gone.name.clone(), gone.key.0)).collect()
     }
 

@@ -41,7 +41,7 @@ pub use envelope::{
     ChainError, ChainLinks, EVENT_BYTES_MAX, EventBody, EventEnvelope, EventReadError,
     NewerLogError, RecordedEvent,
 };
-pub use event::{ActorName, Event, EventHash, LEVEL, NodeKind};
+pub use event::{ActorName, Event, EventHash, LATEST_FORMAT_LEVEL, NodeKind};
 pub use fleet::departure::{DepartedNode, DepartedNodes};
 pub use fleet::operations::SessionToEnd;
 pub use fleet::{FleetNode, JoinToken, NodeDrain, host_names};
@@ -60,4 +60,4 @@ pub const GROUP_DBA: &str = "dba";
 /// May read everything that the control plane lists.
 pub const GROUP_AUDITORS: &str = "auditors";
 /// The groups that every control plane starts with.
-pub const GROUPS_AT_START: [&str; 4] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, "developers"];
+pub const INITIAL_GROUPS: [&str; 4] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, "developers"];

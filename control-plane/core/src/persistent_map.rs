@@ -14,7 +14,7 @@ use writ_model::{Principal, PrincipalId};
 
 /// The maximum number of entries in a chunk. Changing an entry copies its chunk, but not the other
 /// values.
-const PIECE_ENTRIES_MAX: usize = 64;
+const CHUNK_ENTRIES_MAX: usize = 64;
 
 /// A chunk of entries, sorted by key and never empty.
 type MapChunk<K, V> = Vec<(K, Arc<V>)>;
@@ -136,8 +136,8 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
                 piece.insert(at, (key, Arc::new(value)));
             }
         }
-        if piece.len() > PIECE_ENTRIES_MAX {
-            let second = piece.split_off(PIECE_ENTRIES_MAX / 2);
+        if piece.len() > CHUNK_ENTRIES_MAX {
+            let second = piece.split_off(CHUNK_ENTRIES_MAX / 2);
             pieces.insert(number.saturating_add(1), Arc::new(second));
         }
     }
@@ -226,7 +226,7 @@ impl<K: Ord, V> FromIterator<(K, V)> for PersistentMap<K, V> {
         let mut pieces = Vec::new();
         while entries.peek().is_some() {
             // Leave chunks half full, so that inserts do not split them immediately.
-            pieces.push(Arc::new(entries.by_ref().take(PIECE_ENTRIES_MAX / 2).collect()));
+            pieces.push(Arc::new(entries.by_ref().take(CHUNK_ENTRIES_MAX / 2).collect()));
         }
         Self(Arc::new(pieces))
     }
@@ -371,7 +371,7 @@ mod tests {
             for key in 0..400 {
                 prop_assert_eq!(table.get(&key), map.get(&key));
             }
-            prop_assert!(table.0.iter().all(|piece| (1..=PIECE_ENTRIES_MAX).contains(&piece.len())));
+            prop_assert!(table.0.iter().all(|piece| (1..=CHUNK_ENTRIES_MAX).contains(&piece.len())));
             let json = serde_json::to_string(&table).expect("json");
             prop_assert_eq!(&json, &serde_json::to_string(&map).expect("json"));
             prop_assert_eq!(serde_json::from_str::<PersistentMap<u16, u8>>(&json).expect("a table"), table);

@@ -12,13 +12,13 @@ use crate::state::ControlState;
 
 /// How long after a restore is first detected nodes may still report newer events. A node that
 /// reports later may be months out of date.
-const NODES_ARE_HEARD_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+const NODE_REPORT_WINDOW: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The reason recorded for approvals that a restore cancels.
-const REASON: &str = "the control plane was restored from an older copy; ask again";
+const CANCELLATION_REASON: &str = "the control plane was restored from an older copy; ask again";
 
 /// The problem that the cluster's status shows until a restore is declared. The log stores this text, and the state
 /// machine compares it.
-pub const UNDECLARED: &str = "a node has a newer configuration than this log, and gets no updates; if you started the control plane from an older copy, run `writ cluster declare-restore` on its machines; otherwise rotate the keys and remove the node";
+pub const UNDECLARED_RESTORE_REASON: &str = "a node has a newer configuration than this log, and gets no updates; if you started the control plane from an older copy, run `writ cluster declare-restore` on its machines; otherwise rotate the keys and remove the node";
 
 /// The configuration version that a node has proved it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,11 +44,11 @@ pub struct LostEvents {
 impl LostEvents {
     /// Returns `self` if nodes may still report newer events at `at`.
     fn if_recent(self, at: Timestamp) -> Option<Self> {
-        (at < self.since.plus(NODES_ARE_HEARD_FOR)).then_some(self)
+        (at < self.since.plus(NODE_REPORT_WINDOW)).then_some(self)
     }
 }
 
-/// Returns the known loss, if it was detected within `NODES_ARE_HEARD_FOR`.
+/// Returns the known loss, if it was detected within `NODE_REPORT_WINDOW`.
 pub(crate) fn recent_loss(state: &ControlState, at: Timestamp) -> Option<LostEvents> {
     state.log.lost.and_then(|lost| lost.if_recent(at))
 }
@@ -88,7 +88,8 @@ pub(crate) fn node_ahead_events(
     held: HeldConfigVersion,
     is_declared: bool,
 ) -> Vec<Event> {
-    let reported = Event::RecordsDiverged { name: node.clone(), reason: UNDECLARED.to_owned() };
+    let reported =
+        Event::RecordsDiverged { name: node.clone(), reason: UNDECLARED_RESTORE_REASON.to_owned() };
     match is_declared {
         _ if !needs_declaration(state, at, held) => Vec::new(),
         true => restore_events(state),
@@ -112,7 +113,7 @@ pub(crate) fn revoke_open_grants(state: &ControlState) -> Vec<Event> {
     let open = state.approvals.values().filter(|it| it.status.can_expire() && !it.awaits_review());
     let cancelled = open.map(|approval| Event::ApprovalCancelled {
         id: approval.id.clone(),
-        reason: REASON.to_owned(),
+        reason: CANCELLATION_REASON.to_owned(),
     });
     cancelled
         .chain(memberships)

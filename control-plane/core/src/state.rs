@@ -16,7 +16,7 @@ use crate::approvals::waiters::Waiter;
 use crate::cluster::ControlNodes;
 use crate::databases::classifications::ClassifiedColumns;
 use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
-use crate::event::{Event, EventHash, LEVEL};
+use crate::event::{Event, EventHash, LATEST_FORMAT_LEVEL};
 use crate::evolve::evolve;
 use crate::fleet::departure::DepartedNodes;
 use crate::fleet::{FleetNode, JoinToken};
@@ -136,7 +136,7 @@ impl ControlState {
             return Err(ChainError::Hash(envelope.seq.0));
         }
         if let Event::LevelRaised { level, needs } = &envelope.event
-            && *level > LEVEL
+            && *level > LATEST_FORMAT_LEVEL
         {
             let (event, needs) = (envelope.seq.0, needs.clone());
             return Err(ChainError::Newer(NewerLogError::Level { event, needs }));

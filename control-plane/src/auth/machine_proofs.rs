@@ -13,7 +13,7 @@ use crate::pki::keys::ControlPlaneKeys;
 use crate::start_error::StartError;
 
 /// The placeholder principal in proofs that concern no principal.
-const BACKUP: &str = "service:backup";
+const PLACEHOLDER_PRINCIPAL: &str = "service:backup";
 
 /// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
 /// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
@@ -28,18 +28,18 @@ pub fn machine_proof(
 /// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
 /// who can read the keys could read the log anyway.
 pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::Backup, &BACKUP.parse()?, now)
+    sign_proof(data_dir, ProofPurpose::Backup, &PLACEHOLDER_PRINCIPAL.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes inviting another node. That node receives
 /// the keys, which the caller could copy anyway.
 pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::NodeInvitation, &BACKUP.parse()?, now)
+    sign_proof(data_dir, ProofPurpose::NodeInvitation, &PLACEHOLDER_PRINCIPAL.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes turning off the two-administrator rule.
 pub fn recovery_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
-    sign_proof(data_dir, ProofPurpose::Recovery, &BACKUP.parse()?, now)
+    sign_proof(data_dir, ProofPurpose::Recovery, &PLACEHOLDER_PRINCIPAL.parse()?, now)
 }
 
 fn sign_proof(

@@ -19,11 +19,11 @@ use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8] = b"writ backup\n";
 /// The format version that this release writes. A reader rejects versions that it does not know.
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
-const NAME_BYTES: usize = 4;
+const KEY_NAME_BYTES: usize = 4;
 /// The size of the header that precedes the encapsulated secret.
-const PREFIX_BYTES: usize = MAGIC.len() + 1 + NAME_BYTES;
+const HEADER_PREFIX_BYTES: usize = MAGIC.len() + 1 + KEY_NAME_BYTES;
 /// Maximum size of an encrypted part, in bytes: one message of events plus headroom.
 const PART_BYTES_MAX: u32 = 64 * 1024 * 1024;
 /// The prefix of a recovery key in text form.
@@ -63,7 +63,7 @@ pub enum SealError {
 /// The public prefix of a recovery key's text form. It identifies the key and reveals nothing about
 /// the secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecoveryKeyName([u8; NAME_BYTES]);
+pub struct RecoveryKeyName([u8; KEY_NAME_BYTES]);
 
 impl fmt::Display for RecoveryKeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,8 +89,8 @@ impl RecoveryPublicKey {
 
     fn name(&self) -> RecoveryKeyName {
         let digest = Sha256::digest(self.0);
-        let mut name = [0; NAME_BYTES];
-        name.copy_from_slice(&digest[..NAME_BYTES]);
+        let mut name = [0; KEY_NAME_BYTES];
+        name.copy_from_slice(&digest[..KEY_NAME_BYTES]);
         RecoveryKeyName(name)
     }
 }
@@ -164,7 +164,7 @@ pub(crate) struct PartSealer<W> {
 
 impl<W: Write> PartSealer<W> {
     pub(crate) fn new(mut out: W, recipient: &RecoveryPublicKey) -> Result<Self, SealError> {
-        let prefix = [MAGIC, &[FORMAT], &recipient.name().0].concat();
+        let prefix = [MAGIC, &[FORMAT_VERSION], &recipient.name().0].concat();
         let public = HpkePublicKey(recipient.0.to_vec());
         let sealing = DH_KEM_X25519_HKDF_SHA256_AES_256.setup_sealer(&prefix, &public);
         let (EncapsulatedSecret(secret), sealer) = sealing.map_err(|_| SealError::Seal)?;
@@ -202,11 +202,11 @@ fn map_read_error(error: io::Error) -> SealError {
 impl<R: Read> PartOpener<R> {
     pub(crate) fn new(mut file: R, key: &RecoveryKey) -> Result<Self, SealError> {
         let mut prefix = Vec::new();
-        file.by_ref().take(PREFIX_BYTES as u64).read_to_end(&mut prefix)?;
+        file.by_ref().take(HEADER_PREFIX_BYTES as u64).read_to_end(&mut prefix)?;
         let known = prefix.strip_prefix(MAGIC).ok_or(SealError::NoBackup)?;
         let (format, name) = known.split_first().ok_or(SealError::CutOff)?;
         match *format {
-            FORMAT => {}
+            FORMAT_VERSION => {}
             0 => return Err(SealError::Altered),
             _ => return Err(SealError::Newer),
         }
@@ -295,7 +295,7 @@ mod tests {
     fn reordered_or_duplicated_backup_parts_are_rejected() {
         let key = RecoveryKey::generate().expect("a key");
         let file = encrypt_parts(&key, &["one", "two"]);
-        let (head, parts) = file.split_at(PREFIX_BYTES + KEY_BYTES);
+        let (head, parts) = file.split_at(HEADER_PREFIX_BYTES + KEY_BYTES);
         let (one, two) = parts.split_at(parts.len() / 2);
         assert!(
             decrypt_parts(&key, &[head, one, two].concat(), 2).is_ok(),
@@ -319,7 +319,7 @@ mod tests {
                 key.expose().starts_with(key.recipient().name().to_string().trim_end_matches('…'))
             );
         }
-        file[MAGIC.len()] = FORMAT + 1;
+        file[MAGIC.len()] = FORMAT_VERSION + 1;
         assert!(matches!(decrypt_parts(&key, &file, 1), Err(SealError::Newer)));
     }
 
@@ -329,7 +329,7 @@ mod tests {
         let text = key.expose();
         let read: RecoveryKey = format!(" {text}\n").parse().expect("read");
         assert_eq!(read.expose(), text);
-        assert!(!format!("{key:?}").contains(&text[KEY_PREFIX.len() + 2 * NAME_BYTES + 1..]));
+        assert!(!format!("{key:?}").contains(&text[KEY_PREFIX.len() + 2 * KEY_NAME_BYTES + 1..]));
         // In the middle: X25519 does not look at a few bits of either end.
         let place = text.len() - 20;
         let other = if text.as_bytes()[place] == b'0' { "1" } else { "0" };

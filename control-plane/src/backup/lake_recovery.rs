@@ -21,7 +21,7 @@ use crate::raft::peer_connector::PeerConnector;
 
 /// Timeout for a reply from the lake. It is long because the lake scans its newest files to find
 /// the first events.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The lake that the control plane ships its events to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl LakeEventReader {
     /// more.
     async fn next_proven_events(&mut self) -> Result<Vec<String>, RecoveryStop> {
         while self.end.links.seq() < self.head.0 {
-            let reply = tokio::time::timeout(ANSWER_TIMEOUT, self.replies.next()).await;
+            let reply = tokio::time::timeout(REPLY_TIMEOUT, self.replies.next()).await;
             let reply =
                 reply.map_err(|_| RecoveryStop::Lake("the lake did not respond".to_owned()))?;
             let lost =

@@ -27,9 +27,9 @@ pub(crate) use restore::{ClaimedDataDir, is_unfinished};
 pub use restore::{RestoreSummary, restore};
 
 /// The key directory, relative to the data directory.
-const KEYS: &str = "keys";
+const KEYS_DIR: &str = "keys";
 /// The file in the key directory that holds the public key that backups are encrypted to.
-const RECIPIENT: &str = "recovery.pub";
+const RECOVERY_PUBLIC_KEY_FILE: &str = "recovery.pub";
 
 /// An error from creating or restoring a backup. No partial result is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -127,7 +127,7 @@ pub(crate) fn encrypt_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, 
     let known = stored_recovery_key(data_dir);
     let mut keys =
         read_key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
-    keys.retain(|file| file.name != RECIPIENT || known.is_some());
+    keys.retain(|file| file.name != RECOVERY_PUBLIC_KEY_FILE || known.is_some());
     let mut sealed = Vec::new();
     let sealer = PartSealer::new(&mut sealed, &recipient);
     let part = BackupPart { keys, ..BackupPart::default() };
@@ -148,17 +148,20 @@ fn read_key_files(
     data_dir: &Path,
     recipient: &RecoveryPublicKey,
 ) -> Result<Vec<KeyFile>, KeysError> {
-    let dir = data_dir.join(KEYS);
+    let dir = data_dir.join(KEYS_DIR);
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| KeysError::File { path, source }
     };
-    let recipient = KeyFile { name: RECIPIENT.to_owned(), bytes: recipient.to_hex().into_bytes() };
+    let recipient = KeyFile {
+        name: RECOVERY_PUBLIC_KEY_FILE.to_owned(),
+        bytes: recipient.to_hex().into_bytes(),
+    };
     let mut files = vec![recipient];
     for entry in fs::read_dir(&dir).map_err(failed(&dir))? {
         let path = entry.map_err(failed(&dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name != RECIPIENT && !atomic_file::is_temporary(name) {
+        if name != RECOVERY_PUBLIC_KEY_FILE && !atomic_file::is_temporary(name) {
             let bytes = fs::read(&path).map_err(failed(&path))?;
             files.push(KeyFile { name: name.to_owned(), bytes });
         }
@@ -168,13 +171,18 @@ fn read_key_files(
 
 /// Returns the public recovery key that earlier backups were encrypted to, if any.
 fn stored_recovery_key(data_dir: &Path) -> Option<RecoveryPublicKey> {
-    RecoveryPublicKey::from_hex(&fs::read_to_string(data_dir.join(KEYS).join(RECIPIENT)).ok()?)
+    RecoveryPublicKey::from_hex(
+        &fs::read_to_string(data_dir.join(KEYS_DIR).join(RECOVERY_PUBLIC_KEY_FILE)).ok()?,
+    )
 }
 
 /// Stores the public half of `key` for future backups. Call this only after the key has been shown
 /// to the operator, or nobody could decrypt them.
 pub fn store_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysError> {
-    write_private(&data_dir.join(KEYS).join(RECIPIENT), key.recipient().to_hex().as_bytes())
+    write_private(
+        &data_dir.join(KEYS_DIR).join(RECOVERY_PUBLIC_KEY_FILE),
+        key.recipient().to_hex().as_bytes(),
+    )
 }
 
 /// A backup that is being written. Dropping it before it is finished removes the partial file.

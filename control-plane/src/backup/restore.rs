@@ -16,7 +16,8 @@ use writ_node::ensure_private_directory;
 use super::file_format::PartOpener;
 use super::lake_recovery::{LogEnd, recover_events};
 use super::{
-    BackupError, BackupPart, KEYS, KeyFile, LakeEndpoint, RecoveryKey, SealError, UnprovenEvents,
+    BackupError, BackupPart, KEYS_DIR, KeyFile, LakeEndpoint, RecoveryKey, SealError,
+    UnprovenEvents,
 };
 use crate::pki::key_files::write_private;
 use crate::pki::keys::ControlPlaneKeys;
@@ -26,10 +27,10 @@ use crate::raft::peer_connector::PeerConnector;
 use crate::raft::{Durability, EventStateMachine, RaftStore, member_identity};
 
 /// The log directory, relative to the data directory.
-const LOG: &str = "raft";
+const LOG_DIR: &str = "raft";
 /// A marker file that exists while a data directory is incomplete. A control plane refuses to start
 /// there.
-const MARK: &str = "restoring";
+const RESTORE_MARKER_FILE: &str = "restoring";
 /// The only entry of an empty file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -52,7 +53,7 @@ pub struct RestoreSummary {
 
 /// Returns true if a restore into `data_dir` started and did not finish.
 pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
-    data_dir.join(MARK).exists()
+    data_dir.join(RESTORE_MARKER_FILE).exists()
 }
 
 fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
@@ -76,12 +77,12 @@ pub(crate) struct ClaimedDataDir {
 
 impl ClaimedDataDir {
     /// The log directory, relative to the data directory.
-    pub(crate) const LOG: &str = LOG;
+    pub(crate) const LOG_DIR: &str = LOG_DIR;
 
     /// Claims `dir`, which must be empty or hold an unfinished restore.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
         ensure_private_directory(dir).map_err(io_error_at(dir))?;
-        let known = [MARK, LOST_AND_FOUND];
+        let known = [RESTORE_MARKER_FILE, LOST_AND_FOUND];
         let is_empty = || -> io::Result<bool> {
             let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
             let names = names.collect::<io::Result<Vec<_>>>()?;
@@ -91,7 +92,7 @@ impl ClaimedDataDir {
         if !resumes && !is_empty().map_err(io_error_at(dir))? {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
-        let path = dir.join(MARK);
+        let path = dir.join(RESTORE_MARKER_FILE);
         let marker = OpenOptions::new().write(true).create_new(!resumes).open(&path);
         let marker = marker.map_err(io_error_at(&path))?;
         match marker.try_lock() {
@@ -113,8 +114,8 @@ impl ClaimedDataDir {
 
     fn clear(&self) -> io::Result<()> {
         member_identity::remove_identity_file(&self.dir)?;
-        remove_path(&self.dir.join(LOG))?;
-        remove_path(&self.dir.join(KEYS))
+        remove_path(&self.dir.join(LOG_DIR))?;
+        remove_path(&self.dir.join(KEYS_DIR))
     }
 
     /// Makes the directory's entries durable.
@@ -123,7 +124,7 @@ impl ClaimedDataDir {
     }
 
     pub(crate) fn write_keys(&self, keys: &[KeyFile]) -> Result<(), BackupError> {
-        let dir = self.dir.join(KEYS);
+        let dir = self.dir.join(KEYS_DIR);
         ensure_private_directory(&dir).map_err(io_error_at(&dir))?;
         for KeyFile { name, bytes } in keys {
             let mut parts = Path::new(name).components();
@@ -138,7 +139,7 @@ impl ClaimedDataDir {
 
     /// Removes the marker, so that a control plane may start in the directory.
     pub(crate) fn finish(self) -> Result<(), BackupError> {
-        let path = self.dir.join(MARK);
+        let path = self.dir.join(RESTORE_MARKER_FILE);
         self.sync().and_then(|()| fs::remove_file(&path)).map_err(io_error_at(&path))?;
         self.sync().map_err(io_error_at(&self.dir))
     }
@@ -148,7 +149,7 @@ impl Drop for ClaimedDataDir {
     fn drop(&mut self) {
         // Remove the marker last, so that leftover files are not mistaken for a complete directory.
         if is_unfinished(&self.dir) && self.clear().is_ok() {
-            let _ = fs::remove_file(self.dir.join(MARK));
+            let _ = fs::remove_file(self.dir.join(RESTORE_MARKER_FILE));
         }
         let _ = self.marker.unlock();
     }
@@ -195,7 +196,7 @@ pub async fn restore(
     let BackupPart { keys, .. } = backup.read_part().map_err(refused)?;
     let target = ClaimedDataDir::claim(data_dir)?;
     target.write_keys(&keys)?;
-    let log = data_dir.join(LOG);
+    let log = data_dir.join(LOG_DIR);
     let store = Arc::new(RaftStore::open(&log, Durability::Synced)?);
     let mut last = ChainLinks::default();
     loop {
@@ -214,7 +215,7 @@ pub async fn restore(
     let made_at = UNIX_EPOCH + Duration::from_micros(state.log.at.0.try_into().unwrap_or_default());
     let (mut unproven, now) = (None, (ports.clock)());
     let keys =
-        Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS), now, &ports.random)?);
+        Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS_DIR), now, &ports.random)?);
     if !keys.matches_log(&state) {
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }

@@ -27,11 +27,11 @@ use crate::kubernetes::KubernetesApi;
 /// The timeout of one request to an issuer, including the wait for a turn.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent requests to one issuer.
-const REQUESTS_MAX: usize = 32;
+const CONCURRENT_REQUESTS_MAX: usize = 32;
 /// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// How long keys are cached. A key that the issuer withdraws is accepted for at most this long.
-const KEYS_CACHED: Duration = Duration::from_secs(5 * 60);
+const KEY_CACHE_TTL: Duration = Duration::from_secs(5 * 60);
 /// The minimum time between two downloads, so that forged tokens cannot flood the issuer.
 const DOWNLOAD_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The maximum number of cached issuers. The cache is cleared when it is full.
@@ -109,7 +109,7 @@ impl IssuerClient {
             url: issuer.url.clone(),
             kubernetes,
             http,
-            request_permits: Semaphore::new(REQUESTS_MAX),
+            request_permits: Semaphore::new(CONCURRENT_REQUESTS_MAX),
             cached: Mutex::default(),
             last_download: tokio::sync::Mutex::default(),
         })
@@ -172,7 +172,7 @@ impl IssuerClient {
     /// Returns the issuer's metadata, from the cache if it is recent.
     pub(crate) async fn metadata(&self) -> Result<Arc<IssuerMetadata>, LoginError> {
         let cached = self.cached.lock().clone();
-        match cached.filter(|cached| cached.downloaded_at.elapsed() < KEYS_CACHED) {
+        match cached.filter(|cached| cached.downloaded_at.elapsed() < KEY_CACHE_TTL) {
             Some(cached) => Ok(cached),
             None => self.reload().await,
         }

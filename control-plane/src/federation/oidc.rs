@@ -18,7 +18,7 @@ use oauth2::{
 use serde::{Deserialize, Serialize};
 use writ_control_core::federation::IdentityProvider;
 use writ_control_core::federation::claims::Claims;
-use writ_control_core::federation::trust::USUAL_SCOPES;
+use writ_control_core::federation::trust::DEFAULT_SCOPES;
 use writ_model::Timestamp;
 
 use super::LoginError;
@@ -103,7 +103,7 @@ impl OidcClient {
             Some(offered) => offered.iter().any(|offered| offered == scope),
             None => *scope != "groups",
         };
-        let usual = USUAL_SCOPES
+        let usual = DEFAULT_SCOPES
             .into_iter()
             .filter(is_offered)
             .filter(|scope| self.provider.settings.omitted_scopes.iter().all(|it| it != scope));

@@ -12,9 +12,9 @@ use super::oidc::{OidcClient, ProviderTokens};
 use super::{FederationService, LoginError, LoginProgress, LoginToken};
 
 /// The purpose under which a [`RefreshGrant`] is sealed.
-const GRANT: &str = "refresh token";
+const GRANT_SEALING_PURPOSE: &str = "refresh token";
 /// The maximum lifetime of a login, however long the provider would allow.
-const LOGIN_VALID_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+const LOGIN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
 
 /// The contents of Writ's refresh token. The provider's own refresh token never leaves the control
 /// plane unencrypted.
@@ -69,12 +69,12 @@ impl FederationService {
             generation: actor.token_generation(),
             login: login.to_owned(),
             authentication: authentication.clone(),
-            expires_at: self.leader.now().plus(LOGIN_VALID_MAX),
+            expires_at: self.leader.now().plus(LOGIN_LIFETIME_MAX),
             provider_token,
             token_expires_at: self.leader.now().plus(self.token_valid),
             was_interrupted: false,
         };
-        self.seal(GRANT, &grant).map(Some)
+        self.seal(GRANT_SEALING_PURPOSE, &grant).map(Some)
     }
 
     /// Issues a new token for a login. If the provider refuses, all tokens of the login are revoked
@@ -84,7 +84,7 @@ impl FederationService {
             .keys
             .get()
             .client_values
-            .open(GRANT, refresh_token)
+            .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
         let state = self.leader.state();
         let via = format!("{} as {}", grant.provider, grant.principal);
@@ -96,7 +96,10 @@ impl FederationService {
         match self.record_if_refused(&via, renewed).await {
             Ok(token) => {
                 (grant.token_expires_at, grant.was_interrupted) = (token.expires_at, false);
-                Ok(LoginProgress::Done { token, refresh_token: Some(self.seal(GRANT, &grant)?) })
+                Ok(LoginProgress::Done {
+                    token,
+                    refresh_token: Some(self.seal(GRANT_SEALING_PURPOSE, &grant)?),
+                })
             }
             Err(refused @ LoginError::Refused(_)) if grant.ends_on_refusal(self.leader.now()) => {
                 let end = FederationCommand::EndLogin { login: grant.login, usable_until: None };
@@ -106,7 +109,7 @@ impl FederationService {
             Err(temporary) => {
                 grant.was_interrupted = true;
                 // The provider may have replaced its refresh token before a later step failed.
-                let refresh_token = self.seal(GRANT, &grant)?;
+                let refresh_token = self.seal(GRANT_SEALING_PURPOSE, &grant)?;
                 Ok(LoginProgress::Interrupted { refresh_token, problem: temporary.to_string() })
             }
         }
@@ -118,7 +121,7 @@ impl FederationService {
             .keys
             .get()
             .client_values
-            .open(GRANT, refresh_token)
+            .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
         let (login, usable_until) = (grant.login, Some(grant.expires_at));
         self.submit(FederationCommand::EndLogin { login, usable_until }).await

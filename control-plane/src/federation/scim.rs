@@ -14,7 +14,7 @@ use writ_proto::v1::{ScimRequest, ScimResponse};
 use super::FederationService;
 use crate::leader::SubmitError;
 
-const SCHEMAS: &str = "urn:ietf:params:scim:schemas:core:2.0";
+const CORE_SCHEMA_URN_PREFIX: &str = "urn:ietf:params:scim:schemas:core:2.0";
 
 /// A failed SCIM request.
 pub(crate) struct ScimError {
@@ -227,12 +227,12 @@ fn serve_discovery(
     let meta = |kind: &str, path: &str| json!({ "resourceType": kind, "location": format!("{base_url}/{path}") });
     let describe = |kind: ResourceKind| match endpoint {
         "Schemas" => json!({
-            "schemas": [format!("{SCHEMAS}:Schema")], "id": kind.urn(), "name": kind.name(),
+            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:Schema")], "id": kind.urn(), "name": kind.name(),
             "attributes": kind.describe_attributes(),
             "meta": meta("Schema", &format!("Schemas/{}", kind.urn())),
         }),
         _ => json!({
-            "schemas": [format!("{SCHEMAS}:ResourceType")], "id": kind.name(), "name": kind.name(),
+            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:ResourceType")], "id": kind.name(), "name": kind.name(),
             "endpoint": format!("/{}s", kind.name()), "schema": kind.urn(),
             "meta": meta("ResourceType", &format!("ResourceTypes/{}", kind.name())),
         }),
@@ -243,7 +243,7 @@ fn serve_discovery(
             Err(wrong_method())
         }
         ("ServiceProviderConfig", "") => Ok(json!({
-            "schemas": [format!("{SCHEMAS}:ServiceProviderConfig")],
+            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:ServiceProviderConfig")],
             "patch": { "supported": true }, "changePassword": no, "sort": no, "etag": no,
             "filter": { "supported": true, "maxResults": PAGE_SIZE_MAX },
             "bulk": { "supported": false, "maxOperations": 0, "maxPayloadSize": 0 },

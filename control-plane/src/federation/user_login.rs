@@ -11,12 +11,12 @@ use super::oidc::{BrowserFlow, DevicePoll, OidcClient, ProviderTokens};
 use super::{FederationService, LoginError, LoginToken};
 
 /// The purpose under which a [`LoginAttempt`] is sealed.
-const ATTEMPT: &str = "login attempt";
+const ATTEMPT_SEALING_PURPOSE: &str = "login attempt";
 /// The time that a user has to complete a login.
-const ATTEMPT_VALID: DurationMs = DurationMs::from_seconds(15 * 60);
+const ATTEMPT_LIFETIME: DurationMs = DurationMs::from_seconds(15 * 60);
 
 /// The amount by which the provider's clock may be behind in a fresh login, in seconds.
-const FRESH_SKEW_SECONDS: i64 = 2;
+const FRESH_LOGIN_SKEW_SECONDS_MAX: i64 = 2;
 
 /// The way in which a user authenticates at the provider.
 #[derive(Debug, Clone)]
@@ -82,13 +82,13 @@ impl FederationService {
         let (provider, issuer) = self.choose_provider(provider)?;
         let is_fresh = matches!(flow, LoginFlow::Browser { fresh: true, .. });
         let authenticated_after =
-            is_fresh.then(|| self.leader.now().seconds() - FRESH_SKEW_SECONDS);
+            is_fresh.then(|| self.leader.now().seconds() - FRESH_LOGIN_SKEW_SECONDS_MAX);
         let started =
             self.record_if_refused(provider.as_str(), self.start_flow(&provider, flow).await);
         let (start, flow) = started.await?;
-        let expires_at = self.leader.now().plus(ATTEMPT_VALID);
+        let expires_at = self.leader.now().plus(ATTEMPT_LIFETIME);
         let attempt = self.seal(
-            ATTEMPT,
+            ATTEMPT_SEALING_PURPOSE,
             &LoginAttempt { provider, issuer, expires_at, authenticated_after, flow },
         )?;
         Ok(LoginStart { attempt, ..start })
@@ -148,7 +148,8 @@ impl FederationService {
         code: String,
         issuer: &str,
     ) -> Result<LoginProgress, LoginError> {
-        let attempt = self.keys.get().client_values.open::<LoginAttempt>(ATTEMPT, attempt);
+        let attempt =
+            self.keys.get().client_values.open::<LoginAttempt>(ATTEMPT_SEALING_PURPOSE, attempt);
         let attempt = attempt.filter(|attempt| attempt.expires_at > self.leader.now());
         let attempt = attempt.ok_or_else(|| {
             LoginError::Refused("the login has expired; run `writ login` again".to_owned())

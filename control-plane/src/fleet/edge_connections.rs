@@ -13,10 +13,10 @@ use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
 /// Timeout for an edge's reply.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages queued for one edge. Further messages are dropped, and the edge
 /// counts as unresponsive.
-const WAITING_MAX: usize = 64;
+const QUEUED_MESSAGES_MAX: usize = 64;
 
 /// The connections of the edges that are subscribed to this node.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl EdgeConnections {
         self: &Arc<Self>,
         edge: &EdgeId,
     ) -> (EdgeConnectionGuard, mpsc::Receiver<Box<ToEdge>>) {
-        let (sender, messages) = mpsc::channel(WAITING_MAX);
+        let (sender, messages) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let number = self.next_number();
         self.open.lock().senders.entry(edge.clone()).or_default().insert(number, sender);
         (
@@ -147,7 +147,7 @@ impl EdgeConnections {
         waiting
     }
 
-    /// Queries every process of `edge`, and waits until all have replied or [`ANSWER_WITHIN`] has
+    /// Queries every process of `edge`, and waits until all have replied or [`REPLY_TIMEOUT`] has
     /// passed.
     pub(crate) async fn query_edge(
         &self,
@@ -160,7 +160,7 @@ impl EdgeConnections {
             return EdgeReplies { answers: Vec::new(), problem };
         }
         let asked = waiting.len();
-        let deadline = tokio::time::Instant::now() + ANSWER_WITHIN;
+        let deadline = tokio::time::Instant::now() + REPLY_TIMEOUT;
         let mut answers = Vec::with_capacity(asked);
         for mut one in waiting {
             if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, &mut one.answer).await {
@@ -168,7 +168,7 @@ impl EdgeConnections {
             }
         }
         let silent = asked - answers.len();
-        let within = ANSWER_WITHIN.as_millis();
+        let within = REPLY_TIMEOUT.as_millis();
         let problem = match silent {
             0 => String::new(),
             _ if asked == 1 => format!("did not answer within {within} ms"),

@@ -22,13 +22,13 @@ use crate::convert::wire_kind;
 use crate::leader::refusal_log::truncate_reason;
 
 /// Maximum number of unreachable databases stored per node.
-const UNREACHED_MAX: usize = 100;
+const UNREACHABLE_DATABASES_MAX: usize = 100;
 
 /// The longest wait for the fleet to apply an epoch, and the interval at which it is checked.
-const APPLIED_WITHIN: Duration = Duration::from_secs(3);
-const APPLIED_POLL: Duration = Duration::from_millis(25);
+const EPOCH_APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The longest wait for nodes to renew their certificates during a key rotation.
-const RENEWED_WITHIN: Duration = Duration::from_secs(20);
+const CERTIFICATE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the `host:port` at which an edge accepts PostgreSQL clients.
 fn client_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<String> {
@@ -39,7 +39,7 @@ fn client_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<Str
 /// A process is ignored if it has been silent this much longer than another process of the same
 /// node. It is presumed dead although its connection is still open. The value is three heartbeats,
 /// in milliseconds.
-const SILENT_MS_MAX: u64 = 6_000;
+const PROCESS_SILENCE_MS_MAX: u64 = 6_000;
 
 /// The status reported by one process of a node.
 #[derive(Debug, Clone, Default)]
@@ -120,7 +120,7 @@ impl NodeReports {
     fn merged_report(&self) -> ProcessReport {
         let all = || self.connections.values().flatten().map(|said| &**said);
         let newest = all().map(|said| said.last_seen).max().unwrap_or_default();
-        let heard = all().filter(|said| newest.since(said.last_seen).0 <= SILENT_MS_MAX);
+        let heard = all().filter(|said| newest.since(said.last_seen).0 <= PROCESS_SILENCE_MS_MAX);
         let said = heard.fold(None, |all: Option<ProcessReport>, said| {
             Some(all.map_or_else(|| said.clone(), |all| all.merge(said)))
         });
@@ -242,14 +242,14 @@ impl FleetTracker {
         state.nodes.iter().filter_map(open).collect()
     }
 
-    /// Waits until every connected node has applied `epoch`, but at most [`APPLIED_WITHIN`].
+    /// Waits until every connected node has applied `epoch`, but at most [`EPOCH_APPLY_TIMEOUT`].
     pub(crate) async fn wait_for_epoch(&self, epoch: Epoch) {
         let is_behind = |live: &NodeReports| {
             live.connections.values().flatten().any(|said| said.acknowledged_epoch < epoch.0)
         };
-        let deadline = Instant::now() + APPLIED_WITHIN;
+        let deadline = Instant::now() + EPOCH_APPLY_TIMEOUT;
         while Instant::now() < deadline && self.reports.lock().values().any(is_behind) {
-            tokio::time::sleep(APPLIED_POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -264,7 +264,8 @@ impl FleetTracker {
     /// are reconnecting.
     pub(crate) fn recent_nodes(&self, now: Timestamp) -> Vec<EdgeId> {
         let all = self.reports.lock();
-        let recent = all.iter().filter(|(_, live)| now.since(live.last_seen).0 <= SILENT_MS_MAX);
+        let recent =
+            all.iter().filter(|(_, live)| now.since(live.last_seen).0 <= PROCESS_SILENCE_MS_MAX);
         recent.map(|(name, _)| name.clone()).collect()
     }
 
@@ -287,13 +288,13 @@ impl FleetTracker {
     }
 
     /// Waits until all of `nodes` have a certificate with this key version, or for
-    /// [`RENEWED_WITHIN`].
+    /// [`CERTIFICATE_RENEWAL_TIMEOUT`].
     pub(crate) async fn wait_for_keys(&self, nodes: &[EdgeId], version: u64) {
-        let deadline = Instant::now() + RENEWED_WITHIN;
+        let deadline = Instant::now() + CERTIFICATE_RENEWAL_TIMEOUT;
         while Instant::now() < deadline
             && !nodes.iter().all(|name| self.has_key_version(name, version))
         {
-            tokio::time::sleep(APPLIED_POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -386,7 +387,7 @@ impl NodeReporter<'_> {
         heartbeat.mcp_url = truncate_reason(&heartbeat.mcp_url);
         heartbeat.grounds = session_credentials::sort_dedup_truncate(heartbeat.grounds);
         for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
-            names.truncate(UNREACHED_MAX);
+            names.truncate(UNREACHABLE_DATABASES_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));
         }
         heartbeat.database_errors.retain(|name, _| heartbeat.unreached.contains(name));

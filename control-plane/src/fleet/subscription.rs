@@ -35,16 +35,16 @@ use crate::raft::RaftStore;
 /// Interval between `Alive` messages to a subscriber. The contract is 5 seconds. The message is
 /// sent in reply to the node's heartbeat, which has the same interval, so that each side wakes once
 /// for both.
-const ALIVE_EVERY: Duration = Duration::from_secs(2);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval for fleets larger than [`SMALL_FLEET_NODES_MAX`], where these messages are most of
 /// the cost.
-const ALIVE_IN_LARGE_FLEET_EVERY: Duration = Duration::from_secs(4);
+const LARGE_FLEET_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 const SMALL_FLEET_NODES_MAX: usize = 1_000;
 /// `Alive` is sent up to this much early if a heartbeat arrives, and this much late if none does.
-const ALIVE_LEEWAY: Duration = Duration::from_millis(500);
+const KEEPALIVE_LEEWAY: Duration = Duration::from_millis(500);
 /// Delay before a node that rejected a set is offered the newest one again. The obstacle may be
 /// gone by then, and a node becomes stale while it does not apply the newest set.
-const OFFER_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
+const REJECTED_CONFIG_RETRY_DELAY: DurationMs = DurationMs::from_seconds(10);
 
 /// The channel of frames to a node.
 pub(crate) type FrameSender = mpsc::Sender<Result<Bytes, Status>>;
@@ -234,7 +234,7 @@ impl Subscription {
         }
         let waits = restore::needs_declaration(&self.leader.state(), self.leader.log_time(), held);
         if waits {
-            tracing::error!(%node, "{}", restore::UNDECLARED);
+            tracing::error!(%node, "{}", restore::UNDECLARED_RESTORE_REASON);
         }
         !waits
     }
@@ -316,7 +316,7 @@ impl Subscription {
                 connected.record_rejection(reject, now);
                 // The node lacks the base for the next delta, so it needs a snapshot.
                 self.progress.held_version = None;
-                self.progress.offer_again_at = Some(now.plus(OFFER_AGAIN_AFTER));
+                self.progress.offer_again_at = Some(now.plus(REJECTED_CONFIG_RETRY_DELAY));
             }
             FromEdge::LiveSessions(answer) => {
                 self.connections.deliver_reply(name, answer.number, FromEdge::LiveSessions(answer));
@@ -363,11 +363,11 @@ impl Subscription {
     /// due, and sends edges the budget usage of other edges.
     async fn send_periodic_updates(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
         let now = Instant::now();
-        if silence.deadline() <= now + 2 * ALIVE_LEEWAY {
+        if silence.deadline() <= now + 2 * KEEPALIVE_LEEWAY {
             let state = self.leader.state();
             let is_small = state.nodes.len() <= SMALL_FLEET_NODES_MAX;
-            let every = if is_small { ALIVE_EVERY } else { ALIVE_IN_LARGE_FLEET_EVERY };
-            silence.reset(now + every + ALIVE_LEEWAY);
+            let every = if is_small { KEEPALIVE_INTERVAL } else { LARGE_FLEET_KEEPALIVE_INTERVAL };
+            silence.reset(now + every + KEEPALIVE_LEEWAY);
             // E5: a node with another history must not take an equal epoch for a confirmation.
             self.send_alive(if self.progress.ahead_version.is_some() {
                 Epoch(0)

@@ -25,10 +25,10 @@ use crate::rotation::{KeyRotator, RotationError};
 use crate::{auth, backup, raft};
 
 /// Default lifetime of a node's invitation.
-const INVITATION_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
+const DEFAULT_INVITATION_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// Maximum replication lag, in log entries, of a node that is to become a voter or the leader.
-const BEHIND_MAX: u64 = 100;
+const REPLICATION_LAG_ENTRIES_MAX: u64 = 100;
 
 /// The implementation of `ClusterService`.
 pub(crate) struct ClusterHandler {
@@ -95,7 +95,7 @@ impl ClusterHandler {
     /// Checks that node `id` responds and has caught up with the log, so that it could lead.
     fn check_caught_up(&self, id: u64) -> Result<(), Status> {
         let ReplicationProgress { lag, is_silent } = replication_progress(self.leader.raft(), id);
-        match is_silent || lag > BEHIND_MAX {
+        match is_silent || lag > REPLICATION_LAG_ENTRIES_MAX {
             false => Ok(()),
             true => Err(Status::failed_precondition(format!(
                 "node {id} is unreachable or has not caught up ({lag} log entries behind); check that it is running, and try again"
@@ -131,7 +131,7 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::InviteNodeRequest>,
     ) -> Result<Response<v1::InviteNodeReply>, Status> {
         let v1::InviteNodeRequest { valid_ms } = request.into_inner();
-        let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
+        let valid = if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
         let join_token = self.keys.derive_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let hash = EventHash::digest(join_token.as_bytes());

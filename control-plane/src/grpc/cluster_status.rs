@@ -23,7 +23,8 @@ impl AdminHandler {
             let (address, voter) = (node.addr.clone(), voters.contains(id));
             let said = self.leader.peers().last_report(*id);
             let clock_ahead_ms = if said.exceeds_clock_skew() { said.clock_ahead_ms } else { 0 };
-            let level = if *id == metrics.id { writ_control_core::LEVEL } else { said.level };
+            let level =
+                if *id == metrics.id { writ_control_core::LATEST_FORMAT_LEVEL } else { said.level };
             v1::Member {
                 id: *id,
                 address,
@@ -54,7 +55,7 @@ impl AdminHandler {
             last_event_in_lake: recorded,
             lake_problem: unrecorded,
             diverged: if restore::awaits_declaration(&state) {
-                restore::UNDECLARED.to_owned()
+                restore::UNDECLARED_RESTORE_REASON.to_owned()
             } else {
                 state.log.diverged.clone().unwrap_or_default()
             },

@@ -11,7 +11,7 @@ use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest};
 use writ_node::text_diff;
 use writ_policy::changed_files;
-use writ_proto::approvals::APPROVAL_KEY;
+use writ_proto::approvals::APPROVAL_METADATA_KEY;
 
 use crate::auth::caller::Caller;
 use crate::convert::{parse_id, to_status};
@@ -22,7 +22,7 @@ use crate::leader::{CommandOutcome, SubmitError};
 fn pending_approval_error(message: String, request: &str) -> Status {
     let mut status = Status::failed_precondition(message);
     if let Ok(request) = request.parse() {
-        status.metadata_mut().insert(APPROVAL_KEY, request);
+        status.metadata_mut().insert(APPROVAL_METADATA_KEY, request);
     }
     status
 }

@@ -15,21 +15,21 @@ use crate::grpc::console_links::PendingLink;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// The purpose under which a console's URL is sealed.
-const PROOF: &str = "console";
+const PROOF_SEALING_PURPOSE: &str = "console";
 /// The lifetime of a link.
-const LINK_VALID: DurationMs = DurationMs::from_seconds(2 * 60);
+const LINK_LIFETIME: DurationMs = DurationMs::from_seconds(2 * 60);
 /// The maximum number of unused links per user.
 const LINKS_PER_USER_MAX: usize = 16;
 
 /// Returns the proof for the console at `url`. It is empty, and so invalid, if encryption fails.
 pub(crate) fn make_proof(keys: &ControlPlaneKeys, url: &str) -> String {
-    keys.get().client_values.seal(PROOF, &url).unwrap_or_default()
+    keys.get().client_values.seal(PROOF_SEALING_PURPOSE, &url).unwrap_or_default()
 }
 
 impl AdminHandler {
     /// Returns the URL of the console that made `proof`.
     pub(crate) fn verify_console_proof(&self, proof: &str) -> Result<String, Status> {
-        let url = self.keys.get().client_values.open(PROOF, proof);
+        let url = self.keys.get().client_values.open(PROOF_SEALING_PURPOSE, proof);
         url.ok_or_else(|| Status::permission_denied("only the console may make this call"))
     }
 
@@ -71,7 +71,7 @@ impl AdminHandler {
             ));
         }
         let (code, token) = (self.ids.new_secret("link"), Secret::new(token.to_owned()));
-        let expires_at = now.plus(LINK_VALID).min(token_expires_at);
+        let expires_at = now.plus(LINK_LIFETIME).min(token_expires_at);
         let link = PendingLink { user, token, token_expires_at, expires_at, oauth_binding };
         pending.insert(EventHash::digest(code.as_bytes()), link);
         Ok((code, expires_at))

@@ -14,7 +14,7 @@ use writ_proto::v1::edge_service_server::EdgeServiceServer;
 use crate::grpc::edge_service::EdgeHandler;
 use crate::grpc::leader_forwarding::GrpcResponseFuture;
 
-const SUBSCRIBE: &str = "/writ.v1.EdgeService/Subscribe";
+const SUBSCRIBE_PATH: &str = "/writ.v1.EdgeService/Subscribe";
 /// Initial size of the read buffer of a subscription, in bytes. Most messages are heartbeats.
 const READ_BUFFER_BYTES: usize = 256;
 
@@ -24,7 +24,7 @@ pub(super) fn serve_call(
     bytes_max: usize,
     request: http::Request<Body>,
 ) -> GrpcResponseFuture {
-    if request.uri().path() != SUBSCRIBE {
+    if request.uri().path() != SUBSCRIBE_PATH {
         return EdgeServiceServer::from_arc(Arc::clone(edges))
             .max_decoding_message_size(bytes_max)
             .call(request);

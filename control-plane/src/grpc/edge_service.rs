@@ -21,7 +21,7 @@ use crate::fleet::subscription::{Subscriber, Subscription, SubscriptionServices}
 use crate::fleet::{FleetTracker, not_enrolled_error};
 use crate::grpc::leader_forwarding::OriginalClient;
 use crate::grpc::watch_streams;
-use crate::grpc::watch_streams::{WAITING_MESSAGES_MAX, WatchStream};
+use crate::grpc::watch_streams::{QUEUED_MESSAGES_MAX, WatchStream};
 use crate::ids::IdGenerator;
 use crate::leader::LeaderHandle;
 use crate::pki::ca::{CaError, CertificateSubject, SigningRequest};
@@ -63,7 +63,7 @@ impl EdgeHandler {
         request: Request<Streaming<v1::EdgeToControl>>,
     ) -> Result<http::Response<Body>, Status> {
         let CallingNode { name, key, enrolled: node } = auth::calling_node(&request)?;
-        let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+        let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
         let Self { leader, keys, fleet, connections, publisher, store, data_dir, .. } = self;

@@ -12,7 +12,7 @@ use crate::convert::parse_id;
 use crate::grpc::admin_handler::AdminHandler;
 
 /// Default lifetime of a join token.
-const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
+const DEFAULT_JOIN_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60 * 60);
 
 impl AdminHandler {
     pub(crate) async fn new_join_token(
@@ -23,7 +23,7 @@ impl AdminHandler {
         let v1::IssueJoinTokenRequest { kind, environment, valid_ms, replaces } = request;
         let replaces =
             (!replaces.is_empty()).then(|| parse_id("replaces", &replaces)).transpose()?;
-        let valid = if valid_ms == 0 { JOIN_TOKEN_VALID } else { DurationMs(valid_ms) };
+        let valid = if valid_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME } else { DurationMs(valid_ms) };
         let join_token = self.keys.derive_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let command = FleetCommand::IssueJoinToken {

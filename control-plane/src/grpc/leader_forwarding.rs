@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_control_core::ControlState;
 use writ_node::idempotent_retry::{
-    REQUEST_BYTES_MAX, REQUEST_HEADER, RetryOutcome, is_retryable, transport_error_status,
+    REQUEST_ID_BYTES_MAX, REQUEST_ID_HEADER, RetryOutcome, is_retryable, transport_error_status,
     unknown_outcome_status,
 };
 
@@ -38,22 +38,22 @@ use crate::raft::cluster_view::{ClusterView, time_since_quorum_ack, wait_until};
 use crate::raft::peer_connector::{CertificateStamp, PeerConnector, REQUESTS_PER_CONNECTION};
 
 /// Time that a request waits for a leader to be elected.
-const LEADER_WITHIN: Duration = Duration::from_secs(10);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout for a client that will retry on another node. It is shorter because this node
 /// may be partitioned.
-const LEADER_OR_ANOTHER_WITHIN: Duration = Duration::from_secs(1);
+const RETRYABLE_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a leader to confirm its leadership with a majority.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
+const LEADERSHIP_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader that has no reply from a majority for this long confirms its leadership before it
 /// starts a command.
-const MAJORITY_HEARD_WITHIN: Duration = Duration::from_millis(500);
+const QUORUM_ACK_AGE_MAX: Duration = Duration::from_millis(500);
 /// Delay before a request is retried.
-const AGAIN_AFTER: Duration = Duration::from_millis(25);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Time that the status call waits for a leader.
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
+const STATUS_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The header of a forwarded request. It holds the forwarding node's log id, a space, and the
 /// original client's certificate in hex, if there is one.
-const CLIENT_HEADER: &str = "writ-client-certificate";
+const FORWARDED_CLIENT_HEADER: &str = "writ-client-certificate";
 
 pub(crate) type GrpcResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
@@ -107,7 +107,7 @@ impl OriginalClient {
         removed: &BTreeSet<u64>,
     ) -> Result<(), Status> {
         let own = peer_certificate(request);
-        let passed_on = request.headers_mut().remove(CLIENT_HEADER);
+        let passed_on = request.headers_mut().remove(FORWARDED_CLIENT_HEADER);
         let by_node = match own.as_ref().and_then(CertificateSubject::from_certificate) {
             Some(CertificateSubject::ControlPlane(id)) if removed.contains(&id) => {
                 return Err(Status::permission_denied(format!("node {id} was removed")));
@@ -184,7 +184,7 @@ fn no_leader_error(standing: &ClusterView) -> Status {
 
 /// Returns true if a majority has recently acknowledged this node.
 fn has_recent_quorum(raft: &Raft) -> bool {
-    time_since_quorum_ack(raft).is_some_and(|ago| ago < MAJORITY_HEARD_WITHIN)
+    time_since_quorum_ack(raft).is_some_and(|ago| ago < QUORUM_ACK_AGE_MAX)
 }
 
 /// Returns the deduplication key of a request: a hash of the sender's request id, the path, the
@@ -213,8 +213,8 @@ fn request_digest(
 
 /// Returns the id that the sender assigned to the request for retries.
 fn request_id(headers: &http::HeaderMap) -> Option<&str> {
-    let id = headers.get(REQUEST_HEADER)?.to_str().ok()?;
-    (!id.is_empty() && id.len() <= REQUEST_BYTES_MAX).then_some(id)
+    let id = headers.get(REQUEST_ID_HEADER)?.to_str().ok()?;
+    (!id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX).then_some(id)
 }
 
 /// Reads a request's whole body, up to `bytes_max` bytes.
@@ -285,15 +285,15 @@ impl LeaderForwarder {
         };
         let is_status = routing == Routing::LeaderOrLocal && !client.relayed;
         let give_up = match request_id(&parts.headers) {
-            _ if is_status => STATUS_WITHIN,
-            Some(_) => LEADER_OR_ANOTHER_WITHIN,
-            None => LEADER_WITHIN,
+            _ if is_status => STATUS_LEADER_WAIT_TIMEOUT,
+            Some(_) => RETRYABLE_LEADER_WAIT_TIMEOUT,
+            None => LEADER_WAIT_TIMEOUT,
         };
         let give_up = Instant::now() + give_up;
         if request_id(&parts.headers).is_none() {
             let id = http::HeaderValue::from_str(&self.ids.new_secret("req"));
             parts.headers.insert(
-                REQUEST_HEADER,
+                REQUEST_ID_HEADER,
                 id.map_err(|_| Status::internal("could not create a request id"))?,
             );
         }
@@ -356,7 +356,7 @@ impl LeaderForwarder {
             {
                 return fate.final_response(answer);
             }
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -395,7 +395,7 @@ impl LeaderForwarder {
             if relayed || Instant::now() >= give_up {
                 return Err(no_leader_error(&now));
             }
-            let _ = tokio::time::timeout(AGAIN_AFTER, standing.changed()).await;
+            let _ = tokio::time::timeout(RETRY_DELAY, standing.changed()).await;
         }
     }
 
@@ -403,7 +403,8 @@ impl LeaderForwarder {
     /// contains every acknowledged write.
     async fn confirm_leadership(&self) -> Option<u64> {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        let confirmed = tokio::time::timeout(CONFIRMED_WITHIN, confirmed).await.ok()?.ok()?;
+        let confirmed =
+            tokio::time::timeout(LEADERSHIP_CONFIRM_TIMEOUT, confirmed).await.ok()?.ok()?;
         Some(confirmed.committed_leader_id().term)
     }
 
@@ -473,7 +474,7 @@ impl LeaderForwarder {
         let header =
             http::HeaderValue::from_str(&format!("{} {certificate}", self.connector.identity.log))
                 .map_err(|_| Status::internal("could not build the forwarding header"))?;
-        request.headers_mut().insert(CLIENT_HEADER, header);
+        request.headers_mut().insert(FORWARDED_CLIENT_HEADER, header);
         request.extensions_mut().clear();
         let gone = |error: tonic::transport::Error| transport_error_status(&error);
         std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(gone)?;

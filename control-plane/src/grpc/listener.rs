@@ -22,17 +22,17 @@ use crate::pki::keys::ControlPlaneKeys;
 use crate::raft::peer_connector::{CertificateStamp, PeerConnector};
 
 /// Maximum number of accepted connections queued for the gRPC server.
-const ACCEPTED_MAX: usize = 256;
+const QUEUED_CONNECTIONS_MAX: usize = 256;
 /// Maximum number of unauthenticated connections, which have shown neither a certificate nor a
 /// token. One more closes the oldest. The value suits a limit of 1,024 file descriptors.
-const STRANGERS_MAX: usize = 256;
+const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 256;
 /// One in this many of the process's file descriptors may be used for TLS handshakes, up to
-/// [`FLEET_HANDSHAKES_MAX`].
-const FILES_PER_HANDSHAKE: u64 = 4;
+/// [`CONCURRENT_HANDSHAKES_MAX`].
+const HANDSHAKE_FD_LIMIT_DIVISOR: u64 = 4;
 /// Maximum number of concurrent handshakes. An unauthenticated peer can make each one use 75 KB.
-const FLEET_HANDSHAKES_MAX: u64 = 2_000;
+const CONCURRENT_HANDSHAKES_MAX: u64 = 2_000;
 /// Delay after `accept` fails, as it does when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The TLS configuration of the listener. Its certificate is replaced when the keys change, and
 /// before it expires.
@@ -78,7 +78,11 @@ impl ListenerTls {
 
 /// Creates the tracker of unauthenticated connections, which closes each one after `lifetime`.
 pub(crate) fn unauthenticated_tracker(lifetime: Duration) -> Arc<UnauthenticatedConnections> {
-    UnauthenticatedConnections::new(STRANGERS_MAX, lifetime, TimeoutStart::Arrival)
+    UnauthenticatedConnections::new(
+        UNAUTHENTICATED_CONNECTIONS_MAX,
+        lifetime,
+        TimeoutStart::Arrival,
+    )
 }
 
 /// An accepted TLS connection.
@@ -121,9 +125,9 @@ pub(crate) fn accept_connections(
     preface_timeout: Duration,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<AcceptedTlsStream>> {
-    let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
+    let (sender, accepted) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let room = (files / FILES_PER_HANDSHAKE).min(FLEET_HANDSHAKES_MAX);
+    let room = (files / HANDSHAKE_FD_LIMIT_DIVISOR).min(CONCURRENT_HANDSHAKES_MAX);
     let mut handshakes = HandshakeLimiter::with_capacity(usize::try_from(room).unwrap_or_default());
     tokio::spawn(async move {
         loop {
@@ -135,7 +139,7 @@ pub(crate) fn accept_connections(
                 Ok(socket) => socket,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };

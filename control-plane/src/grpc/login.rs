@@ -2,7 +2,7 @@
 //! and that key logs the user in.
 
 use tonic::Status;
-use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
+use writ_control_core::identity::invitation::LOGIN_KEY_LIFETIME;
 use writ_control_core::{ActorName, Command, EventHash, identity, invitation_name};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
@@ -15,10 +15,10 @@ use crate::auth;
 use crate::auth::RequestSender;
 use crate::convert::{parse_id, to_status};
 use crate::grpc::admin_handler::AdminHandler;
-use crate::pki::tokens::{TOKEN_VALID_MAX, sign};
+use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign};
 
 /// Default lifetime of an invitation.
-const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+const DEFAULT_INVITATION_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The key id of every login key in proofs.
 const LOGIN_KEY_ID: &str = "login";
 impl AdminHandler {
@@ -34,7 +34,7 @@ impl AdminHandler {
         };
         let invitation = self.keys.derive_secret("writ-invitation", &self.ids);
         let hash = EventHash::digest(invitation.as_bytes());
-        let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
+        let valid = if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
         let expires_at = self.leader.log_time().plus(valid);
         let command = Command::Identity(identity::IdentityCommand::Invite {
             hash,
@@ -72,7 +72,7 @@ impl AdminHandler {
         let by = ActorName::Principal(principal.clone());
         let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
         self.leader.submit(by, command).await.map_err(|e| to_status(&e))?;
-        self.issue_login_token(&principal, self.leader.now().plus(LOGIN_KEY_VALID))
+        self.issue_login_token(&principal, self.leader.now().plus(LOGIN_KEY_LIFETIME))
     }
 
     pub(crate) fn log_in_with_key(
@@ -106,7 +106,7 @@ impl AdminHandler {
         let now = self.leader.now();
         let state = self.leader.state();
         let actor = state.actor(principal).map_err(|e| Status::unauthenticated(e.to_string()))?;
-        let expires_at = now.plus(self.token_valid.min(TOKEN_VALID_MAX)).min(ends);
+        let expires_at = now.plus(self.token_valid.min(TOKEN_LIFETIME_MAX)).min(ends);
         let times = (now, expires_at);
         let token = sign((&self.keys, &self.ids), &actor, Audience::ControlPlane, times)
             .map_err(|e| Status::internal(e.to_string()))?;

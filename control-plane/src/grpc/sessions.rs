@@ -13,7 +13,7 @@ use writ_proto::v1::edge_to_control::Message as FromEdge;
 
 use crate::auth::caller::Caller;
 use crate::convert::{parse_id, to_status};
-use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
+use crate::fleet::edge_connections::{EdgeReplies, REPLY_TIMEOUT};
 use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 use crate::operations::APPROVAL_READERS;
 
@@ -127,7 +127,7 @@ impl AdminHandler {
             )));
         }
         let edges = self.query_live_sessions(&edges_to_query(&state, edge)?, "", &sight).await;
-        let deadline_ms = u64::try_from(ANSWER_WITHIN.as_millis()).unwrap_or(u64::MAX);
+        let deadline_ms = u64::try_from(REPLY_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
         Ok(v1::ListSessionsReply { edges, deadline_ms })
     }
 

@@ -18,7 +18,7 @@ use crate::convert::{invalid, parse_id};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::watch_streams::StreamAuthorization;
 use crate::operations::READERS;
-use crate::pki::tokens::{TOKEN_VALID_MAX, sign_claims};
+use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign_claims};
 
 impl AdminHandler {
     /// Returns the unexpired issued tokens that `reader` may see.
@@ -65,7 +65,7 @@ impl AdminHandler {
         let now = self.leader.now();
         // C6: only a token issued to a service may outlive its issuer's session.
         let lasting = !own && target.kind() == PrincipalKind::Service;
-        let end = if lasting { now.plus(TOKEN_VALID_MAX) } else { caller.token_expires_at() };
+        let end = if lasting { now.plus(TOKEN_LIFETIME_MAX) } else { caller.token_expires_at() };
         let expires_at = match *valid_ms {
             0 => now.plus(self.token_valid).min(end),
             valid_ms => now.plus(DurationMs(valid_ms)),

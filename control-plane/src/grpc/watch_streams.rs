@@ -23,13 +23,13 @@ use crate::raft::RaftStore;
 type StateCheck = Box<dyn Fn(&ControlState) -> Result<(), Status> + Send>;
 
 /// Maximum number of messages queued for a slow reader.
-pub(crate) const WAITING_MESSAGES_MAX: usize = 64;
+pub(crate) const QUEUED_MESSAGES_MAX: usize = 64;
 /// The number of events read in one page.
 const PAGE_EVENTS: usize = 64;
 /// Maximum number of events queued for a slow reader.
-const WAITING_EVENTS_MAX: usize = 8;
+const QUEUED_EVENTS_MAX: usize = 8;
 /// Soft limit on the stored events in one message, in bytes. The last event may exceed it.
-const STORED_BYTES: usize = 1024 * 1024;
+const EVENT_BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 pub(crate) type WatchStream<T> = ReceiverStream<Result<T, Status>>;
 type WatchSender<T> = mpsc::Sender<Result<T, Status>>;
@@ -87,7 +87,7 @@ pub(crate) fn stream_waiter_status(
     mut state: watch::Receiver<Arc<ControlState>>,
     stop: CancellationToken,
 ) -> WatchStream<v1::Approval> {
-    let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+    let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
     tokio::spawn(async move {
         let mut sent: Option<(ApprovalId, ApprovalStatus, usize)> = None;
         loop {
@@ -121,7 +121,7 @@ pub(crate) fn stream_approvals(
     right: StreamAuthorization,
     stop: CancellationToken,
 ) -> WatchStream<v1::Approval> {
-    let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+    let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
     tokio::spawn(async move {
         let mut seen: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)> = BTreeMap::new();
         let mut first = true;
@@ -178,7 +178,7 @@ pub(crate) fn stream_events(
     right: StreamAuthorization,
     stop: CancellationToken,
 ) -> WatchStream<v1::Event> {
-    let (sender, stream) = mpsc::channel(WAITING_EVENTS_MAX);
+    let (sender, stream) = mpsc::channel(QUEUED_EVENTS_MAX);
     tokio::spawn(async move {
         let _reading = reading;
         let mut next = EventSeq(from.0.max(1));
@@ -229,7 +229,7 @@ pub(crate) fn stream_stored_events(
     tokio::spawn(async move {
         let mut sent = EventSeq(0);
         while sent < end {
-            let page = store.stored_events(sent, end, STORED_BYTES);
+            let page = store.stored_events(sent, end, EVENT_BATCH_BYTES_MAX);
             let page = page.map_err(|error| Status::internal(error.to_string()));
             let page = page.map(|events| v1::StoredEvents { events, end: end.0 });
             sent.0 += page.as_ref().map_or(0, |page| page.events.len() as u64);

@@ -20,7 +20,7 @@ const API_CONNECTIONS_MAX: usize = 256;
 /// The same limit for the console, where each browser keeps a few connections open.
 const CONSOLE_CONNECTIONS_MAX: usize = 4_096;
 /// The time from a connection's start, or its last response, to the next response.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Opens the API's listener and the console's listener, if they are configured.
 pub(crate) async fn bind_all(
@@ -37,6 +37,6 @@ pub(crate) async fn bind_all(
 async fn bind(config: &HttpConfig, connections_max: usize) -> Result<HttpListener, StartError> {
     let socket = TcpListener::bind(config.listen).await;
     let socket = socket.map_err(|source| StartError::Listen { address: config.listen, source })?;
-    HttpListener::new(socket, config, connections_max, IDLE_MAX)
+    HttpListener::new(socket, config, connections_max, IDLE_TIME_MAX)
         .map_err(|TlsFileError { path, source }| StartError::File { path, source })
 }

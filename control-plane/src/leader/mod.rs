@@ -28,7 +28,7 @@ use crate::raft::cluster_view::{ClusterView, wait_until};
 use crate::raft::{PeerTracker, Raft, RaftNode, cluster_view};
 
 /// Maximum number of queued commands. Further commands are refused and may be retried.
-const WAITING_COMMANDS_MAX: usize = 4_096;
+const QUEUED_COMMANDS_MAX: usize = 4_096;
 
 /// A function that checks whether a policy set compiles.
 pub type PolicyPort = Arc<dyn Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync>;
@@ -56,7 +56,7 @@ impl LeaderHandle {
         let RaftNode { raft, state, prepared, last_unverified: _, dedup, peer_level, peers, store } =
             node;
         let log_clock = Arc::new(LogClock::new(clock.clone()));
-        let (queue, commands) = mpsc::channel(WAITING_COMMANDS_MAX);
+        let (queue, commands) = mpsc::channel(QUEUED_COMMANDS_MAX);
         let view = cluster_view::spawn_watcher(&raft, peers.clone());
         let writer = BatchWriter {
             peer_level,
@@ -228,7 +228,7 @@ impl LeaderHandle {
         let waiting = QueuedCommand { submission, policy_check, dedup_key, reply };
         self.queue.try_send(waiting).map_err(|refused| {
             SubmitError::Unavailable(match refused {
-                TrySendError::Full(_) => format!("{WAITING_COMMANDS_MAX} commands are waiting"),
+                TrySendError::Full(_) => format!("{QUEUED_COMMANDS_MAX} commands are waiting"),
                 TrySendError::Closed(_) => "it is stopping".to_owned(),
             })
         })?;

@@ -10,10 +10,10 @@ use writ_control_core::decide::TEXT_BYTES_MAX;
 use writ_control_core::{Command, identity};
 use writ_model::{DurationMs, Timestamp};
 
-/// Maximum number of refusals recorded per principal within [`WINDOW`]. The next recorded refusal
+/// Maximum number of refusals recorded per principal within [`RATE_LIMIT_WINDOW`]. The next recorded refusal
 /// counts those that were omitted.
-const NOTED_MAX: u32 = 10;
-const WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
+const REFUSALS_PER_WINDOW_MAX: u32 = 10;
+const RATE_LIMIT_WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
 /// A command's name lies within this many leading bytes of its `Debug` output.
 const NAME_BYTES_MAX: usize = 80;
 
@@ -66,13 +66,13 @@ impl RefusalRateLimiter {
         at: Timestamp,
     ) -> Option<Command> {
         let mut all = self.0.lock();
-        all.retain(|_, lately| lately.suppressed > 0 || lately.since.plus(WINDOW) > at);
+        all.retain(|_, lately| lately.suppressed > 0 || lately.since.plus(RATE_LIMIT_WINDOW) > at);
         let new = || RefusalWindow { since: at, recorded: 0, suppressed: 0 };
         let lately = all.entry(who.to_owned()).or_insert_with(new);
-        if lately.since.plus(WINDOW) <= at {
+        if lately.since.plus(RATE_LIMIT_WINDOW) <= at {
             (lately.since, lately.recorded) = (at, 0);
         }
-        if lately.recorded >= NOTED_MAX {
+        if lately.recorded >= REFUSALS_PER_WINDOW_MAX {
             lately.suppressed += 1;
             return None;
         }

@@ -12,9 +12,9 @@ use crate::leader::LeaderHandle;
 use crate::raft::peer_connector::PeerConnector;
 
 /// Interval at which a node checks which process answers at its own address.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for the reply.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until a different process answers as this node at its registered address, and returns that
 /// address.
@@ -35,13 +35,13 @@ pub(crate) async fn wait_for_clone(
         while standing.borrow().nodes.get(&id) == address {
             let held = v1::EventsHeldRequest { call: Some(nodes.call_header(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());
-            let reply = tokio::time::timeout(ANSWER_WITHIN, client.events_held(held)).await;
+            let reply = tokio::time::timeout(PROBE_TIMEOUT, client.events_held(held)).await;
             if let Ok(Ok(reply)) = reply
                 && reply.get_ref().process != process
             {
                 return address.cloned().unwrap_or_default();
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 }

@@ -60,7 +60,7 @@ impl PendingJoin {
         let Self { key, data_dir, target } = self;
         let v1::JoinClusterReply { id, log, recorded_as, keys } = reply;
         target.write_keys(&decrypt_keys(&key, keys)?)?;
-        let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG), Durability::Synced);
+        let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG_DIR), Durability::Synced);
         let store = store.map_err(BackupError::Store)?;
         let own = MemberIdentity { id: *id, log: log.clone(), recorded_as: *recorded_as };
         own.save_to_data_dir(&data_dir, &store).map_err(StartError::from)?;
@@ -73,7 +73,7 @@ impl PendingJoin {
 /// Returns true if `data_dir` holds a node that has created or joined a cluster, or a restored backup.
 #[must_use]
 pub fn has_cluster_data(data_dir: &Path) -> bool {
-    let has_data = [member_identity::FILE, ClaimedDataDir::LOG]
+    let has_data = [member_identity::IDENTITY_FILE, ClaimedDataDir::LOG_DIR]
         .iter()
         .any(|name| data_dir.join(name).exists());
     has_data && !backup::is_unfinished(data_dir)

@@ -11,11 +11,11 @@ use crate::fleet::FleetTracker;
 use crate::leader::LeaderHandle;
 
 /// The interval between checks.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a report after which an edge is silent. An edge reports every two seconds.
-const SILENT_AFTER: DurationMs = DurationMs::from_seconds(30);
+const EDGE_SILENCE_TIMEOUT: DurationMs = DurationMs::from_seconds(30);
 /// The shortest time between two gap alerts for one edge. A full spool loses records continuously.
-const GAP_ALERTS_EVERY: DurationMs = DurationMs::from_seconds(10 * 60);
+const GAP_ALERT_INTERVAL_MIN: DurationMs = DurationMs::from_seconds(10 * 60);
 
 /// Checks the edges until the future is dropped. Call this when the node has become the leader.
 pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
@@ -23,20 +23,20 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
     let mut expected_since: HashMap<EdgeId, Timestamp> = HashMap::new();
     let mut gap_alerts: HashMap<EdgeId, Timestamp> = HashMap::new();
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let (state, now) = (leader.state(), leader.now());
         let known = &state.log.notifications;
         if known.channels.is_empty() {
             continue;
         }
         expected_since.retain(|name, _| state.nodes.contains_key(name));
-        gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERTS_EVERY);
+        gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERT_INTERVAL_MIN);
         let mut commands = Vec::new();
         for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
             let (edge, (last_seen, gap)) = (name.clone(), fleet.last_report_and_gap(name));
-            let is_overdue =
-                now.since(*expected_since.entry(edge.clone()).or_insert(now)) > SILENT_AFTER;
-            let is_heard = last_seen.is_some_and(|at| now.since(at) <= SILENT_AFTER);
+            let is_overdue = now.since(*expected_since.entry(edge.clone()).or_insert(now))
+                > EDGE_SILENCE_TIMEOUT;
+            let is_heard = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
             if let Some(at) = gap.filter(|at| known.gaps.get(name) != Some(at))
                 && !gap_alerts.contains_key(name)
             {

@@ -19,8 +19,8 @@ use super::{address, payload};
 use crate::leader::refusal_log::truncate_reason;
 
 /// The default ports for STARTTLS and for implicit TLS (RFC 8314).
-const SUBMISSION_PORT: u16 = 587;
-const SUBMISSIONS_PORT: u16 = 465;
+const STARTTLS_PORT: u16 = 587;
+const IMPLICIT_TLS_PORT: u16 = 465;
 /// The timeout for opening the TCP connection, and for the answer to QUIT.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ fn parse_mailbox(text: &str) -> Result<Mailbox, String> {
 }
 
 /// Stands for the requester's name in a recipient: alone if names are addresses, or before `@DOMAIN`.
-const REQUESTER: &str = "{requester}";
+const REQUESTER_PLACEHOLDER: &str = "{requester}";
 
 impl MailTarget {
     /// Returns the recipients of a message. Only a user has an address.
@@ -49,7 +49,7 @@ impl MailTarget {
             message.facts.on_behalf_of.iter().map(ToString::to_string).collect();
         let mut people = message.facts.requester.iter().chain(&chain);
         let name = people.find_map(|it| it.strip_prefix("user:"));
-        let address = |to: &String| match to.strip_prefix(REQUESTER) {
+        let address = |to: &String| match to.strip_prefix(REQUESTER_PLACEHOLDER) {
             None => parse_mailbox(to).ok(),
             Some(domain) => {
                 parse_mailbox(name?).or(parse_mailbox(&format!("{}{domain}", name?))).ok()
@@ -83,8 +83,8 @@ impl MailTarget {
         if let Some((_, problem)) = problems.into_iter().find(|(applies, _)| *applies) {
             return Err(problem.to_owned());
         }
-        self.to.iter().filter(|it| *it != REQUESTER).chain([&self.from]).try_for_each(
-            |address| parse_mailbox(&address.replace(REQUESTER, "requester")).map(drop),
+        self.to.iter().filter(|it| *it != REQUESTER_PLACEHOLDER).chain([&self.from]).try_for_each(
+            |address| parse_mailbox(&address.replace(REQUESTER_PLACEHOLDER, "requester")).map(drop),
         )?;
         let security = if self.plaintext { " without TLS" } else { "" };
         Ok(format!("{} via {}{security}", self.to.join(", "), url.host_str().unwrap_or_default()))
@@ -128,7 +128,7 @@ impl MailTarget {
 
     async fn connect(&self, url: &Url, allow_private: bool) -> Result<AsyncSmtpConnection, String> {
         let is_implicit = url.scheme() == "smtps";
-        let port = if is_implicit { SUBMISSIONS_PORT } else { SUBMISSION_PORT };
+        let port = if is_implicit { IMPLICIT_TLS_PORT } else { STARTTLS_PORT };
         let mut addresses =
             address::resolve(url, port, allow_private).await.map_err(|e| e.to_string())?;
         // Many networks have no IPv6 route.

@@ -37,11 +37,11 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The timeout of a test message, for which a user waits.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest pause that a target can ask for.
-const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
 /// The wait before a channel reads the log again after an error.
-const RESUME_AFTER: Duration = Duration::from_secs(1);
+const LOG_READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delays between attempts to deliver a message.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The age at which a message is given up if its delivery fails. A message that the target always
 /// rejects would otherwise block its channel for ever.
 const MESSAGE_AGE_MAX: DurationMs = DurationMs::from_seconds(3 * 24 * 60 * 60);
@@ -49,7 +49,7 @@ const MESSAGE_AGE_MAX: DurationMs = DurationMs::from_seconds(3 * 24 * 60 * 60);
 const PAGE_EVENTS: usize = 64;
 /// The number of events without a message after which the cursor is advanced anyway. This bounds
 /// the events that a new leader reads again.
-const UNSAVED_EVENTS_MAX: u64 = 10_000;
+const CURSOR_LAG_EVENTS_MAX: u64 = 10_000;
 
 /// Delivers the notifications of all channels.
 pub(crate) struct Notifier {
@@ -158,7 +158,7 @@ impl Notifier {
         loop {
             let Err(error) = self.deliver_from_cursor(&channel, &mut delivered).await;
             tracing::warn!(channel = %channel.name, %error, "notifications were interrupted");
-            tokio::time::sleep(RESUME_AFTER).await;
+            tokio::time::sleep(LOG_READ_RETRY_DELAY).await;
         }
     }
 
@@ -187,7 +187,7 @@ impl Notifier {
                 }
                 *delivered = envelope.seq;
             }
-            if has_sent || delivered.0 - saved.0 >= UNSAVED_EVENTS_MAX {
+            if has_sent || delivered.0 - saved.0 >= CURSOR_LAG_EVENTS_MAX {
                 let (name, delivered) = (channel.name.clone(), *delivered);
                 let advance = NotificationCommand::AdvanceChannel { name, delivered };
                 self.leader
@@ -201,7 +201,7 @@ impl Notifier {
 
     /// Retries until the target accepts or refuses `message`, or the message is too old.
     async fn deliver_with_retry(&self, channel: &Channel, message: &Notification) {
-        let (name, mut backoff) = (&channel.name, RETRY);
+        let (name, mut backoff) = (&channel.name, RETRY_BACKOFF);
         let mut finished = FinishedRecipients::new();
         while let Err(error) = self.send((channel, message), &mut finished, SEND_TIMEOUT).await {
             let (problem, is_late) =
@@ -215,7 +215,7 @@ impl Notifier {
             if before.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
-            tokio::join!(backoff.wait(), tokio::time::sleep(pause.min(PAUSE_MAX)));
+            tokio::join!(backoff.wait(), tokio::time::sleep(pause.min(RETRY_AFTER_MAX)));
         }
         self.failures.lock().remove(name);
     }

@@ -19,7 +19,7 @@ use super::mail::MailTarget;
 use super::payload;
 
 /// The longest wait for an HTTP answer that the Standard Webhooks specification recommends.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sizes of a signing key that the Standard Webhooks specification allows, in bytes.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
@@ -150,7 +150,7 @@ async fn post(
         headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
     let response = request
         .body(body)
-        .timeout(ANSWER_TIMEOUT)
+        .timeout(RESPONSE_TIMEOUT)
         .send()
         .await
         .map_err(http_client::describe_error)?;

@@ -18,10 +18,10 @@ pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GR
 
 type AdmittedGroups = Option<&'static [&'static str]>;
 
-const ANY: AdmittedGroups = None;
+const ANY_GROUP: AdmittedGroups = None;
 const ADMINS: AdmittedGroups = Some(&[GROUP_ADMINS]);
 /// For a method that takes no principal's token.
-const NONE: AdmittedGroups = Some(&[]);
+const NO_GROUPS: AdmittedGroups = Some(&[]);
 
 const fn admin_rpc(
     method: &'static str,
@@ -48,14 +48,14 @@ const fn cluster_rpc(
 }
 
 const fn edge_rpc(method: &'static str, credential: Credential) -> Operation {
-    Operation { service: "EdgeService", ..admin_rpc(method, credential, NONE) }
+    Operation { service: "EdgeService", ..admin_rpc(method, credential, NO_GROUPS) }
 }
 
 const fn replication_rpc(method: &'static str) -> Operation {
     Operation {
         service: "ReplicationService",
         routing: Local,
-        ..admin_rpc(method, ControlNode, NONE)
+        ..admin_rpc(method, ControlNode, NO_GROUPS)
     }
 }
 
@@ -79,7 +79,7 @@ pub fn find(path: &str) -> Option<&'static Operation> {
 #[rustfmt::skip]
 pub static OPERATIONS: &[Operation] = &[
     // Configuration. `decide` authorizes each command.
-    admin_rpc("Submit", Token, ANY).size(Medium).http(&[
+    admin_rpc("Submit", Token, ANY_GROUP).size(Medium).http(&[
         route("POST", "/principals", "add_principal", "Add a user, a service or an agent. For `admins`.")
             .into_field("add_principal.principal"),
         route("POST", "/principals/{id}/disable", "disable_principal", "Disable a principal and end its sessions. For `admins`.")
@@ -120,15 +120,15 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("Apply", Token, ADMINS).size(Medium).http(&[
         route("POST", "/changes", "apply_changes", "Make several changes at once, or none of them."),
     ]),
-    admin_rpc("ListEnvironments", Token, ANY).http(&[
+    admin_rpc("ListEnvironments", Token, ANY_GROUP).http(&[
         route("GET", "/environments", "list_environments", "List the environments that you can see.")
             .paginate("environments", &["name"]),
     ]),
-    admin_rpc("ListDatabases", TokenOrDelegation, ANY).http(&[
+    admin_rpc("ListDatabases", TokenOrDelegation, ANY_GROUP).http(&[
         route("GET", "/databases", "list_databases", "List the databases that you can see.")
             .paginate("databases", &["environment", "name"]),
     ]),
-    admin_rpc("FindEdges", TokenOrDelegation, ANY).http(&[
+    admin_rpc("FindEdges", TokenOrDelegation, ANY_GROUP).http(&[
         route("GET", "/databases/{database}/edges", "find_edges", "Get the addresses at which a database is served."),
     ]),
     admin_rpc("ShowClassification", Token, Some(&APPROVAL_READERS)).http(&[
@@ -146,7 +146,7 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
 
     // Identities and logins.
-    admin_rpc("WhoAmI", TokenOrDelegation, ANY).http(&[
+    admin_rpc("WhoAmI", TokenOrDelegation, ANY_GROUP).http(&[
         route("GET", "/whoami", "whoami", "Get the principal of your token."),
     ]),
     admin_rpc("ListIdentities", Token, Some(&READERS)).http(&[
@@ -156,34 +156,34 @@ pub static OPERATIONS: &[Operation] = &[
         route("GET", "/principals/{id}/passwords", "list_passwords", "List a service's passwords.")
             .paginate("passwords", &["number"]),
     ]),
-    admin_rpc("IssueToken", Token, ANY).http(&[
+    admin_rpc("IssueToken", Token, ANY_GROUP).http(&[
         route("POST", "/tokens", "issue_token", "Issue a token for yourself, your agent or a service."),
     ]),
-    admin_rpc("ListTokens", Token, ANY).http(&[
+    admin_rpc("ListTokens", Token, ANY_GROUP).http(&[
         route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").paginate("tokens", &["id"]),
     ]),
-    admin_rpc("StartDelegation", Token, ANY).http(&[
+    admin_rpc("StartDelegation", Token, ANY_GROUP).http(&[
         route("POST", "/delegations", "start_delegation", "Let an agent act for you."),
     ]),
-    admin_rpc("ListDelegations", TokenOrDelegation, ANY).http(&[
+    admin_rpc("ListDelegations", TokenOrDelegation, ANY_GROUP).http(&[
         route("GET", "/delegations", "list_delegations", "List the running delegations.").paginate("delegations", &["id"]),
     ]),
     admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).http(&[
         route("POST", "/invitations", "invite", "Invite a user."),
     ]),
-    admin_rpc("UseInvitation", InMessage, NONE),
-    admin_rpc("LogIn", InMessage, NONE),
-    admin_rpc("ListProviders", Public, NONE),
-    admin_rpc("StartLogin", Public, NONE),
-    admin_rpc("FinishLogin", InMessage, NONE),
-    admin_rpc("RefreshLogin", InMessage, NONE),
-    admin_rpc("LogOut", InMessage, NONE),
-    admin_rpc("LogInWorkload", InMessage, NONE).http(&[
+    admin_rpc("UseInvitation", InMessage, NO_GROUPS),
+    admin_rpc("LogIn", InMessage, NO_GROUPS),
+    admin_rpc("ListProviders", Public, NO_GROUPS),
+    admin_rpc("StartLogin", Public, NO_GROUPS),
+    admin_rpc("FinishLogin", InMessage, NO_GROUPS),
+    admin_rpc("RefreshLogin", InMessage, NO_GROUPS),
+    admin_rpc("LogOut", InMessage, NO_GROUPS),
+    admin_rpc("LogInWorkload", InMessage, NO_GROUPS).http(&[
         route("POST", "/workload-logins", "log_in_workload", "Exchange a platform's JWT for a service's token."),
     ]),
-    admin_rpc("CreateConsoleLink", Token, ANY),
-    admin_rpc("RedeemConsoleLink", InMessage, NONE),
-    admin_rpc("Scim", ScimToken, NONE).size(Medium),
+    admin_rpc("CreateConsoleLink", Token, ANY_GROUP),
+    admin_rpc("RedeemConsoleLink", InMessage, NO_GROUPS),
+    admin_rpc("Scim", ScimToken, NO_GROUPS).size(Medium),
     admin_rpc("ListTrusts", Token, Some(&READERS)).http(&[
         route("GET", "/federation", "list_federation_settings", "List providers, mappings, SCIM tokens and workload rules.")
             .paginate("settings", &[]),
@@ -202,22 +202,22 @@ pub static OPERATIONS: &[Operation] = &[
     ]),
 
     // Approvals and notifications.
-    admin_rpc("ListApprovals", Token, ANY).http(&[
+    admin_rpc("ListApprovals", Token, ANY_GROUP).http(&[
         route("GET", "/approvals", "list_approvals", "List the requests that you can see.").paginate("approvals", &["id"]),
     ]),
-    admin_rpc("ShowApproval", Token, ANY).http(&[
+    admin_rpc("ShowApproval", Token, ANY_GROUP).http(&[
         route("GET", "/approvals/{id}", "get_approval", "Get one request."),
     ]),
-    admin_rpc("WatchApprovals", Token, ANY).http(&[
+    admin_rpc("WatchApprovals", Token, ANY_GROUP).http(&[
         route("GET", "/approval-updates", "watch_approvals", "Stream the pending requests, and then each change."),
     ]),
-    admin_rpc("RequestAccess", Token, ANY).http(&[
+    admin_rpc("RequestAccess", Token, ANY_GROUP).http(&[
         route("POST", "/access-requests", "request_access", "Request temporary membership of a group."),
     ]),
-    admin_rpc("RequestDeployment", Token, ANY).http(&[
+    admin_rpc("RequestDeployment", Token, ANY_GROUP).http(&[
         route("POST", "/deployments", "request_deployment", "Request approval for a run of a migration tool."),
     ]),
-    admin_rpc("RunDeployment", Token, ANY).http(&[
+    admin_rpc("RunDeployment", Token, ANY_GROUP).http(&[
         route("POST", "/deployments/{id}/run", "run_deployment", "Start, keep alive or end a deployment. Repeat it within a minute."),
     ]),
     admin_rpc("ObserveService", Token, ADMINS).http(&[
@@ -246,10 +246,10 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("ListEdges", Token, Some(&APPROVAL_READERS)).http(&[
         route("GET", "/edges", "list_edges", "List edges and lakes.").paginate("edges", &["id"]),
     ]),
-    admin_rpc("ListSessions", Token, ANY).http(&[
+    admin_rpc("ListSessions", Token, ANY_GROUP).http(&[
         route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").paginate("edges", &["edge"]),
     ]),
-    admin_rpc("KillSession", Token, ANY).http(&[
+    admin_rpc("KillSession", Token, ANY_GROUP).http(&[
         route("POST", "/sessions/{session}/kill", "kill_session", "End a session."),
     ]),
     admin_rpc("ClusterStatus", Token, Some(&READERS)).routing(LeaderOrLocal).http(&[
@@ -258,11 +258,11 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("SetAdministratorRule", TokenOrMachine(Recovery), ADMINS).http(&[
         route("PUT", "/cluster/two-administrators", "set_administrator_rule", "Turn the two-administrator rule on or off."),
     ]),
-    admin_rpc("Backup", Machine(Backup), NONE).routing(Local),
-    cluster_rpc("ShowCa", Public, NONE),
-    cluster_rpc("InviteNode", Machine(NodeInvitation), NONE),
-    cluster_rpc("JoinCluster", InMessage, NONE),
-    cluster_rpc("AdmitWorkload", InMessage, NONE),
+    admin_rpc("Backup", Machine(Backup), NO_GROUPS).routing(Local),
+    cluster_rpc("ShowCa", Public, NO_GROUPS),
+    cluster_rpc("InviteNode", Machine(NodeInvitation), NO_GROUPS),
+    cluster_rpc("JoinCluster", InMessage, NO_GROUPS),
+    cluster_rpc("AdmitWorkload", InMessage, NO_GROUPS),
     cluster_rpc("PromoteNode", TokenOrMachine(NodeInvitation), ADMINS).http(&[
         route("POST", "/cluster/nodes/{id}/promote", "promote_node", "Make a node a voter."),
     ]),

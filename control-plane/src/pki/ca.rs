@@ -20,19 +20,19 @@ use crate::ids::RandomSource;
 ///
 /// Clients see this certificate, so it must outlast a control plane outage of days. Removing a node
 /// does not rely on expiry: the control plane and the lakes check the node's key.
-pub const EDGE_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+pub const EDGE_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
 /// Lifetime of a lake's certificate. Edges are not told when a lake is removed, so a copy of its
 /// key could receive their records until the certificate expires.
-pub const LAKE_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+pub const LAKE_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 /// Lifetime of the control plane's own certificate.
-pub const OWN_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub const OWN_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// Lifetime of the CA certificate.
-pub const CA_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(10 * 365 * 24 * 60 * 60);
+pub const CA_CERTIFICATE_LIFETIME: DurationMs = DurationMs::from_seconds(10 * 365 * 24 * 60 * 60);
 /// Certificates are backdated by this much, to tolerate clocks that are behind.
-const BEGINS_EARLIER_MICROS: i64 = 5 * 60 * 1_000_000;
+const BACKDATE_MICROS: i64 = 5 * 60 * 1_000_000;
 /// The control plane's own certificates are backdated further. A node whose clock is hours off must
 /// still connect to its peers to detect the skew.
-const OWN_BEGINS_EARLIER_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
+const OWN_CERTIFICATE_BACKDATE_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
 /// Maximum size of a certificate signing request, in bytes.
 const CSR_BYTES_MAX: usize = 64 * 1024;
 /// The number of rotations after which a client's copy of the CA certificate stops working. Each one
@@ -74,9 +74,9 @@ impl CertificateSubject {
     #[must_use]
     pub fn certificate_lifetime(&self) -> DurationMs {
         match self {
-            Self::Node(NodeKind::Edge, _) => EDGE_CERTIFICATE_VALID,
-            Self::Node(NodeKind::Lake, _) => LAKE_CERTIFICATE_VALID,
-            Self::ControlPlane(_) => OWN_CERTIFICATE_VALID,
+            Self::Node(NodeKind::Edge, _) => EDGE_CERTIFICATE_LIFETIME,
+            Self::Node(NodeKind::Lake, _) => LAKE_CERTIFICATE_LIFETIME,
+            Self::ControlPlane(_) => OWN_CERTIFICATE_LIFETIME,
         }
     }
 
@@ -164,8 +164,8 @@ fn authority_params(cluster: &str, now: Timestamp) -> Result<CertificateParams, 
     params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.not_before = to_datetime(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
-    params.not_after = to_datetime(now.plus(CA_CERTIFICATE_VALID))?;
+    params.not_before = to_datetime(Timestamp(now.0 - OWN_CERTIFICATE_BACKDATE_MICROS))?;
+    params.not_after = to_datetime(now.plus(CA_CERTIFICATE_LIFETIME))?;
     Ok(params)
 }
 
@@ -262,7 +262,7 @@ impl CertificateAuthority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        params.not_before = to_datetime(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
+        params.not_before = to_datetime(Timestamp(now.0 - BACKDATE_MICROS))?;
         params.not_after = to_datetime(now.plus(subject.certificate_lifetime()))?;
         params.serial_number = Some(self.serial_number());
         Ok(params)
@@ -292,7 +292,7 @@ impl CertificateAuthority {
     ) -> Result<OwnCertificate, CaError> {
         let key = KeyPair::generate().map_err(authority_error)?;
         let mut params = self.leaf_params(subject, host_names, now)?;
-        params.not_before = to_datetime(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
+        params.not_before = to_datetime(Timestamp(now.0 - OWN_CERTIFICATE_BACKDATE_MICROS))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(authority_error)?;
         let certificate_pem = self.chain_pem(&certificate);
         let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());

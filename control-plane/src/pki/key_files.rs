@@ -23,8 +23,8 @@ use writ_node::atomic_file::FileAccess;
 use crate::ids::RandomSource;
 use crate::pki::ca::{CaError, CertificateAuthority};
 
-const PRIVATE_DIRECTORY: u32 = 0o700;
-const IN_USE: &str = "in-use.json";
+const PRIVATE_DIRECTORY_MODE: u32 = 0o700;
+const KEYS_IN_USE_FILE: &str = "in-use.json";
 /// The name in every CA certificate.
 const CA_NAME: &str = "control plane";
 
@@ -130,12 +130,12 @@ pub(super) struct KeysInUse {
 
 impl KeysInUse {
     pub(super) fn load(dir: &Path) -> Result<Self, KeysError> {
-        let path = dir.join(IN_USE);
+        let path = dir.join(KEYS_IN_USE_FILE);
         read_if_exists(&path)?.map_or_else(|| Ok(Self::default()), |bytes| parse(&path, &bytes))
     }
 
     pub(super) fn save(&self, dir: &Path) -> Result<(), KeysError> {
-        let path = dir.join(IN_USE);
+        let path = dir.join(KEYS_IN_USE_FILE);
         let bytes = serde_json::to_vec(self).map_err(|_| KeysError::Damaged(path.clone()))?;
         write_private(&path, &bytes)
     }
@@ -194,7 +194,7 @@ impl KeyGeneration {
         let failed = |source| KeysError::File { path: dir.to_owned(), source };
         fs::DirBuilder::new()
             .recursive(true)
-            .mode(PRIVATE_DIRECTORY)
+            .mode(PRIVATE_DIRECTORY_MODE)
             .create(dir)
             .map_err(failed)?;
         let mut all = Vec::new();

@@ -11,10 +11,10 @@ use writ_proto::v1;
 use crate::pki::key_files::SigningKey;
 
 /// The domain separation prefix. The same key signs configurations, which use a different prefix.
-const PURPOSE: &[u8] = b"writ event log head\0";
+const DOMAIN_SEPARATOR: &[u8] = b"writ event log head\0";
 
 fn signing_input(event: EventSeq, hash: EventHash) -> Vec<u8> {
-    [PURPOSE, &event.0.to_be_bytes(), &hash.0].concat()
+    [DOMAIN_SEPARATOR, &event.0.to_be_bytes(), &hash.0].concat()
 }
 
 /// Signs that the log contains `event` with this hash. The hash chain extends this to all earlier

@@ -10,9 +10,9 @@ use writ_model::{EnvironmentName, PrincipalId, Secret};
 use crate::ids::RandomSource;
 
 /// The key derivation label of the encryption key. It must not be used for anything else.
-const SEALING: &[u8] = b"writ vault: password keys";
+const PASSWORD_KDF_LABEL: &[u8] = b"writ vault: password keys";
 /// The key derivation label of the secret for mock salts.
-const MOCK_SALTS: &[u8] = b"writ vault: mock salts";
+const MOCK_SALT_KDF_LABEL: &[u8] = b"writ vault: mock salts";
 
 /// Encrypts and decrypts password verifiers with keys derived from the vault seeds.
 pub(crate) struct PasswordSealer {
@@ -72,8 +72,9 @@ fn associated_data(principal: &PrincipalId, salt: Salt) -> Vec<u8> {
 impl PasswordSealer {
     /// The first of `seeds` encrypts, and all of them decrypt. The last one must never change.
     pub(crate) fn new(seeds: &[&[u8]]) -> Result<Self, Unspecified> {
-        let mock_salts = Secret::new(derive_key(seeds.last().ok_or(Unspecified)?, MOCK_SALTS));
-        Ok(Self { keys: SealingKeys::new(seeds, SEALING)?, mock_salts })
+        let mock_salts =
+            Secret::new(derive_key(seeds.last().ok_or(Unspecified)?, MOCK_SALT_KDF_LABEL));
+        Ok(Self { keys: SealingKeys::new(seeds, PASSWORD_KDF_LABEL)?, mock_salts })
     }
 
     /// Returns the secret from which mock salts are derived. A key rotation does not change it,

@@ -11,7 +11,7 @@ use crate::pki::key_files::KeysError;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// The time that a node waits for the log to announce the keys that it received.
-const ANNOUNCED_WITHIN: Duration = Duration::from_secs(5);
+const STAGED_EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason that a node did not store new keys.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub(crate) async fn install_staged_keys(
     let new = keys.parse(stored)?;
     let expected = Some(StagedKeys { ca: new.ca_digest(), token_key_id: new.token.id });
     let announced = state.wait_for(|state| state.log.keys.staged == expected);
-    let announced = tokio::time::timeout(ANNOUNCED_WITHIN, announced).await;
+    let announced = tokio::time::timeout(STAGED_EVENT_TIMEOUT, announced).await;
     let announced = announced.ok().and_then(Result::ok).map(|state| Arc::clone(&state));
     keys.apply_rotations(announced.as_deref().ok_or(StagingError::NotAnnounced)?)?;
     Ok(keys.stage(stored)?)

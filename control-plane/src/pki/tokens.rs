@@ -9,7 +9,7 @@ use crate::pki::key_files::SigningKey;
 use crate::pki::keys::ControlPlaneKeys;
 
 /// Maximum lifetime of a token.
-pub const TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+pub const TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 /// Signs a token that `actor` requested for itself.
 pub(crate) fn sign(

@@ -11,7 +11,7 @@ use crate::ids::RandomSource;
 use crate::pki::sealing::SealingKeys;
 
 /// The key derivation label. It must not be used for anything else.
-const LABEL: &[u8] = b"writ vault: sealed values";
+const KDF_LABEL: &[u8] = b"writ vault: sealed values";
 
 /// Encrypts and authenticates values. A value opens only for the purpose that it was sealed for.
 pub(crate) struct ValueSealer {
@@ -22,7 +22,7 @@ pub(crate) struct ValueSealer {
 impl ValueSealer {
     /// The first of `seeds` encrypts, and all of them decrypt.
     pub(crate) fn new(seeds: &[&[u8]], random: RandomSource) -> Result<Self, Unspecified> {
-        Ok(Self { keys: SealingKeys::new(seeds, LABEL)?, random })
+        Ok(Self { keys: SealingKeys::new(seeds, KDF_LABEL)?, random })
     }
 
     /// Returns `value` as opaque URL-safe text.

@@ -24,12 +24,12 @@ use crate::pki::keys::ControlPlaneKeys;
 const SIGNATURE_AGE_MAX: DurationMs = DurationMs::from_seconds(30);
 /// Maximum total size of the deltas kept for reconnecting nodes, in bytes. The newest delta is
 /// always kept.
-const STEPS_BYTES_MAX: usize = 1024 * 1024;
+const DELTA_HISTORY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of deltas kept: half an hour at one change per second.
-const STEPS_MAX: usize = 1_800;
+const DELTAS_MAX: usize = 1_800;
 
 /// A placeholder digest that matches no key.
-const NOBODYS_KEY: [u8; 32] = [0; 32];
+const PLACEHOLDER_KEY_DIGEST: [u8; 32] = [0; 32];
 
 /// The version of a configuration set. A node proves which version it holds with the control
 /// plane's signature.
@@ -147,9 +147,9 @@ impl ConfigSet {
         let mut steps: Vec<Arc<ConfigSetDelta>> =
             self.deltas.iter().cloned().chain([Arc::new(step)]).collect();
         let mut bytes: usize = steps.iter().map(|step| step.size_bytes()).sum();
-        let too_many = steps.len().saturating_sub(STEPS_MAX);
+        let too_many = steps.len().saturating_sub(DELTAS_MAX);
         let mut first = 0;
-        while first + 1 < steps.len() && (first < too_many || bytes > STEPS_BYTES_MAX) {
+        while first + 1 < steps.len() && (first < too_many || bytes > DELTA_HISTORY_BYTES_MAX) {
             bytes -= steps.get(first).map_or(0, |step| step.size_bytes());
             first += 1;
         }
@@ -367,7 +367,7 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
     for (name, key) in &config.departed {
         let node = v1::EnrolledNode {
             name: name.to_string(),
-            key: NOBODYS_KEY.to_vec(),
+            key: PLACEHOLDER_KEY_DIGEST.to_vec(),
             environment: String::new(),
             departed: key.to_vec(),
         };

@@ -21,14 +21,14 @@ pub(crate) mod frames;
 pub(crate) use config_set::{ConfigSet, ConfigSetVersion};
 
 /// Delay before a failed configuration build is retried.
-const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const BUILD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of recent epochs whose state is kept. A new leader has sent nothing yet, but its
 /// edges hold one of these epochs, so it can send them a delta instead of a snapshot.
 const RECENT_EPOCHS_MAX: usize = 8;
 
 /// The total pause in one round of builds for all feeds during a SCIM sync. A sync changes one user
 /// per request, and the pause collects these changes. Revocations do not wait for it.
-const SYNC_BATCH: Duration = Duration::from_millis(250);
+const SCIM_BATCHING_DELAY: Duration = Duration::from_millis(250);
 
 /// The data currently published to the nodes of one environment.
 #[derive(Clone, Default)]
@@ -222,7 +222,7 @@ impl ConfigPublisher {
             Ok(set) => set,
             Err(error) => {
                 tracing::error!(%error, "could not build a configuration; retrying");
-                return tokio::time::sleep(MAKE_AGAIN_AFTER).await;
+                return tokio::time::sleep(BUILD_RETRY_DELAY).await;
             }
         };
         if let Some(feed) = self.feeds.lock().get(&environment) {
@@ -231,7 +231,7 @@ impl ConfigPublisher {
         if is_sync {
             // The feeds take turns, so they share the pause.
             let feeds = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);
-            tokio::time::sleep(SYNC_BATCH / feeds.max(1)).await;
+            tokio::time::sleep(SCIM_BATCHING_DELAY / feeds.max(1)).await;
         }
     }
 }

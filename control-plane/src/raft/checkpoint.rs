@@ -17,9 +17,9 @@ use writ_node::atomic_file::{self, FileAccess, PendingFile};
 use super::RaftStore;
 
 /// The number of events between checkpoints.
-const EVERY_EVENTS: u64 = 10_000;
+const CHECKPOINT_INTERVAL_EVENTS: u64 = 10_000;
 /// The number of events verified in one batch.
-const CHECKED_EVENTS: usize = 1_024;
+const VERIFY_BATCH_EVENTS: usize = 1_024;
 
 /// The first line of the file; the rest is the state, in JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +88,7 @@ impl StateCheckpoint {
     /// Returns true if a checkpoint is due after event `last`. The caller must then write it.
     pub(super) fn claim_if_due(&self, last: EventSeq) -> bool {
         let known = self.last.load(Ordering::Relaxed);
-        last.0.saturating_sub(known) >= EVERY_EVENTS
+        last.0.saturating_sub(known) >= CHECKPOINT_INTERVAL_EVENTS
             && self
                 .last
                 .compare_exchange(known, last.0, Ordering::Relaxed, Ordering::Relaxed)
@@ -109,7 +109,7 @@ pub async fn verify_hash_chain(store: Arc<RaftStore>, end: EventSeq) -> io::Resu
     let mut checked = ChainLinks::default();
     while checked.seq() < end {
         let (begun, store) = (Instant::now(), Arc::clone(&store));
-        let next = move || store.verify_chain(checked, end, CHECKED_EVENTS);
+        let next = move || store.verify_chain(checked, end, VERIFY_BATCH_EVENTS);
         let next = tokio::task::spawn_blocking(next).await.map_err(io::Error::other)??;
         if next == checked {
             return Err(corruption_error("events are missing"));

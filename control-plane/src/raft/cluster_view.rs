@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use crate::raft::{PeerTracker, Raft};
 
 /// A node that has not replied for this long is considered unresponsive.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A leader is considered lost after this long without a reply from a majority. A follower
 /// considers its leader lost after this long without a message from it.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
+const LEADER_LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a node checks for a lost leader.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The leader and the members of the cluster, as this node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,9 +42,9 @@ impl ClusterView {
         let decides_alone = voters.iter().eq([&own_id]);
         // By then the others have elected a new leader, or cannot elect one.
         let is_cut_off = |leader: u64| match leader == own_id {
-            true => !decides_alone && time_since_quorum_ack(raft) > Some(CUT_OFF_AFTER),
+            true => !decides_alone && time_since_quorum_ack(raft) > Some(LEADER_LOSS_TIMEOUT),
             // Raft still names it as the leader, but requests forwarded to it would hang.
-            false => contact.time_since_append(leader) > CUT_OFF_AFTER,
+            false => contact.time_since_append(leader) > LEADER_LOSS_TIMEOUT,
         };
         Self {
             own_id,
@@ -85,7 +85,7 @@ pub(crate) fn replication_progress(raft: &Raft, id: u64) -> ReplicationProgress 
     let copies = metrics.replication.as_ref();
     let has = copies.and_then(|copies| copies.get(&id).cloned().flatten()).map_or(0, |at| at.index);
     let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).cloned().flatten());
-    let is_heard = heard.is_some_and(|at| at.elapsed() < SILENT_AFTER);
+    let is_heard = heard.is_some_and(|at| at.elapsed() < UNRESPONSIVE_TIMEOUT);
     ReplicationProgress { lag: last.saturating_sub(has), is_silent: !is_heard }
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn spawn_watcher(raft: &Raft, contact: PeerTracker) -> watch::Receive
             let now = ClusterView::from_raft(&raft, &contact);
             // A single node needs no heartbeats or elections, so Raft's timer is disabled.
             raft.runtime_config().tick(!now.is_single_node() || !now.is_leader());
-            let look = if now.is_single_node() { Duration::MAX } else { LOOK_EVERY };
+            let look = if now.is_single_node() { Duration::MAX } else { LEADER_CHECK_INTERVAL };
             sender.send_if_modified(|known| {
                 let is_news = *known != now;
                 *known = now;

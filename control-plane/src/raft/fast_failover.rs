@@ -13,7 +13,7 @@ use crate::raft::peer_tracker::PeerTracker;
 
 /// Interval between election attempts. The other nodes' leases expire slightly before or after this
 /// node's.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Monitors the leader for as long as Raft runs. A false alarm is harmless: the election starts
 /// with a pre-vote, which no node grants while it hears from a leader.
@@ -45,7 +45,7 @@ pub(super) async fn monitor_leader(
                 if is_gone && is_last && raft.trigger().elect(true).await.is_err() {
                     return;
                 }
-                ASK_EVERY
+                ELECTION_RETRY_INTERVAL
             }
         };
         if let Ok(Err(_)) = tokio::time::timeout(wait, metrics.changed()).await {

@@ -14,11 +14,11 @@ use writ_control_core::{Command, Refusal, cluster};
 pub struct PeerFeatureLevel(Arc<AtomicU32>);
 
 /// The level that stands for a cluster without other nodes.
-pub(crate) const ALONE: u32 = u32::MAX;
+pub(crate) const SINGLE_NODE_LEVEL: u32 = u32::MAX;
 
 impl Default for PeerFeatureLevel {
     fn default() -> Self {
-        Self(Arc::new(AtomicU32::new(ALONE)))
+        Self(Arc::new(AtomicU32::new(SINGLE_NODE_LEVEL)))
     }
 }
 
@@ -32,7 +32,7 @@ impl PeerFeatureLevel {
         let known = self.0.load(Ordering::Relaxed);
         let reason = if level > known {
             "not all control plane nodes report a version that supports this command; upgrade them and start them, or remove those that no longer exist"
-        } else if known != ALONE
+        } else if known != SINGLE_NODE_LEVEL
             && *command != Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade)
         {
             "this command needs a newer log format, which would prevent a rollback to the previous version; to make the upgrade permanent, run `writ cluster finalize`"

@@ -8,9 +8,9 @@ use openraft::type_config::async_runtime::WatchReceiver;
 use super::Raft;
 
 /// Time that the chosen node has to take over.
-const TAKEN_WITHIN: Duration = Duration::from_secs(1);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that this node then suspends heartbeats, so that the others hold an election.
-const SILENT_FOR: Duration = Duration::from_secs(5);
+const HEARTBEAT_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Transfers leadership to `next`, or else to whichever node the others elect. Returns once another
 /// node leads, and fails if none takes over in time.
@@ -25,11 +25,11 @@ pub(crate) async fn transfer_leadership(raft: Raft, next: u64) -> Result<(), Str
         }
     };
     raft.trigger().transfer_leader(next).await.map_err(|e| e.to_string())?;
-    if is_over(TAKEN_WITHIN).await.is_ok() {
+    if is_over(TAKEOVER_TIMEOUT).await.is_ok() {
         return Ok(());
     }
     raft.runtime_config().heartbeat(false);
-    let elected = is_over(SILENT_FOR).await;
+    let elected = is_over(HEARTBEAT_PAUSE_MAX).await;
     raft.runtime_config().heartbeat(true);
     elected.map_err(|e| e.to_string())
 }

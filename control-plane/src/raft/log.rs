@@ -11,12 +11,12 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
-use super::store::{LOG, META, RaftStore};
+use super::store::{LOG_FAMILY, META_FAMILY, RaftStore};
 use super::{LogId, RaftEntry, RaftVote, Types, codec};
 
-const VOTE: &str = "vote";
-const COMMITTED: &str = "committed";
-const PURGED: &str = "purged";
+const VOTE_KEY: &str = "vote";
+const COMMITTED_KEY: &str = "committed";
+const PURGED_KEY: &str = "purged";
 /// Soft limit on the entries sent to another node in one message, in bytes. The last entry may
 /// exceed it.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -88,7 +88,7 @@ impl RaftLogReader<Types> for LogStore {
             return Ok(entries);
         }
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        for row in self.store.rows(LOG, start)? {
+        for row in self.store.rows(LOG_FAMILY, start)? {
             let (index, encoded) = row?;
             if index >= end || bytes >= APPEND_BYTES_MAX {
                 break;
@@ -114,7 +114,7 @@ impl RaftLogReader<Types> for LogStore {
             return Ok(entries);
         }
         let mut entries = Vec::new();
-        for row in self.store.rows(LOG, start)? {
+        for row in self.store.rows(LOG_FAMILY, start)? {
             let (index, bytes) = row?;
             if !range.contains(&index) {
                 break;
@@ -125,7 +125,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
-        self.store.meta(VOTE)?.map(|bytes| codec::decode_vote(&bytes)).transpose()
+        self.store.meta(VOTE_KEY)?.map(|bytes| codec::decode_vote(&bytes)).transpose()
     }
 }
 
@@ -133,8 +133,8 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let last_purged_log_id = self.log_id(PURGED)?;
-        let last = self.store.last_row(LOG)?;
+        let last_purged_log_id = self.log_id(PURGED_KEY)?;
+        let last = self.store.last_row(LOG_FAMILY)?;
         let last = last.map(|(_, bytes)| codec::decode_entry(&bytes)).transpose()?;
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
         Ok(LogState { last_purged_log_id, last_log_id })
@@ -145,7 +145,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        self.store.put_meta(VOTE, &codec::encode_vote(vote))?;
+        self.store.put_meta(VOTE_KEY, &codec::encode_vote(vote))?;
         // C3: a vote that is forgotten could elect two leaders of one term.
         self.sync_to_disk().await
     }
@@ -153,13 +153,13 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // Not synced: it is only a hint, and the log before it in the WAL is at least as new.
         match committed {
-            Some(id) => self.store.put_meta(COMMITTED, &codec::encode_log_id(id)),
-            None => self.store.delete_meta(COMMITTED),
+            Some(id) => self.store.put_meta(COMMITTED_KEY, &codec::encode_log_id(id)),
+            None => self.store.delete_meta(COMMITTED_KEY),
         }
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.log_id(COMMITTED)
+        self.log_id(COMMITTED_KEY)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -170,7 +170,11 @@ impl RaftLogStorage<Types> for LogStore {
         let (mut batch, mut written) = (WriteBatch::default(), Vec::new());
         for entry in entries {
             let bytes = codec::encode_entry(&entry)?;
-            batch.put_cf(self.store.column_family(LOG)?, entry.log_id.index.to_be_bytes(), &bytes);
+            batch.put_cf(
+                self.store.column_family(LOG_FAMILY)?,
+                entry.log_id.index.to_be_bytes(),
+                &bytes,
+            );
             written.push((entry, bytes.len()));
         }
         self.store.write(batch)?;
@@ -186,7 +190,7 @@ impl RaftLogStorage<Types> for LogStore {
         let from = last_log_id.map_or(0, |id| id.index.saturating_add(1));
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(
-            self.store.column_family(LOG)?,
+            self.store.column_family(LOG_FAMILY)?,
             from.to_be_bytes(),
             u64::MAX.to_be_bytes(),
         );
@@ -199,9 +203,13 @@ impl RaftLogStorage<Types> for LogStore {
         let upto = log_id.index.saturating_add(1);
         let mut batch = WriteBatch::default();
         // One atomic write, so that a crash never leaves a gap without the purge marker.
-        batch.put_cf(self.store.column_family(META)?, PURGED, codec::encode_log_id(log_id));
+        batch.put_cf(
+            self.store.column_family(META_FAMILY)?,
+            PURGED_KEY,
+            codec::encode_log_id(log_id),
+        );
         batch.delete_range_cf(
-            self.store.column_family(LOG)?,
+            self.store.column_family(LOG_FAMILY)?,
             0_u64.to_be_bytes(),
             upto.to_be_bytes(),
         );

@@ -13,11 +13,11 @@ use crate::pki::key_files::write_private;
 use crate::raft::{OpenError, RaftStore};
 
 /// The file's name in the data directory.
-pub(crate) const FILE: &str = "member.json";
+pub(crate) const IDENTITY_FILE: &str = "member.json";
 
 /// Removes the identity file that an unfinished join left behind.
 pub(crate) fn remove_identity_file(data_dir: &Path) -> io::Result<()> {
-    match std::fs::remove_file(data_dir.join(FILE)) {
+    match std::fs::remove_file(data_dir.join(IDENTITY_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -50,7 +50,7 @@ impl MemberIdentity {
         id: u64,
         ids: &IdGenerator,
     ) -> Result<Self, OpenError> {
-        let path = data_dir.join(FILE);
+        let path = data_dir.join(IDENTITY_FILE);
         let failed = |source: io::Error| OpenError::Identity(path.clone(), source);
         let stored = store.member_identity().map_err(failed)?;
         let is_there = path.exists();
@@ -84,7 +84,7 @@ impl MemberIdentity {
         data_dir: &Path,
         store: &RaftStore,
     ) -> Result<(), OpenError> {
-        let path = data_dir.join(FILE);
+        let path = data_dir.join(IDENTITY_FILE);
         self.save_to_store(store).map_err(|source| OpenError::Identity(path.clone(), source))?;
         self.save_to_file(&path)
     }

@@ -32,15 +32,15 @@ use crate::raft::peer_tracker::PeerReport;
 /// Timeout for another node to persist the entries sent to it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a probe of another node.
-const GREETED_WITHIN: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to wait for a machine to refuse a connection.
-const REFUSED_WITHIN: Duration = Duration::from_millis(250);
+const CONNECTION_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Time that a commit notification waits for the next entries, which carry the commit index too.
 /// This halves the RPCs for a client that writes sequentially. The delay is safe because no reply
 /// depends on what a follower has applied.
-const NOTICE_WAITS: Duration = Duration::from_millis(10);
+const COMMIT_NOTIFICATION_DELAY: Duration = Duration::from_millis(10);
 /// Soft limit on the events in one snapshot message, in bytes. The last event may exceed it.
-const PART_BYTES: usize = 1024 * 1024;
+const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 
 type ReplicationClient = ReplicationServiceClient<Channel>;
 type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
@@ -109,7 +109,7 @@ impl PeerNetwork {
         address: &str,
     ) -> Option<(PeerReport, Timestamp)> {
         let asked = (self.connector.clock)();
-        let ask = |load| self.probe((id, address), load, GREETED_WITHIN);
+        let ask = |load| self.probe((id, address), load, PROBE_TIMEOUT);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
         let v1::EventsHeldReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
         let report =
@@ -120,7 +120,10 @@ impl PeerNetwork {
     /// Returns true if a probe fails promptly, as when the machine refuses the connection. A slow
     /// or unreachable node yields false.
     pub(super) async fn is_known_down(&self, id: u64, address: &str) -> bool {
-        matches!(self.probe((id, address), TrafficClass::Small, REFUSED_WITHIN).await, Some(Err(_)))
+        matches!(
+            self.probe((id, address), TrafficClass::Small, CONNECTION_REFUSAL_TIMEOUT).await,
+            Some(Err(_))
+        )
     }
 }
 
@@ -184,7 +187,9 @@ impl PeerRaftClient {
             let last = request.entries.last().map(|entry| entry.log_id).or(previous);
             let reply = if request.entries.is_empty() {
                 // A heartbeat is the last of its stream, and does not wait.
-                if let Ok(Some(next)) = tokio::time::timeout(NOTICE_WAITS, requests.next()).await {
+                if let Ok(Some(next)) =
+                    tokio::time::timeout(COMMIT_NOTIFICATION_DELAY, requests.next()).await
+                {
                     request = next;
                     continue;
                 }
@@ -300,7 +305,7 @@ impl PeerRaftClient {
         tokio::task::spawn_blocking(move || {
             let (mut after, mut part) = (held, first);
             while parts.blocking_send(part).is_ok() {
-                let page = snapshot.store.stored_events(after, snapshot.last, PART_BYTES);
+                let page = snapshot.store.stored_events(after, snapshot.last, SNAPSHOT_CHUNK_BYTES);
                 // After a read error the stream ends early, and the receiver rejects the snapshot.
                 let events = page.unwrap_or_default();
                 if events.is_empty() {

@@ -16,7 +16,7 @@ use crate::raft::member_identity::MemberIdentity;
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between keep-alive pings to another node. A dead connection is re-established.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a keep-alive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -24,14 +24,14 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// most 200.
 pub(crate) const REQUESTS_PER_CONNECTION: usize = 100;
 /// The HTTP/2 flow control window of one response, in bytes.
-const ANSWER_WINDOW_BYTES: u32 = 1024 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// The connection window fits all stream windows, so that a slow edge cannot stall other streams
 /// forwarded over the same connection.
-const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * ANSWER_WINDOW_BYTES;
+const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * STREAM_WINDOW_BYTES;
 
 /// The age at which this node replaces a certificate of its own, and the connection that uses it.
 /// It is a third of [`OWN_CERTIFICATE_VALID`](crate::pki::ca::OWN_CERTIFICATE_VALID).
-const OWN_CERTIFICATE_USED: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
+const OWN_CERTIFICATE_RENEWAL_AGE: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
 
 /// Records when, and with which keys, this node issued a certificate to itself.
 pub(crate) struct CertificateStamp {
@@ -56,7 +56,8 @@ impl PeerConnector {
 
     /// Returns false if the certificate or channel with this stamp must be replaced.
     pub(crate) fn is_fresh(&self, stamp: &CertificateStamp) -> bool {
-        (self.clock)().since(stamp.at) < OWN_CERTIFICATE_USED && self.keys.is_latest(&stamp.keys)
+        (self.clock)().since(stamp.at) < OWN_CERTIFICATE_RENEWAL_AGE
+            && self.keys.is_latest(&stamp.keys)
     }
 
     /// Returns the header that identifies this node and its log in a call to node `to`.
@@ -73,9 +74,9 @@ impl PeerConnector {
         let keys = self.keys.get();
         let endpoint = self.endpoint(self.identity.id, address, expected, keys.current.ca.pem())?;
         let endpoint = endpoint
-            .initial_stream_window_size(ANSWER_WINDOW_BYTES)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(KEEP_ALIVE)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
         Ok(endpoint.connect_lazy())

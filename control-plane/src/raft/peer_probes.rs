@@ -8,11 +8,11 @@ use openraft::type_config::async_runtime::WatchReceiver;
 
 use super::{PeerFeatureLevel, PeerNetwork, Raft, transfer_leadership};
 use crate::raft::cluster_view::ClusterView;
-use crate::raft::feature_level::ALONE;
+use crate::raft::feature_level::SINGLE_NODE_LEVEL;
 use crate::raft::peer_tracker::{PeerReport, PeerTracker, is_clock_skewed};
 
 /// Interval between probes.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Probes the other nodes for as long as Raft runs.
 pub(super) async fn probe_peers(
@@ -38,10 +38,10 @@ pub(super) async fn probe_peers(
         let level =
             |id: &u64| answers.iter().find(|(its, _)| its == id).map_or(0, |(_, said)| said.level);
         let known = others().map(|(id, _)| level(id)).min();
-        known_to_all.set(known.unwrap_or(ALONE));
+        known_to_all.set(known.unwrap_or(SINGLE_NODE_LEVEL));
         answers.retain(|(id, _)| standing.voters.contains(id));
         bar_skewed_leader(&raft, &contact, &standing, &answers).await;
-        let wait = if known.is_none() { Duration::MAX } else { LOOK_EVERY };
+        let wait = if known.is_none() { Duration::MAX } else { PROBE_INTERVAL };
         if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
             return;
         }

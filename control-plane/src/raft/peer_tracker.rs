@@ -10,7 +10,7 @@ use writ_model::Timestamp;
 
 /// Maximum tolerated clock skew between nodes, in milliseconds. This is half the leeway of token
 /// validation.
-const CLOCK_OFF_MS: u64 = 30_000;
+const CLOCK_SKEW_MS_MAX: u64 = 30_000;
 
 /// A shared handle to this node's observations of its peers.
 #[derive(Debug, Clone, Default)]
@@ -49,7 +49,7 @@ impl PeerReport {
 
     /// Returns true if the two clocks differ by more than the tolerated skew.
     pub(crate) fn exceeds_clock_skew(self) -> bool {
-        self.clock_ahead_ms.unsigned_abs() > CLOCK_OFF_MS
+        self.clock_ahead_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn is_clock_skewed(others: &[PeerReport], voters: usize) -> bool {
     let differ = || others.iter().filter(|other| other.exceeds_clock_skew());
     differ().any(|one| {
         let is_near = |other: &&PeerReport| {
-            other.clock_ahead_ms.abs_diff(one.clock_ahead_ms) <= CLOCK_OFF_MS / 2
+            other.clock_ahead_ms.abs_diff(one.clock_ahead_ms) <= CLOCK_SKEW_MS_MAX / 2
         };
         differ().filter(is_near).count() > voters / 2
     })

@@ -8,7 +8,7 @@ use openraft::raft::{
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
-use writ_control_core::{ControlState, LEVEL};
+use writ_control_core::{ControlState, LATEST_FORMAT_LEVEL};
 use writ_model::EventSeq;
 use writ_node::Clock;
 use writ_proto::v1;
@@ -182,7 +182,7 @@ impl ReplicationService for ReplicationHandler {
             event,
             hash,
             process: self.process_id.clone(),
-            level: LEVEL,
+            level: LATEST_FORMAT_LEVEL,
             now_micros: (self.clock)().0,
             last_backup_micros: crate::marker_files::last_backup(&self.data_dir).0,
         }))

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::{ApprovalId, Epoch, EventSeq};
 
 /// Maximum number of results kept. Retries arrive within seconds.
-const ANSWERS_KEPT_MAX: usize = 8_192;
+const CACHED_RESULTS_MAX: usize = 8_192;
 
 /// The recorded result of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ impl DedupCache {
                 kept.order.push_back(answer.request.clone());
             }
         }
-        while kept.order.len() > ANSWERS_KEPT_MAX {
+        while kept.order.len() > CACHED_RESULTS_MAX {
             if let Some(oldest) = kept.order.pop_front() {
                 kept.by_request.remove(&oldest);
             }

@@ -29,17 +29,17 @@ const ELECTION_MS_MIN: u64 = 350;
 /// commands.
 const ELECTION_MS_MAX: u64 = 450;
 /// A node grants no vote to another candidate for this long after it last heard from its leader.
-const LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
+const LEADER_LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
 /// A leader without a majority alternates between silence and heartbeats for this long each, in
 /// milliseconds. The others need about one second to elect a new leader.
-const SILENT_MS: u64 = 2_000;
+const QUORUM_LOSS_PAUSE_MS: u64 = 2_000;
 
 /// The number of Raft's worker threads.
-const THREADS: usize = 2;
+const WORKER_THREADS: usize = 2;
 /// Timeout for those threads to shut down.
-const THREADS_END_WITHIN: Duration = Duration::from_secs(5);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for building a snapshot, and for purging the Raft log after it.
-const SHORTENED_WITHIN: Duration = Duration::from_secs(10);
+const LOG_COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 type OpenraftState = openraft::RaftState<Types>;
 
@@ -53,7 +53,7 @@ fn raft_config() -> Result<openraft::Config, OpenError> {
         election_timeout_min: ELECTION_MS_MIN,
         election_timeout_max: ELECTION_MS_MAX,
         heartbeat_interval: HEARTBEAT_MS,
-        quorum_loss_probe_interval: Some(SILENT_MS),
+        quorum_loss_probe_interval: Some(QUORUM_LOSS_PAUSE_MS),
         enable_pre_vote: Some(true),
         // Applied state is not synced, so a former leader must learn the commit index from the
         // others.
@@ -70,7 +70,7 @@ pub(crate) struct RaftRuntime(Option<Runtime>);
 impl RaftRuntime {
     pub(crate) fn new() -> Result<Self, OpenError> {
         let mut threads = Builder::new_multi_thread();
-        threads.worker_threads(THREADS).thread_name("writ-raft").enable_all();
+        threads.worker_threads(WORKER_THREADS).thread_name("writ-raft").enable_all();
         threads.build().map(|threads| Self(Some(threads))).map_err(open_error)
     }
 
@@ -91,7 +91,8 @@ impl Drop for RaftRuntime {
         if let Some(threads) = self.0.take() {
             // Wait for the shutdown, on a thread that may block. The store closes with its last
             // task, and RocksDB aborts if the process exits meanwhile.
-            let _ = std::thread::spawn(move || threads.shutdown_timeout(THREADS_END_WITHIN)).join();
+            let _ = std::thread::spawn(move || threads.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT))
+                .join();
         }
     }
 }
@@ -145,7 +146,7 @@ pub(crate) async fn start(
         raft.clone(),
         network.clone(),
         peers.clone(),
-        LEASE,
+        LEADER_LEASE,
     ));
     tokio::spawn(peer_probes::probe_peers(
         raft.clone(),
@@ -162,7 +163,7 @@ pub(crate) async fn start(
 pub(crate) async fn snapshot_and_purge(raft: &Raft) -> Result<(), String> {
     let metrics = raft.metrics().borrow_watched().clone();
     let (None, Some(last)) = (metrics.purged, metrics.last_applied) else { return Ok(()) };
-    let wait = raft.wait(Some(SHORTENED_WITHIN));
+    let wait = raft.wait(Some(LOG_COMPACTION_TIMEOUT));
     raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
     let kept = wait.metrics(|metrics| metrics.snapshot >= Some(last), "a snapshot").await;
     kept.map_err(|e| e.to_string())?;

@@ -9,21 +9,21 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
-use writ_control_core::{ControlState, EventEnvelope, LEVEL};
+use writ_control_core::{ControlState, EventEnvelope, LATEST_FORMAT_LEVEL};
 use writ_model::EventSeq;
 
 use super::checkpoint::StateCheckpoint;
-use super::store::{LOG, META, RaftStore, event_apply_error};
+use super::store::{LOG_FAMILY, META_FAMILY, RaftStore, event_apply_error};
 use super::{
     ApplyOutcome, DedupCache, DedupEntry, EventBatch, LogId, StoredMembership, Types, codec,
 };
 
-const APPLIED: &str = "applied";
-const SNAPSHOT: &str = "snapshot";
+const APPLIED_KEY: &str = "applied";
+const SNAPSHOT_KEY: &str = "snapshot";
 /// The number of events read in one page.
 const PAGE_EVENTS: usize = 1_024;
 /// The number of Raft log entries scanned at startup to rebuild the deduplication cache.
-const ENTRIES_LOOKED_THROUGH: u64 = 512;
+const DEDUP_SCAN_ENTRIES: u64 = 512;
 
 pub(super) type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotRef>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
@@ -74,7 +74,7 @@ impl EventStateMachine {
     /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
     /// one.
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
-        let (applied, membership, end) = match store.meta(APPLIED)? {
+        let (applied, membership, end) = match store.meta(APPLIED_KEY)? {
             Some(bytes) => codec::decode_applied(&bytes)?,
             None => (None, StoredMembership::default(), None),
         };
@@ -168,7 +168,7 @@ impl EventStateMachine {
     /// Adds the applied position to `write`, with `last` as the last applied event.
     fn put_applied(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
         let bytes = codec::encode_applied(self.applied, &self.membership, Some(last));
-        write.put_cf(self.store.column_family(META)?, APPLIED, bytes);
+        write.put_cf(self.store.column_family(META_FAMILY)?, APPLIED_KEY, bytes);
         Ok(())
     }
 }
@@ -242,7 +242,11 @@ impl RaftStateMachine<Types> for EventStateMachine {
         // One atomic write: after a crash the node has either the old log or the new one.
         let mut write = WriteBatch::default();
         self.put_applied(&mut write, state.last)?;
-        write.put_cf(self.store.column_family(META)?, SNAPSHOT, encode_snapshot(meta, state.last));
+        write.put_cf(
+            self.store.column_family(META_FAMILY)?,
+            SNAPSHOT_KEY,
+            encode_snapshot(meta, state.last),
+        );
         self.store.write(write)?;
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
@@ -251,7 +255,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let Some(bytes) = self.store.meta(SNAPSHOT)? else { return Ok(None) };
+        let Some(bytes) = self.store.meta(SNAPSHOT_KEY)? else { return Ok(None) };
         let (last, position) = bytes
             .split_first_chunk::<8>()
             .ok_or_else(|| io::Error::other("the snapshot's position is damaged"))?;
@@ -293,7 +297,7 @@ fn apply_snapshot_events(
 fn read_dedup_entries(store: &RaftStore, applied: Option<LogId>) -> io::Result<Vec<DedupEntry>> {
     let Some(LogId { index: last, .. }) = applied else { return Ok(Vec::new()) };
     let mut answers = Vec::new();
-    for row in store.rows(LOG, last.saturating_sub(ENTRIES_LOOKED_THROUGH))? {
+    for row in store.rows(LOG_FAMILY, last.saturating_sub(DEDUP_SCAN_ENTRIES))? {
         let (index, bytes) = row?;
         if index > last {
             break;
@@ -308,7 +312,7 @@ fn read_dedup_entries(store: &RaftStore, applied: Option<LogId>) -> io::Result<V
 /// Returns `state` if it was derived from the log in `store` and this version supports its level.
 fn validate_checkpoint(store: &RaftStore, state: ControlState) -> io::Result<ControlState> {
     let invalid = |reason: &str| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-    if state.log.level > LEVEL {
+    if state.log.level > LATEST_FORMAT_LEVEL {
         return invalid("the checkpoint was written by a newer version");
     }
     match store.event_hash(state.last)? {
@@ -339,7 +343,7 @@ impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        self.store.put_meta(SNAPSHOT, &encode_snapshot(&meta, self.last))?;
+        self.store.put_meta(SNAPSHOT_KEY, &encode_snapshot(&meta, self.last))?;
         // The log before it may be purged once this returns.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;

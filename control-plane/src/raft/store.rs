@@ -19,14 +19,14 @@ use super::sync_watermark;
 use super::sync_watermark::SyncWatermark;
 
 /// The column family of Raft log entries, keyed by index.
-pub(super) const LOG: &str = "log";
+pub(super) const LOG_FAMILY: &str = "log";
 /// The column family of single values, such as the vote and log positions.
-pub(super) const META: &str = "meta";
+pub(super) const META_FAMILY: &str = "meta";
 /// The column family of events, keyed by sequence number.
-const EVENTS: &str = "events";
-const SHIPPED: &str = "shipped";
-const MEMBER: &str = "member";
-const FAMILIES: [&str; 3] = [LOG, META, EVENTS];
+const EVENTS_FAMILY: &str = "events";
+const SHIPPING_POSITION_KEY: &str = "shipped";
+const MEMBER_IDENTITY_KEY: &str = "member";
+const COLUMN_FAMILIES: [&str; 3] = [LOG_FAMILY, META_FAMILY, EVENTS_FAMILY];
 /// Maximum size of the write-ahead log before memtables are flushed, in bytes.
 const WAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -123,7 +123,7 @@ fn db_options(recovery: DBRecoveryMode) -> Options {
 }
 
 fn column_families() -> [ColumnFamilyDescriptor; 3] {
-    FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, Options::default()))
+    COLUMN_FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, Options::default()))
 }
 
 /// Opens the database, and fails rather than lose synced data. By default, RocksDB drops everything
@@ -207,15 +207,15 @@ impl RaftStore {
     }
 
     pub(super) fn meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf(self.column_family(META)?, key).map_err(to_io_error)
+        self.db.get_cf(self.column_family(META_FAMILY)?, key).map_err(to_io_error)
     }
 
     pub(super) fn put_meta(&self, key: &str, value: &[u8]) -> io::Result<()> {
-        self.db.put_cf(self.column_family(META)?, key, value).map_err(to_io_error)
+        self.db.put_cf(self.column_family(META_FAMILY)?, key, value).map_err(to_io_error)
     }
 
     pub(super) fn delete_meta(&self, key: &str) -> io::Result<()> {
-        self.db.delete_cf(self.column_family(META)?, key).map_err(to_io_error)
+        self.db.delete_cf(self.column_family(META_FAMILY)?, key).map_err(to_io_error)
     }
 
     /// Iterates over the rows of `family` in order, starting at key `from`.
@@ -243,34 +243,34 @@ impl RaftStore {
 
     /// Returns the shipping position, in the shipper's own encoding.
     pub fn shipping_position(&self) -> io::Result<Option<Vec<u8>>> {
-        self.meta(SHIPPED)
+        self.meta(SHIPPING_POSITION_KEY)
     }
 
     /// Stores the shipping position. It is not synced, because a lost position can be recomputed.
     pub fn save_shipping_position(&self, position: &[u8]) -> io::Result<()> {
-        self.put_meta(SHIPPED, position)
+        self.put_meta(SHIPPING_POSITION_KEY, position)
     }
 
     /// Returns the serialized identity of the node that owns this store.
     pub(crate) fn member_identity(&self) -> io::Result<Option<Vec<u8>>> {
-        self.meta(MEMBER)
+        self.meta(MEMBER_IDENTITY_KEY)
     }
 
     /// Durably stores the node's serialized identity.
     pub(crate) fn save_member_identity(&self, member: &[u8]) -> io::Result<()> {
-        self.put_meta(MEMBER, member)?;
+        self.put_meta(MEMBER_IDENTITY_KEY, member)?;
         self.sync()
     }
 
     /// Deletes the events after `last`, which remain from an incomplete snapshot transfer.
     pub(super) fn delete_events_after(&self, last: EventSeq) -> io::Result<()> {
-        if self.last_row(EVENTS)?.is_none_or(|(found, _)| found <= last.0) {
+        if self.last_row(EVENTS_FAMILY)?.is_none_or(|(found, _)| found <= last.0) {
             return Ok(());
         }
         let mut batch = WriteBatch::default();
         let from = last.0.saturating_add(1);
         batch.delete_range_cf(
-            self.column_family(EVENTS)?,
+            self.column_family(EVENTS_FAMILY)?,
             from.to_be_bytes(),
             u64::MAX.to_be_bytes(),
         );
@@ -290,7 +290,7 @@ impl RaftStore {
     pub(crate) fn chain_links(&self, seq: EventSeq) -> io::Result<Option<ChainLinks>> {
         let row = self
             .db
-            .get_cf(self.column_family(EVENTS)?, seq.0.to_be_bytes())
+            .get_cf(self.column_family(EVENTS_FAMILY)?, seq.0.to_be_bytes())
             .map_err(to_io_error)?;
         row.map(|text| ChainLinks::read(&text).map_err(io::Error::other)).transpose()
     }
@@ -303,7 +303,7 @@ impl RaftStore {
         end: EventSeq,
         limit: usize,
     ) -> io::Result<ChainLinks> {
-        let rows = self.rows(EVENTS, checked.seq().0.saturating_add(1))?;
+        let rows = self.rows(EVENTS_FAMILY, checked.seq().0.saturating_add(1))?;
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
         rows.take(limit).try_fold(checked, |before, row| {
             let links = ChainLinks::read(&row?.1).map_err(io::Error::other)?;
@@ -317,7 +317,7 @@ impl RaftStore {
         envelope: &EventEnvelope,
     ) -> io::Result<()> {
         let key = envelope.seq.0.to_be_bytes();
-        batch.put_cf(self.column_family(EVENTS)?, key, envelope.stored_json());
+        batch.put_cf(self.column_family(EVENTS_FAMILY)?, key, envelope.stored_json());
         Ok(())
     }
 
@@ -330,7 +330,7 @@ impl RaftStore {
         bytes_max: usize,
     ) -> io::Result<Vec<String>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for row in self.rows(EVENTS, after.0.saturating_add(1))? {
+        for row in self.rows(EVENTS_FAMILY, after.0.saturating_add(1))? {
             let (seq, text) = row?;
             if seq > end.0 || bytes >= bytes_max {
                 break;
@@ -352,7 +352,7 @@ impl RaftStore {
         let last = events.iter().try_fold(last, |last, text| {
             let links = ChainLinks::read(text.as_bytes()).map_err(io::Error::other)?;
             let links = links.check_follows(&last).map_err(io::Error::other)?;
-            batch.put_cf(self.column_family(EVENTS)?, links.seq().0.to_be_bytes(), text);
+            batch.put_cf(self.column_family(EVENTS_FAMILY)?, links.seq().0.to_be_bytes(), text);
             Ok::<_, io::Error>(links)
         })?;
         self.write(batch)?;
@@ -363,7 +363,7 @@ impl RaftStore {
     /// is reached. The result is empty only if there are no such events.
     pub fn events(&self, from: EventSeq, limit: usize) -> io::Result<Vec<EventEnvelope>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for row in self.rows(EVENTS, from.0)?.take(limit) {
+        for row in self.rows(EVENTS_FAMILY, from.0)?.take(limit) {
             let text = String::from_utf8(row?.1.into_vec()).map_err(io::Error::other)?;
             bytes += text.len();
             match EventEnvelope::read(&text) {

@@ -9,7 +9,7 @@ use std::path::Path;
 use parking_lot::Mutex;
 
 /// The file's name in the store's directory.
-const FILE: &str = "synced";
+const WATERMARK_FILE: &str = "synced";
 
 /// The highest RocksDB sequence number that is known to be durable.
 #[derive(Debug)]
@@ -34,13 +34,14 @@ fn decode(bytes: &[u8]) -> Option<u64> {
 /// Returns the recorded sequence number, or `None` if an earlier version wrote the store or the
 /// file was lost.
 pub(super) fn read_watermark(store: &Path) -> Option<u64> {
-    decode(&std::fs::read(store.join(FILE)).ok()?)
+    decode(&std::fs::read(store.join(WATERMARK_FILE)).ok()?)
 }
 
 impl SyncWatermark {
     pub(super) fn open(store: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(false).open(store.join(FILE))?;
+        let file =
+            options.write(true).create(true).truncate(false).open(store.join(WATERMARK_FILE))?;
         Ok(Self { file, upto: Mutex::new(read_watermark(store).unwrap_or(0)) })
     }
 

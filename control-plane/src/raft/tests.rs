@@ -9,8 +9,8 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 use writ_control_core::{
-    ActorName, Command, ControlState, Event, EventEnvelope, EventHash, LEVEL, LogStatus,
-    Submission, approvals, chain_events, cluster, identity,
+    ActorName, Command, ControlState, Event, EventEnvelope, EventHash, LATEST_FORMAT_LEVEL,
+    LogStatus, Submission, approvals, chain_events, cluster, identity,
 };
 use writ_model::config::{PolicyFile, TokenKey};
 use writ_model::{EventSeq, Principal, Timestamp};
@@ -124,7 +124,7 @@ async fn closed_store() -> (tempfile::TempDir, PathBuf) {
 }
 
 fn count_entries(db: &rocksdb::DB) -> usize {
-    let family = db.cf_handle(super::store::LOG).expect("the log");
+    let family = db.cf_handle(super::store::LOG_FAMILY).expect("the log");
     db.iterator_cf(family, rocksdb::IteratorMode::Start).count()
 }
 
@@ -232,7 +232,11 @@ async fn state_survives_a_raft_log_purge_and_a_stale_batch_is_superseded() {
         reopened = RaftStore::open(dir.path(), Durability::Synced).ok();
     }
     let left = reopened.expect("opened");
-    assert_eq!(left.rows(super::store::LOG, 0).expect("read").count(), 0, "the Raft log is gone");
+    assert_eq!(
+        left.rows(super::store::LOG_FAMILY, 0).expect("read").count(),
+        0,
+        "the Raft log is gone"
+    );
     drop(left);
     let RaftNode { raft, state, .. } = start_node(dir.path()).await;
     assert_eq!(*state.borrow(), before);
@@ -295,8 +299,9 @@ async fn log_with_a_newer_level_fails_to_open_and_names_the_required_version() {
         store.write(write).expect("written");
         EventStateMachine::open(Arc::clone(&store)).map(drop)
     };
-    open(LEVEL).expect("control: one that is known");
-    let refused = open(LEVEL + 1).expect_err("it would leave out what it does not know");
+    open(LATEST_FORMAT_LEVEL).expect("control: one that is known");
+    let refused =
+        open(LATEST_FORMAT_LEVEL + 1).expect_err("it would leave out what it does not know");
     assert_eq!(refused.kind(), std::io::ErrorKind::Unsupported);
     assert!(refused.to_string().contains("Writ 7.1"), "{refused}");
 }
@@ -385,13 +390,13 @@ async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
         |by: ActorName| leader.submit(by, cluster::ClusterCommand::FinalizeUpgrade.into());
     let admin = ActorName::Principal("user:admin".parse().expect("id"));
     finalize(admin.clone()).await.expect_err("nor on anybody's word");
-    known_to_all.set(LEVEL);
+    known_to_all.set(LATEST_FORMAT_LEVEL);
     let refused = invite("not final").await.expect_err("there would be no way back");
     assert!(refused.to_string().contains("writ cluster finalize"), "{refused}");
     finalize(ActorName::System).await.expect_err("it takes an administrator");
     assert_eq!(leader.state().log.level, 0);
     finalize(admin.clone()).await.expect("all know it");
-    assert_eq!(leader.state().log.level, LEVEL);
+    assert_eq!(leader.state().log.level, LATEST_FORMAT_LEVEL);
     assert!(finalize(admin).await.expect("it is so already").events.is_empty());
     invite("final").await.expect("the log may hold it");
 }
@@ -441,7 +446,7 @@ async fn startup_uses_a_valid_checkpoint_and_otherwise_replays_the_log() {
         std::fs::remove_file(&file).expect("made again");
     }
     // A newer version's, or another log's: each is whole.
-    let newer = LogStatus { level: LEVEL + 1, ..first.log.clone() };
+    let newer = LogStatus { level: LATEST_FORMAT_LEVEL + 1, ..first.log.clone() };
     for other in [
         ControlState { log: newer, ..(*first).clone() },
         ControlState { last_hash: EventHash([1; 32]), ..(*first).clone() },

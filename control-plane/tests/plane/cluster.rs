@@ -15,7 +15,7 @@ use writ_control_plane::app::{
 use writ_control_plane::backup::restore;
 use writ_control_plane::{PendingJoin, node_proof};
 use writ_model::Timestamp;
-use writ_node::idempotent_retry::REQUEST_HEADER;
+use writ_node::idempotent_retry::REQUEST_ID_HEADER;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -45,7 +45,7 @@ fn bearer(token: &str) -> Intercept {
 fn with_request_id(request: &v1::JoinClusterRequest) -> Request<v1::JoinClusterRequest> {
     let mut named = Request::new(request.clone());
     let name = request.join_token.parse().expect("ascii");
-    named.metadata_mut().insert(REQUEST_HEADER, name);
+    named.metadata_mut().insert(REQUEST_ID_HEADER, name);
     named
 }
 

@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
 use writ_control_plane::app::{ConnectionTimeouts, ControlPlaneConfig, StartError, start};
-use writ_node::handshake_limit::HANDSHAKE_MAX;
+use writ_node::handshake_limit::HANDSHAKE_DURATION_MAX;
 use writ_node::peer;
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
@@ -133,7 +133,8 @@ async fn idle_tcp_connections_do_not_delay_other_clients() {
     }
     // Much sooner than they are given up.
     let mut admin = world.admin();
-    let answer = tokio::time::timeout(HANDSHAKE_MAX / 2, admin.who_am_i(v1::Empty {})).await;
+    let answer =
+        tokio::time::timeout(HANDSHAKE_DURATION_MAX / 2, admin.who_am_i(v1::Empty {})).await;
     answer.expect("at once").expect("answered");
     drop(silent);
 }

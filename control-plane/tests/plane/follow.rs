@@ -10,7 +10,7 @@ use writ_node::{
     Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity,
     enroll_or_load, start_follower,
 };
-use writ_proto::chunking::PART_BYTES_MAX;
+use writ_proto::chunking::CHUNK_BYTES_MAX;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
@@ -78,7 +78,7 @@ async fn alone_config_larger_than_one_message_reaches_the_edge() {
         source: v1::ClassificationSource::Detected.into(),
         tag: String::new(),
     };
-    let count = PART_BYTES_MAX / 190;
+    let count = CHUNK_BYTES_MAX / 190;
     let columns = (0..count).map(column).collect();
     let classification = v1::DatabaseClassification { database: "shop".into(), columns };
     let report = v1::ReportClassificationRequest { classification: Some(classification) };

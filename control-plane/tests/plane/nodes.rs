@@ -7,7 +7,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::Code;
 use writ_control_core::NodeKind;
 use writ_control_plane::pki::ca::{
-    CertificateAuthority, CertificateSubject, EDGE_CERTIFICATE_VALID, SigningRequest,
+    CertificateAuthority, CertificateSubject, EDGE_CERTIFICATE_LIFETIME, SigningRequest,
 };
 use writ_model::{DurationMs, Timestamp};
 use writ_node::peer::{PeerRole, build_verifier};
@@ -41,11 +41,11 @@ fn age_certificate(world: &World, name: &str, identity: &mut NodeIdentity, away:
     let then = Timestamp((ports().clock)().0 - i64::try_from(away.0).expect("days") * 1_000);
     let signed = ca.expect("the CA").sign(&signing, &subject, &["localhost".to_owned()], then);
     identity.certificate_pem = signed.expect("signed");
-    identity.expires_at = then.plus(EDGE_CERTIFICATE_VALID);
+    identity.expires_at = then.plus(EDGE_CERTIFICATE_LIFETIME);
 }
 
 fn expire_certificate(world: &World, name: &str, identity: &mut NodeIdentity) {
-    age_certificate(world, name, identity, DurationMs(EDGE_CERTIFICATE_VALID.0 + DAY.0));
+    age_certificate(world, name, identity, DurationMs(EDGE_CERTIFICATE_LIFETIME.0 + DAY.0));
 }
 
 /// The lake requires a valid certificate, as do clients that verify the server.
@@ -413,7 +413,7 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     let identity = enroll_or_load(&config).await.expect("on its disk");
     assert!(
         is_certificate_valid(&identity, later())
-            && !is_certificate_valid(&identity, later().plus(EDGE_CERTIFICATE_VALID))
+            && !is_certificate_valid(&identity, later().plus(EDGE_CERTIFICATE_LIFETIME))
     );
     let mut edge = Edge::start_at(config, identity, later.clone());
     assert_eq!(*edge.followed.config.borrow().clone(), *before, "it goes on with what it had");

@@ -111,7 +111,8 @@ async fn an_invitation_is_issued_once_to_its_author_after_the_approval() {
 }
 
 fn request_id(waiting: &tonic::Status) -> String {
-    let id = waiting.metadata().get(writ_proto::approvals::APPROVAL_KEY).expect("a request");
+    let id =
+        waiting.metadata().get(writ_proto::approvals::APPROVAL_METADATA_KEY).expect("a request");
     id.to_str().expect("ASCII").to_owned()
 }
 
@@ -174,7 +175,7 @@ async fn a_refusal_is_recorded_each_time_although_the_request_id_is_the_same() {
     let mut dana = world.person("user:dana", &["developers"], "").await;
     for _ in 0..2 {
         let mut request = tonic::Request::new(v1::Command { command: Some(policies("// mine")) });
-        let header = writ_node::idempotent_retry::REQUEST_HEADER;
+        let header = writ_node::idempotent_retry::REQUEST_ID_HEADER;
         request.metadata_mut().insert(header, "the same".parse().expect("ASCII"));
         dana.submit(request).await.expect_err("not an administrator");
     }

@@ -1,7 +1,7 @@
 //! Tests of tokens: what they grant, who can get them, and when they end (C6).
 
 use tonic::Code;
-use writ_node::idempotent_retry::REQUEST_HEADER;
+use writ_node::idempotent_retry::REQUEST_ID_HEADER;
 use writ_node::key_proof::ProofPurpose;
 use writ_node::token::{TokenError, TokenVerifier};
 use writ_proto::v1;
@@ -85,7 +85,7 @@ async fn reused_request_id_does_not_replay_the_reply_to_a_different_request() {
     world.add("agent:copilot", &[], "user:dana").await;
     let mut ask = async |principal: &str, audience: &str| {
         let mut request = tonic::Request::new(token_for(principal, audience));
-        request.metadata_mut().insert(REQUEST_HEADER, "by-one-name".parse().expect("ascii"));
+        request.metadata_mut().insert(REQUEST_ID_HEADER, "by-one-name".parse().expect("ascii"));
         dana.issue_token(request).await.map(|reply| reply.into_inner().token)
     };
     ask("agent:copilot", "edge/prod").await.expect("her own agent's");
@@ -119,7 +119,7 @@ async fn retried_token_request_fails_after_revocation_or_loss_of_rights() {
     };
     let mut ask = async |name: &str| {
         let mut request = tonic::Request::new(token_for("service:batch", "edge/prod"));
-        request.metadata_mut().insert(REQUEST_HEADER, name.parse().expect("ascii"));
+        request.metadata_mut().insert(REQUEST_ID_HEADER, name.parse().expect("ascii"));
         ada.issue_token(request).await.map(drop).map_err(|status| status.code())
     };
     for name in ["first", "second"] {
@@ -147,7 +147,7 @@ async fn retried_invite_returns_the_same_invitation() {
     let mut invite = async |name: &str| {
         let invite = v1::InviteRequest { principal: "user:eve".into(), valid_ms: 0 };
         let mut request = tonic::Request::new(invite);
-        request.metadata_mut().insert(REQUEST_HEADER, name.parse().expect("ascii"));
+        request.metadata_mut().insert(REQUEST_ID_HEADER, name.parse().expect("ascii"));
         admin.invite(request).await.expect("invited").into_inner().invitation
     };
     let first = invite("first").await;

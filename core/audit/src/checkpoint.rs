@@ -14,7 +14,7 @@ use crate::signed::{SignableContent, Signed};
 
 /// The domain separation prefix, which prevents a checkpoint's signature from being valid for
 /// anything else.
-const CONTEXT: &[u8] = b"writ checkpoint v1\n";
+const SIGNATURE_DOMAIN: &[u8] = b"writ checkpoint v1\n";
 
 /// SHA-256 over a checkpoint's canonical bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -85,7 +85,7 @@ wire_struct!(SourceHead { source, seq, chain });
 impl SignableContent for Checkpoint {
     fn to_bytes(&self) -> Vec<u8> {
         let Self { lake, number, tree_size, root, heads, at, previous } = self;
-        let mut out = CONTEXT.to_vec();
+        let mut out = SIGNATURE_DOMAIN.to_vec();
         lake.put(&mut out);
         number.put(&mut out);
         tree_size.put(&mut out);
@@ -98,7 +98,7 @@ impl SignableContent for Checkpoint {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
-        if reader.read_bytes(CONTEXT.len(), "checkpoint")? != CONTEXT {
+        if reader.read_bytes(SIGNATURE_DOMAIN.len(), "checkpoint")? != SIGNATURE_DOMAIN {
             return Err(DecodeError::Tag { what: "checkpoint", tag: 0 });
         }
         let checkpoint = Self {

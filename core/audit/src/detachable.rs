@@ -15,12 +15,12 @@ use crate::codec::{CanonicalCodec, CanonicalReader, DecodeError};
 use crate::record::{BindValues, Record, RecordBody, TextValue};
 
 /// The record format version that has a detachable section.
-pub const APART_VERSION: u8 = 4;
+pub const DETACHABLE_VERSION: u8 = 4;
 /// The length of a salt, in bytes.
 pub const SALT_BYTES: usize = 16;
 
 /// The length of the header: one byte for the version and four for the length.
-pub(crate) const HEAD_BYTES: usize = 5;
+pub(crate) const DETACHABLE_HEADER_BYTES: usize = 5;
 pub(crate) const DIGEST_BYTES: usize = 32;
 
 /// A salt that prevents guessing the detachable section from its digest. Each record needs a new
@@ -30,9 +30,9 @@ pub type Salt = [u8; SALT_BYTES];
 /// Returns the offset at which the hashed part ends, or `None` if this is not a well-formed version
 /// 4 record.
 fn hashed_part_end(bytes: &[u8]) -> Option<usize> {
-    let (&APART_VERSION, rest) = bytes.split_first()? else { return None };
+    let (&DETACHABLE_VERSION, rest) = bytes.split_first()? else { return None };
     let length = usize::try_from(u32::from_be_bytes(*rest.first_chunk()?)).ok()?;
-    let end = length.checked_add(HEAD_BYTES)?;
+    let end = length.checked_add(DETACHABLE_HEADER_BYTES)?;
     (length > DIGEST_BYTES && end <= bytes.len()).then_some(end)
 }
 
@@ -67,9 +67,9 @@ pub(crate) fn matches_digest(bytes: &[u8]) -> bool {
 pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let end = hashed_part_end(bytes).ok_or(DecodeError::Truncated("record"))?;
     let (inside, beside) = bytes.split_at_checked(end).ok_or(DecodeError::Truncated("record"))?;
-    let inside = inside.get(HEAD_BYTES..).unwrap_or_default();
+    let inside = inside.get(DETACHABLE_HEADER_BYTES..).unwrap_or_default();
     let inside = inside.len().checked_sub(DIGEST_BYTES).and_then(|end| inside.get(..end));
-    let inside = inside.filter(|inside| inside.first() != Some(&APART_VERSION));
+    let inside = inside.filter(|inside| inside.first() != Some(&DETACHABLE_VERSION));
     let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
     let quotes = DetachableContent::from_record(&record)
         .ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
@@ -219,13 +219,14 @@ impl Record {
 /// the digest.
 pub(crate) fn begin_record(out: &mut Vec<u8>) -> usize {
     let at = out.len();
-    out.extend_from_slice(&[APART_VERSION, 0, 0, 0, 0]);
+    out.extend_from_slice(&[DETACHABLE_VERSION, 0, 0, 0, 0]);
     at
 }
 
 pub(crate) fn patch_hashed_length(begun: usize, out: &mut [u8]) {
-    let length = u32::try_from(out.len() - begun - HEAD_BYTES + DIGEST_BYTES).unwrap_or(u32::MAX);
-    if let Some(place) = out.get_mut(begun + 1..begun + HEAD_BYTES) {
+    let length = u32::try_from(out.len() - begun - DETACHABLE_HEADER_BYTES + DIGEST_BYTES)
+        .unwrap_or(u32::MAX);
+    if let Some(place) = out.get_mut(begun + 1..begun + DETACHABLE_HEADER_BYTES) {
         place.copy_from_slice(&length.to_be_bytes());
     }
 }
@@ -282,6 +283,6 @@ mod tests {
     }
 
     fn is_version_4(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&APART_VERSION)
+        bytes.first() == Some(&DETACHABLE_VERSION)
     }
 }

@@ -8,7 +8,7 @@ use crate::codec::{
     take_list, wire_enum, wire_lists, wire_struct,
 };
 use crate::detachable;
-use crate::detachable::APART_VERSION;
+use crate::detachable::DETACHABLE_VERSION;
 use crate::record::*;
 
 wire_enum!(DecisionKind "decision" { Allow = 1, Mask = 2, Hold = 3, Deny = 4 });
@@ -160,13 +160,13 @@ impl CanonicalCodec for SessionOpened {
 }
 
 /// The tag of [`TextValue::Clear`].
-pub(crate) const CLEAR: u8 = 1;
+pub(crate) const CLEAR_TEXT_TAG: u8 = 1;
 
 impl CanonicalCodec for TextValue {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Clear(text) => {
-                out.push(CLEAR);
+                out.push(CLEAR_TEXT_TAG);
                 text.put(out);
             }
             Self::Redacted => out.push(2),
@@ -183,7 +183,7 @@ impl CanonicalCodec for TextValue {
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         match reader.read_byte("text value")? {
-            CLEAR => CanonicalCodec::take(reader).map(Self::Clear),
+            CLEAR_TEXT_TAG => CanonicalCodec::take(reader).map(Self::Clear),
             2 => Ok(Self::Redacted),
             3 => CanonicalCodec::take(reader).map(Self::Sealed),
             4 => Ok(Self::Digest {
@@ -371,7 +371,7 @@ impl Record {
         if !(1..=RECORD_VERSION).contains(&version) {
             return Err(DecodeError::Version(version));
         }
-        if version == APART_VERSION {
+        if version == DETACHABLE_VERSION {
             return detachable::decode(bytes);
         }
         let kind = reader.read_byte("record kind")?;

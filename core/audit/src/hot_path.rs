@@ -11,7 +11,7 @@ use crate::chain::sha256;
 use crate::codec::{CanonicalCodec, CanonicalReader, put_blob, put_varint};
 use crate::detachable;
 use crate::detachable::{DIGEST_BYTES, SALT_BYTES, Salt};
-use crate::encoding::{CLEAR, put_header, tag};
+use crate::encoding::{CLEAR_TEXT_TAG, put_header, tag};
 use crate::facts::EncodedInputs;
 use crate::record::{
     DELEGATION_VERSION, ProtocolKind, SessionProfile, StatementEffect, StatementProfile, TextValue,
@@ -73,14 +73,14 @@ impl EncodedStatement {
     #[must_use]
     pub fn with_text(&self, text: &str) -> Option<Self> {
         let mut reader = CanonicalReader::new(&self.detachable);
-        if reader.read_byte("text value").ok()? != CLEAR {
+        if reader.read_byte("text value").ok()? != CLEAR_TEXT_TAG {
             return None;
         }
         let length = usize::try_from(reader.read_varint().ok()?).ok()?;
         reader.read_bytes(length, "text").ok()?;
         let details = reader.rest();
         let mut quotes = Vec::with_capacity(text.len() + details.len() + 16);
-        quotes.push(CLEAR);
+        quotes.push(CLEAR_TEXT_TAG);
         put_blob(text.as_bytes(), &mut quotes);
         quotes.extend_from_slice(details);
         Some(Self {
@@ -130,7 +130,8 @@ impl EncodedStatement {
     #[must_use]
     pub fn clear_text(&self) -> Option<&str> {
         let mut reader = CanonicalReader::new(&self.detachable);
-        (reader.read_byte("text value").ok()? == CLEAR).then(|| reader.read_str("text").ok())?
+        (reader.read_byte("text value").ok()? == CLEAR_TEXT_TAG)
+            .then(|| reader.read_str("text").ok())?
     }
 
     /// Returns the size in bytes, for cache accounting.

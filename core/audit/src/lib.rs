@@ -30,7 +30,7 @@ pub use bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSession
 pub use chain::{ChainError, ChainHash, ChainState, ChainedRecord, ChainedRecordRef};
 pub use checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, SourceHead};
 pub use codec::DecodeError;
-pub use detachable::{APART_VERSION, SALT_BYTES, Salt};
+pub use detachable::{DETACHABLE_VERSION, SALT_BYTES, Salt};
 pub use facts::{
     ColumnFacts, DecisionInputs, EncodedInputs, FactsDigest, RecordedFacts, RelationFacts,
 };
@@ -43,13 +43,13 @@ pub use keys::{KeyError, KeyId, PublicKey, SigningKey};
 pub use merkle::{MerkleError, MerkleFrontier, MerkleHash};
 pub use record::{
     BindValue, BindValues, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, Intent,
-    LEFT_OUT_FIELD, LakeQuery, OpaquePart, Outcome, ProtocolKind, Record, RecordBody, RecordGap,
-    RecordedDelegation, RelationUse, RetentionRule, SessionClosed, SessionOpened, SessionProfile,
-    SourceStarted, StatementEffect, StatementProfile, TextValue,
+    LakeQuery, OMITTED_CONTENT_FIELD, OpaquePart, Outcome, ProtocolKind, Record, RecordBody,
+    RecordGap, RecordedDelegation, RelationUse, RetentionRule, SessionClosed, SessionOpened,
+    SessionProfile, SourceStarted, StatementEffect, StatementProfile, TextValue,
 };
 pub use retirement::{Retirement, SignedRetirement};
 pub use signed::{SignableContent, SignatureError, Signed};
 pub use stream_names::{
-    LONE_ID_BYTES, STREAMS_MAX, is_stream_of, is_unnumbered_stream, stream_name,
+    STREAMS_MAX, UNNUMBERED_ID_BYTES, is_stream_of, is_unnumbered_stream, stream_name,
     unnumbered_stream_name,
 };

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub const TEXT_CHARS_MAX: usize = 4_096;
 
 /// The numeric columns and their JSON paths.
-const NUMBERS: [(&str, &str); 12] = [
+const NUMERIC_COLUMNS: [(&str, &str); 12] = [
     ("category_uid", "category_uid"),
     ("class_uid", "class_uid"),
     ("activity_id", "activity_id"),
@@ -28,7 +28,7 @@ const NUMBERS: [(&str, &str); 12] = [
     ("unmapped_rows", "unmapped.rows"),
 ];
 /// The string columns and their JSON paths.
-const TEXTS: [(&str, &str); 11] = [
+const STRING_COLUMNS: [(&str, &str); 11] = [
     ("actor_user_name", "actor.user.name"),
     ("actor_user_type", "actor.user.type"),
     ("actor_authorizations", "actor.invoked_by"),
@@ -43,30 +43,34 @@ const TEXTS: [(&str, &str); 11] = [
 ];
 
 /// The string columns of unbounded length and their JSON paths.
-const LONG: [(&str, &str); 4] = [
-    (TEXT, "query_info.query_string"),
+const TRUNCATED_COLUMNS: [(&str, &str); 4] = [
+    (SQL_COLUMN, "query_info.query_string"),
     ("unmapped_kinds", "unmapped.kinds"),
     ("unmapped_read", "unmapped.relations_read"),
     ("unmapped_written", "unmapped.relations_written"),
 ];
 
 /// An extra column that a row must supply: the event time, in milliseconds since the Unix epoch.
-pub const TIME: &str = "time";
-/// An extra column that a row must supply: the length of [`TEXT`] before truncation, in bytes.
-pub const BYTES: &str = "bytes";
+pub const TIME_COLUMN: &str = "time";
+/// An extra column that a row must supply: the length of [`SQL_COLUMN`] before truncation, in bytes.
+pub const SQL_LENGTH_COLUMN: &str = "bytes";
 /// The column that contains the SQL.
-pub const TEXT: &str = "query_info_query_string";
+pub const SQL_COLUMN: &str = "query_info_query_string";
 /// The client's address and port.
-const ADDRESS: &str = "src_endpoint";
+const CLIENT_ADDRESS_COLUMN: &str = "src_endpoint";
 
 /// Returns the view's columns that an event includes in full.
 pub fn untruncated_columns() -> impl Iterator<Item = &'static str> {
-    NUMBERS.into_iter().chain(TEXTS).map(|(column, _)| column).chain([ADDRESS])
+    NUMERIC_COLUMNS
+        .into_iter()
+        .chain(STRING_COLUMNS)
+        .map(|(column, _)| column)
+        .chain([CLIENT_ADDRESS_COLUMN])
 }
 
 /// Returns the view's columns that are truncated to [`TEXT_CHARS_MAX`] characters.
 pub fn truncated_columns() -> impl Iterator<Item = &'static str> {
-    LONG.into_iter().map(|(column, _)| column)
+    TRUNCATED_COLUMNS.into_iter().map(|(column, _)| column)
 }
 
 fn set_json_path(event: &mut Value, path: &str, value: impl Into<Value>) {
@@ -80,22 +84,22 @@ pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
     let text = |column: &str| row(column).filter(|text| !text.is_empty());
     let number = |column: &str| text(column)?.parse::<i64>().ok();
     let mut event = json!({
-        "time": number(TIME),
+        "time": number(TIME_COLUMN),
         "metadata": {
             "version": "1.3.0",
             "profiles": ["security_control"],
             "product": { "name": "Writ", "vendor_name": "Writ", "version": env!("CARGO_PKG_VERSION") },
             "uid": text("query_info_uid"),
         },
-        "query_info": { "query_string": "", "bytes": number(BYTES).unwrap_or_default() },
+        "query_info": { "query_string": "", "bytes": number(SQL_LENGTH_COLUMN).unwrap_or_default() },
     });
-    for (column, path) in NUMBERS {
+    for (column, path) in NUMERIC_COLUMNS {
         number(column).into_iter().for_each(|number| set_json_path(&mut event, path, number));
     }
-    for (column, path) in TEXTS.into_iter().chain(LONG) {
+    for (column, path) in STRING_COLUMNS.into_iter().chain(TRUNCATED_COLUMNS) {
         text(column).into_iter().for_each(|text| set_json_path(&mut event, path, text));
     }
-    let address = text(ADDRESS).unwrap_or("unknown");
+    let address = text(CLIENT_ADDRESS_COLUMN).unwrap_or("unknown");
     event["src_endpoint"] = match address.parse::<SocketAddr>() {
         Ok(address) => json!({ "ip": address.ip(), "port": address.port() }),
         Err(_) => json!({ "name": address }),

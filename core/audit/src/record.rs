@@ -17,7 +17,7 @@ pub const RECORD_VERSION: u8 = SESSION_CONTROLS_VERSION;
 /// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
 /// The version that introduced records about a server's sessions and roles.
-pub const SERVER_VERSION: u8 = 3;
+pub const SERVER_RECORDS_VERSION: u8 = 3;
 /// The version that introduced the delegation of a session. Such a record can be inside a record of
 /// version 4, like those of earlier versions.
 pub const DELEGATION_VERSION: u8 = 5;
@@ -97,7 +97,7 @@ impl RecordBody {
                 DELEGATION_VERSION
             }
             Self::ServerRoles(list) if !list.limited_roles.is_empty() => LIMITED_ROLES_VERSION,
-            Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_VERSION,
+            Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_RECORDS_VERSION,
             Self::Facts(_)
             | Self::Question(_)
             | Self::Retention(_)
@@ -533,7 +533,7 @@ impl fmt::Display for RetentionRule {
 ///
 /// It is used only for events that are too large for a record. The control plane's log keeps them
 /// in full.
-pub const LEFT_OUT_FIELD: &str = "left_out";
+pub const OMITTED_CONTENT_FIELD: &str = "left_out";
 
 /// An event of the control plane's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -544,7 +544,7 @@ pub struct ControlEvent {
     pub kind: String,
     /// The actor that caused the event.
     pub actor: String,
-    /// The event's content as JSON. See [`LEFT_OUT_FIELD`] for oversized events.
+    /// The event's content as JSON. See [`OMITTED_CONTENT_FIELD`] for oversized events.
     pub payload: String,
     /// The event's hash in that log's chain.
     pub hash: [u8; 32],

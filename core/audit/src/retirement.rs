@@ -9,7 +9,7 @@ use crate::keys::SigningKey;
 use crate::signed::{SignableContent, Signed};
 
 /// The domain separation prefix, which prevents the signature from being valid for anything else.
-const CONTEXT: &[u8] = b"writ retirement v1\n";
+const SIGNATURE_DOMAIN: &[u8] = b"writ retirement v1\n";
 
 /// A prefix of the lake's records that its retention rule removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Retirement {
 impl SignableContent for Retirement {
     fn to_bytes(&self) -> Vec<u8> {
         let Self { lake, frontier, heads, at, rule } = self;
-        let mut out = CONTEXT.to_vec();
+        let mut out = SIGNATURE_DOMAIN.to_vec();
         lake.put(&mut out);
         frontier.put(&mut out);
         put_list(heads, &mut out);
@@ -41,7 +41,7 @@ impl SignableContent for Retirement {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
-        if reader.read_bytes(CONTEXT.len(), "retirement")? != CONTEXT {
+        if reader.read_bytes(SIGNATURE_DOMAIN.len(), "retirement")? != SIGNATURE_DOMAIN {
             return Err(DecodeError::Tag { what: "retirement", tag: 0 });
         }
         let retirement = Self {

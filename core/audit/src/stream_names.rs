@@ -8,7 +8,7 @@
 /// edge.
 pub const STREAMS_MAX: u8 = 8;
 /// The separator between a source's name and a stream number. Node names cannot contain it.
-const MARK: char = '#';
+const STREAM_SEPARATOR: char = '#';
 
 /// Returns the source name used by the records of stream `number`. The first stream uses the
 /// source's own name.
@@ -16,33 +16,33 @@ const MARK: char = '#';
 pub fn stream_name(source: &str, number: u8) -> String {
     match number {
         0 | 1 => source.to_owned(),
-        _ => format!("{source}{MARK}{number}"),
+        _ => format!("{source}{STREAM_SEPARATOR}{number}"),
     }
 }
 
 /// The length, in bytes, of the random id of an unnumbered stream.
-pub const LONE_ID_BYTES: usize = 8;
+pub const UNNUMBERED_ID_BYTES: usize = 8;
 
 /// Returns the name of a new, unnumbered stream with the random `id`. Used by a process that cannot
 /// find out which sequence numbers its other streams have reached.
 #[must_use]
-pub fn unnumbered_stream_name(source: &str, id: [u8; LONE_ID_BYTES]) -> String {
-    format!("{source}{MARK}{}", hex::encode(id))
+pub fn unnumbered_stream_name(source: &str, id: [u8; UNNUMBERED_ID_BYTES]) -> String {
+    format!("{source}{STREAM_SEPARATOR}{}", hex::encode(id))
 }
 
 /// Returns true if `said` is the name of an unnumbered stream of any source.
 #[must_use]
 pub fn is_unnumbered_stream(said: &str) -> bool {
     let is_hex = |c: char| matches!(c, '0'..='9' | 'a'..='f');
-    let id = said.split_once(MARK).map(|(_, id)| id);
-    id.is_some_and(|id| id.len() == 2 * LONE_ID_BYTES && id.chars().all(is_hex))
+    let id = said.split_once(STREAM_SEPARATOR).map(|(_, id)| id);
+    id.is_some_and(|id| id.len() == 2 * UNNUMBERED_ID_BYTES && id.chars().all(is_hex))
 }
 
 /// Returns true if `said` is the name of a stream of `source`.
 #[must_use]
 pub fn is_stream_of(said: &str, source: &str) -> bool {
     (1..=STREAMS_MAX).any(|number| said == stream_name(source, number))
-        || (is_unnumbered_stream(said) && said.split(MARK).next() == Some(source))
+        || (is_unnumbered_stream(said) && said.split(STREAM_SEPARATOR).next() == Some(source))
 }
 
 #[cfg(test)]
@@ -62,7 +62,7 @@ mod tests {
         {
             assert!(!is_stream_of(said, "edge-1"), "{said}");
         }
-        let lone = unnumbered_stream_name("edge-1", [7; LONE_ID_BYTES]);
+        let lone = unnumbered_stream_name("edge-1", [7; UNNUMBERED_ID_BYTES]);
         assert_eq!(lone, "edge-1#0707070707070707");
         assert!(is_stream_of(&lone, "edge-1") && is_unnumbered_stream(&lone));
         assert!(!is_stream_of(&lone, "edge-2") && !is_stream_of(&lone, "edge"));

@@ -11,20 +11,20 @@ use crate::{ColumnFinding, ColumnSample, documents, embedded, encoded, name_hint
 /// The number of bytes of a value that are examined. The rest is ignored.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// The percentage of values that must match for a column to get a category.
-const MOST_PERCENT: usize = 80;
+const MATCH_PERCENT_MIN: usize = 80;
 /// The percentage of values that must pass a checksum. It is high because 10% of random numbers
 /// pass by chance.
-const CHECKED_PERCENT: usize = 90;
+const CHECKSUM_PERCENT_MIN: usize = 90;
 /// The percentage of values that must match if the column name also suggests the category.
-const NAMED_PERCENT: usize = 30;
+const HINTED_MATCH_PERCENT_MIN: usize = 30;
 /// The minimum number of values for a checksum alone to count as evidence.
-const CHECKED_VALUES_MIN: usize = 4;
+const CHECKSUM_VALUES_MIN: usize = 4;
 /// The minimum number of distinct values for a check that 10% of random numbers pass.
-const CHANCE_VALUES_MIN: usize = 8;
+const WEAK_CHECK_VALUES_MIN: usize = 8;
 /// The minimum number of values for heuristics based on words.
-const WORDS_VALUES_MIN: usize = 5;
+const WORD_HEURISTIC_VALUES_MIN: usize = 5;
 /// The minimum number of clean samples needed to classify free text as harmless.
-pub(crate) const PROSE_SAMPLES_MIN: usize = 20;
+pub(crate) const FREE_TEXT_SAMPLES_MIN: usize = 20;
 
 /// Classifies one column without considering the rest of its table.
 #[must_use]
@@ -177,7 +177,7 @@ pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
             _ => ColumnAssessment::Harmless(80, "dates and times"),
         },
         TypeClass::Network
-            if percent_matching(&values, formats::is_network_range) >= MOST_PERCENT =>
+            if percent_matching(&values, formats::is_network_range) >= MATCH_PERCENT_MIN =>
         {
             ColumnAssessment::Harmless(80, "network ranges, not host addresses")
         }
@@ -250,29 +250,59 @@ fn assess_text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Colum
 /// wording of the reason.
 type ValueRule = (DataCategory, fn(&str) -> bool, usize, &'static str);
 
-const SSNS: &str = "are social security numbers";
+const SSN_REASON: &str = "are social security numbers";
 
 /// Detects categories that can be recognized from the values alone.
 fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
     let most: [ValueRule; 12] = [
-        (DataCategory::Password, formats::is_password_hash, NAMED_PERCENT, "are password hashes"),
-        (DataCategory::Key, formats::is_known_credential, NAMED_PERCENT, "are keys or tokens"),
-        (DataCategory::Email, formats::is_email, NAMED_PERCENT, "are e-mail addresses"),
-        (DataCategory::Iban, checksums::is_iban, MOST_PERCENT, "are IBANs with a valid checksum"),
-        (DataCategory::NationalId, formats::is_ssn, MOST_PERCENT, SSNS),
-        (DataCategory::Phone, formats::is_phone, MOST_PERCENT, "are telephone numbers"),
+        (
+            DataCategory::Password,
+            formats::is_password_hash,
+            HINTED_MATCH_PERCENT_MIN,
+            "are password hashes",
+        ),
+        (
+            DataCategory::Key,
+            formats::is_known_credential,
+            HINTED_MATCH_PERCENT_MIN,
+            "are keys or tokens",
+        ),
+        (DataCategory::Email, formats::is_email, HINTED_MATCH_PERCENT_MIN, "are e-mail addresses"),
+        (
+            DataCategory::Iban,
+            checksums::is_iban,
+            MATCH_PERCENT_MIN,
+            "are IBANs with a valid checksum",
+        ),
+        (DataCategory::NationalId, formats::is_ssn, MATCH_PERCENT_MIN, SSN_REASON),
+        (DataCategory::Phone, formats::is_phone, MATCH_PERCENT_MIN, "are telephone numbers"),
         (DataCategory::Address, formats::is_street_address, 60, "are postal addresses"),
-        (DataCategory::Diagnosis, formats::is_icd_10_code, CHECKED_PERCENT, "are diagnosis codes"),
+        (
+            DataCategory::Diagnosis,
+            formats::is_icd_10_code,
+            CHECKSUM_PERCENT_MIN,
+            "are diagnosis codes",
+        ),
         (DataCategory::Password, formats::is_plaintext_password, 70, "are plaintext passwords"),
         (
             DataCategory::BankAccount,
             checksums::is_aba_routing_number,
-            CHECKED_PERCENT,
+            CHECKSUM_PERCENT_MIN,
             "are bank routing numbers",
         ),
-        (DataCategory::Key, formats::is_random_token, CHECKED_PERCENT, "are long random tokens"),
-        (DataCategory::HealthRecord, formats::is_blood_group, CHECKED_PERCENT, "are blood groups"),
+        (
+            DataCategory::Key,
+            formats::is_random_token,
+            CHECKSUM_PERCENT_MIN,
+            "are long random tokens",
+        ),
+        (
+            DataCategory::HealthRecord,
+            formats::is_blood_group,
+            CHECKSUM_PERCENT_MIN,
+            "are blood groups",
+        ),
     ];
     let checked = detect_cards(hint, values)
         .or_else(|| numbers::detect_by_format(hint, values))
@@ -284,7 +314,7 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
         let found = percent_matching(values, test);
         // The dashes of a social security number are distinctive. The other formats need enough
         // distinct values.
-        let weak = what != SSNS
+        let weak = what != SSN_REASON
             && matches!(
                 kind,
                 DataCategory::Diagnosis
@@ -293,8 +323,8 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
                     | DataCategory::NationalId
             );
         let proven = match kind {
-            DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKED_VALUES_MIN,
-            _ => distinct >= CHANCE_VALUES_MIN,
+            DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKSUM_VALUES_MIN,
+            _ => distinct >= WEAK_CHECK_VALUES_MIN,
         };
         if found >= least && (!weak || hint == Some(kind) || proven) {
             return Some(value_assessment(kind, found, what, hint));
@@ -311,7 +341,9 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
 fn detect_mixed_phones(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let clear = percent_matching(values, formats::is_phone);
     let possible = percent_matching(values, formats::is_plausible_phone);
-    (values.len() >= WORDS_VALUES_MIN && clear >= NAMED_PERCENT && possible >= CHECKED_PERCENT)
+    (values.len() >= WORD_HEURISTIC_VALUES_MIN
+        && clear >= HINTED_MATCH_PERCENT_MIN
+        && possible >= CHECKSUM_PERCENT_MIN)
         .then(|| {
             value_assessment(DataCategory::Phone, possible, "are or may be telephone numbers", hint)
         })
@@ -339,9 +371,9 @@ fn detect_postal_addresses(
     let form = percent_matching(values, |v| {
         formats::is_street_address(v) || formats::has_address_format(v)
     });
-    (values.len() >= WORDS_VALUES_MIN && clear >= 20 && form >= CHECKED_PERCENT).then(|| {
-        value_assessment(DataCategory::Address, form, "have the form of postal addresses", hint)
-    })
+    (values.len() >= WORD_HEURISTIC_VALUES_MIN && clear >= 20 && form >= CHECKSUM_PERCENT_MIN).then(
+        || value_assessment(DataCategory::Address, form, "have the form of postal addresses", hint),
+    )
 }
 
 fn detect_cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
@@ -350,8 +382,8 @@ fn detect_cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAss
     let checked = percent_matching(values, checksums::passes_card_luhn);
     // Rare schemes have their own prefixes, but most numbers in a real column belong to common
     // schemes.
-    let proven = checked >= CHECKED_PERCENT && valid >= 60 && distinct >= CHECKED_VALUES_MIN;
-    if proven || (hint == Some(DataCategory::Card) && valid >= NAMED_PERCENT) {
+    let proven = checked >= CHECKSUM_PERCENT_MIN && valid >= 60 && distinct >= CHECKSUM_VALUES_MIN;
+    if proven || (hint == Some(DataCategory::Card) && valid >= HINTED_MATCH_PERCENT_MIN) {
         return Some(value_assessment(
             DataCategory::Card,
             checked,
@@ -366,8 +398,8 @@ fn detect_ip_addresses(hint: Option<DataCategory>, values: &[&str]) -> Option<Co
     let found = percent_matching(values, |v| formats::largest_ip_octet(v).is_some());
     // `10.2.14.0` could be a version number. The parts of a version are usually small.
     let large = values.iter().filter_map(|v| formats::largest_ip_octet(v)).any(|octet| octet > 99);
-    let networks = percent_matching(values, formats::is_network_range) >= MOST_PERCENT;
-    (found >= CHECKED_PERCENT && !networks && (large || hint == Some(DataCategory::Ip)))
+    let networks = percent_matching(values, formats::is_network_range) >= MATCH_PERCENT_MIN;
+    (found >= CHECKSUM_PERCENT_MIN && !networks && (large || hint == Some(DataCategory::Ip)))
         .then(|| value_assessment(DataCategory::Ip, found, "are IP addresses", hint))
 }
 
@@ -404,7 +436,7 @@ fn detect_by_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnA
         _ => |v| !v.is_empty(),
     };
     let found = percent_matching(values, fits);
-    (found >= NAMED_PERCENT).then(|| {
+    (found >= HINTED_MATCH_PERCENT_MIN).then(|| {
         let confidence = u8::try_from(60 + found / 3).unwrap_or(93);
         let reason =
             format!("suggested by the column name, and {found} % of the sampled values match");
@@ -433,7 +465,7 @@ fn detect_embedded(values: &[&str]) -> Option<ColumnAssessment> {
     // A single match could be a part number.
     let called = values.iter().filter(|v| formats::contains_national_phone(v)).count();
     let is_personal = found.contains(&DataCategory::FreeText)
-        || called >= WORDS_VALUES_MIN && called * 20 >= values.len();
+        || called >= WORD_HEURISTIC_VALUES_MIN && called * 20 >= values.len();
     is_personal.then(|| {
         assess_as(
             DataCategory::FreeText,
@@ -453,7 +485,7 @@ fn detect_person_names(
     }
     let distinct: BTreeSet<&str> = values.iter().copied().collect();
     let distinct: Vec<&str> = distinct.into_iter().collect();
-    if distinct.len() < WORDS_VALUES_MIN {
+    if distinct.len() < WORD_HEURISTIC_VALUES_MIN {
         // A few people answer many tickets.
         let known = percent_matching(&distinct, person_names::is_known_full_name);
         let all =
@@ -465,7 +497,7 @@ fn detect_person_names(
     let form = percent_matching(&distinct, person_names::has_full_name_format);
     let known = percent_matching(&distinct, person_names::is_known_full_name);
     let repeated = distinct.len() * 4 < values.len() && distinct.len() < 20;
-    if form >= MOST_PERCENT && known >= 40 || form >= 90 && known >= 20 && !repeated {
+    if form >= MATCH_PERCENT_MIN && known >= 40 || form >= 90 && known >= 20 && !repeated {
         return Some(value_assessment(
             DataCategory::Name,
             form,
@@ -500,11 +532,11 @@ fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
             || formats::is_technical_identifier(v)
             || dates::is_date(v)
     };
-    if percent_matching(values, machine) >= MOST_PERCENT {
+    if percent_matching(values, machine) >= MATCH_PERCENT_MIN {
         return ColumnAssessment::Harmless(70, "codes, ids, dates or links");
     }
     // User names can also contain one separator, so some values must be clearly machine-generated.
-    if percent_matching(values, formats::is_slug) >= MOST_PERCENT
+    if percent_matching(values, formats::is_slug) >= MATCH_PERCENT_MIN
         && percent_matching(values, formats::is_technical_identifier) >= 20
     {
         return ColumnAssessment::Harmless(60, "machine-readable identifiers");
@@ -520,7 +552,7 @@ fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
     }
     let prose = name_hints::suggests_free_text(name)
         || percent_matching(values, |v| v.split_whitespace().count() >= 4) >= 50;
-    if prose && values.len() >= PROSE_SAMPLES_MIN {
+    if prose && values.len() >= FREE_TEXT_SAMPLES_MIN {
         return ColumnAssessment::Harmless(55, "text with no personal data in the sampled values");
     }
     ColumnAssessment::Unsure("unrecognized text")
@@ -528,7 +560,7 @@ fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
 
 fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     let fits = |test: fn(&str) -> bool| {
-        values.is_empty() || percent_matching(values, test) >= NAMED_PERCENT
+        values.is_empty() || percent_matching(values, test) >= HINTED_MATCH_PERCENT_MIN
     };
     let checked = detect_cards(hint, values).or_else(|| numbers::detect_numeric_ids(hint, values));
     if let Some(checked) = checked {
@@ -536,7 +568,7 @@ fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessme
     }
     let digits =
         |least: usize| move |v: &str| v.len() >= least && v.bytes().all(|b| b.is_ascii_digit());
-    let long = percent_matching(values, digits(6)) >= NAMED_PERCENT || values.is_empty();
+    let long = percent_matching(values, digits(6)) >= HINTED_MATCH_PERCENT_MIN || values.is_empty();
     match hint {
         Some(DataCategory::Card) if fits(checksums::has_card_format) => {
             name_assessment(DataCategory::Card, 75)
@@ -572,7 +604,7 @@ fn assess_geometry(
         _ if type_name != "point" => {
             assess_as(DataCategory::Location, 80, "the type holds geographic locations")
         }
-        _ if found >= MOST_PERCENT => {
+        _ if found >= MATCH_PERCENT_MIN => {
             value_assessment(DataCategory::Location, found, "could be geographic coordinates", hint)
         }
         _ => ColumnAssessment::Harmless(60, "points that are not geographic coordinates"),

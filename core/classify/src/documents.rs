@@ -10,7 +10,7 @@ use crate::name_hints;
 use crate::tags::DataCategory;
 
 /// The percentage of documents that must have a name or an address as a value. A few could be titles.
-const PERSONAL_PERCENT: usize = 30;
+const PERSONAL_PERCENT_MIN: usize = 30;
 
 /// A string in a document.
 enum DocumentPart<'a> {
@@ -46,7 +46,7 @@ pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
     let reason = if has(&names_field) || has(&is_field_name) {
         "a key in a sampled document suggests personal data"
     } else if percent_matching(documents, |it| split_keys_and_values(it).into_iter().any(is_person))
-        >= PERSONAL_PERCENT
+        >= PERSONAL_PERCENT_MIN
     {
         "the sampled documents contain names or addresses"
     } else {

@@ -7,22 +7,24 @@ use crate::name_hints::{ends_with_any, has_listed_word, split_words};
 use crate::tags::DataCategory;
 
 /// Words in the name of a schema or table about employees.
-const PERSONNEL: &str = "hr employee employees staff personnel compensation payroll appraisals";
+const PERSONNEL_WORDS: &str =
+    "hr employee employees staff personnel compensation payroll appraisals";
 /// Words in the name of a table whose amounts are pay.
 const PAY_TABLES: &str = "comp compensation raise raises bonus bonuses";
 /// Words in the name of a table whose amounts are what an employee sold or spent.
 const BUSINESS_TABLES: &str = "order orders sale sales invoice invoices purchase purchases expense expenses deal deals \
     budget budgets quota quotas";
-const COMPENSATION: &str = "bonus equity commission compensation comp income earnings severance rsu rsus options shares \
+const COMPENSATION_WORDS: &str = "bonus equity commission compensation comp income earnings severance rsu rsus options shares \
     allowance stipend overtime pension ote";
-const AMOUNTS: &str = "amount amounts gross net rate cents";
+const AMOUNT_WORDS: &str = "amount amounts gross net rate cents";
 /// Words for amounts in a table about pay.
-const PAY_CHANGES: &str = "before after old new previous value total increase delta percent pct";
-const ASSESSMENT_TABLES: &str =
+const PAY_CHANGE_WORDS: &str =
+    "before after old new previous value total increase delta percent pct";
+const APPRAISAL_TABLES: &str =
     "performance review reviews appraisal appraisals evaluation evaluations assessment assessments";
-const FINDINGS: &str = "score grade comments feedback verdict outcome result summary rank strengths weaknesses recommendation";
-const ASSESSMENTS: &str = "performance rating appraisal assessment evaluation potential disciplinary misconduct grievance pip";
-const DEPARTURES: &str = "termination dismissal separation leaving exit resignation";
+const APPRAISAL_RESULT_WORDS: &str = "score grade comments feedback verdict outcome result summary rank strengths weaknesses recommendation";
+const APPRAISAL_WORDS: &str = "performance rating appraisal assessment evaluation potential disciplinary misconduct grievance pip";
+const TERMINATION_WORDS: &str = "termination dismissal separation leaving exit resignation";
 
 /// How the rest of the database links a table to employees.
 #[derive(Clone, Copy, PartialEq)]
@@ -42,8 +44,8 @@ pub(crate) fn employment_category(
     link: EmployeeLink,
 ) -> Option<(DataCategory, &'static str)> {
     let (name, table) = (split_words(&column.column), split_words(&column.relation));
-    let is_named = has_listed_word(&table, PERSONNEL)
-        || has_listed_word(&split_words(&column.schema), PERSONNEL);
+    let is_named = has_listed_word(&table, PERSONNEL_WORDS)
+        || has_listed_word(&split_words(&column.schema), PERSONNEL_WORDS);
     if !is_named && link == EmployeeLink::None || ends_with_any(&name, "id year count at on by") {
         return None;
     }
@@ -51,12 +53,14 @@ pub(crate) fn employment_category(
         EmployeeLink::ForeignKey => !has_listed_word(&table, BUSINESS_TABLES),
         EmployeeLink::None | EmployeeLink::Salary => has_listed_word(&table, PAY_TABLES),
     };
-    let is_pay = has_listed_word(&name, COMPENSATION)
-        || has_pay && has_listed_word(&name, AMOUNTS)
-        || has_listed_word(&table, PAY_TABLES) && has_listed_word(&name, PAY_CHANGES);
-    let is_assessment = has_listed_word(&name, ASSESSMENTS)
-        || has_listed_word(&name, DEPARTURES) && has_listed_word(&name, "reason cause notes")
-        || has_listed_word(&table, ASSESSMENT_TABLES) && has_listed_word(&name, FINDINGS);
+    let is_pay = has_listed_word(&name, COMPENSATION_WORDS)
+        || has_pay && has_listed_word(&name, AMOUNT_WORDS)
+        || has_listed_word(&table, PAY_TABLES) && has_listed_word(&name, PAY_CHANGE_WORDS);
+    let is_assessment = has_listed_word(&name, APPRAISAL_WORDS)
+        || has_listed_word(&name, TERMINATION_WORDS)
+            && has_listed_word(&name, "reason cause notes")
+        || has_listed_word(&table, APPRAISAL_TABLES)
+            && has_listed_word(&name, APPRAISAL_RESULT_WORDS);
     if type_category == 'N' && is_pay {
         Some((DataCategory::Salary, "compensation in a table about employees"))
     } else if matches!(type_category, 'N' | 'S' | 'E' | 'B') && is_assessment {

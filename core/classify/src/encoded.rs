@@ -13,7 +13,7 @@ use crate::{documents, embedded};
 /// The minimum length of an encoded value, in bytes. Shorter words can decode by chance.
 const ENCODED_BYTES_MIN: usize = 8;
 /// The percentage of values that must decode to text for a column to count as encoded.
-const ENCODED_PERCENT: usize = 80;
+const ENCODED_PERCENT_MIN: usize = 80;
 /// The number of bytes of a compressed value that are examined.
 const INFLATED_BYTES_MAX: usize = 8 * 1024;
 
@@ -27,7 +27,7 @@ pub(crate) fn assess_encoded(values: &[&str]) -> Option<ColumnAssessment> {
         return Some(sensitive_assessment());
     }
     let is_text = |value: &str| candidate_decodings(value).any(|bytes| is_text(&bytes));
-    (percent_matching(values, is_text) >= ENCODED_PERCENT)
+    (percent_matching(values, is_text) >= ENCODED_PERCENT_MIN)
         .then(|| {
             ColumnAssessment::Is(
                 DataCategory::Unclassified,

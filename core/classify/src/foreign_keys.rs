@@ -12,7 +12,7 @@ use crate::name_hints;
 use crate::tags::DataCategory;
 
 /// The confidence, in percent, at or above which a harmless column is not screened.
-const SURE_PERCENT: u8 = 70;
+const CONCLUSIVE_PERCENT_MIN: u8 = 70;
 
 /// Propagates tags along foreign keys, in both directions, to columns that were classified as
 /// harmless with high confidence.
@@ -79,7 +79,7 @@ fn tag_employee_records(
                 (found, finding.filter(|it| it.tag.is_none()))
             {
                 (finding.tag, finding.confidence_percent) =
-                    (kind.as_str().parse().ok(), SURE_PERCENT);
+                    (kind.as_str().parse().ok(), CONCLUSIVE_PERCENT_MIN);
                 reason.clone_into(&mut finding.reason);
             }
         }
@@ -119,7 +119,9 @@ fn copy_tag_if_harmless(
         return false;
     };
     match findings.get_mut(to) {
-        Some(target) if target.tag.is_none() && target.confidence_percent >= SURE_PERCENT => {
+        Some(target)
+            if target.tag.is_none() && target.confidence_percent >= CONCLUSIVE_PERCENT_MIN =>
+        {
             target.tag = source.tag;
             target.confidence_percent = source.confidence_percent;
             target.reason = format!("{how} {}", source.column);

@@ -8,15 +8,15 @@ use crate::detectors::{checksums, formats, national_ids};
 use crate::tags::DataCategory;
 
 /// The percentage of values that must have a distinctive format.
-const FORM_PERCENT: usize = 80;
+const FORMAT_PERCENT_MIN: usize = 80;
 /// The percentage of values that must pass a checksum. It is high because 10% of random numbers
 /// pass by chance.
-const CHECKED_PERCENT: usize = 90;
+const CHECKSUM_PERCENT_MIN: usize = 90;
 /// The percentage of values that must pass the NHS checksum. ISBN-10 codes also pass it, except for
 /// the one in eleven that ends in X.
-const HEALTH_PERCENT: usize = 97;
+const NHS_CHECKSUM_PERCENT_MIN: usize = 97;
 /// The minimum number of distinct values for a check that 10% of random numbers pass.
-const CHANCE_VALUES_MIN: usize = 8;
+const WEAK_CHECK_VALUES_MIN: usize = 8;
 
 fn distinct_count(values: &[&str]) -> usize {
     values.iter().collect::<BTreeSet<_>>().len()
@@ -28,8 +28,8 @@ pub(crate) fn detect_text_ids(
     values: &[&str],
 ) -> Option<ColumnAssessment> {
     let named = hint == Some(DataCategory::NationalId);
-    let least = if named { FORM_PERCENT } else { CHECKED_PERCENT };
-    if !named && distinct_count(values) < CHANCE_VALUES_MIN {
+    let least = if named { FORMAT_PERCENT_MIN } else { CHECKSUM_PERCENT_MIN };
+    if !named && distinct_count(values) < WEAK_CHECK_VALUES_MIN {
         return None;
     }
     best_matching_scheme(values, least, |scheme, v| scheme.matches_text(v, named))
@@ -42,10 +42,10 @@ pub(crate) fn detect_numeric_ids(
     values: &[&str],
 ) -> Option<ColumnAssessment> {
     let named = hint == Some(DataCategory::NationalId);
-    if !named && distinct_count(values) < CHANCE_VALUES_MIN {
+    if !named && distinct_count(values) < WEAK_CHECK_VALUES_MIN {
         return None;
     }
-    best_matching_scheme(values, CHECKED_PERCENT, |scheme, v| scheme.matches_numeric(v, named))
+    best_matching_scheme(values, CHECKSUM_PERCENT_MIN, |scheme, v| scheme.matches_numeric(v, named))
         .map(|(scheme, found)| national_id_assessment(scheme, found, hint))
 }
 
@@ -86,14 +86,14 @@ pub(crate) fn detect_by_format(
     values: &[&str],
 ) -> Option<ColumnAssessment> {
     let different = distinct_count(values);
-    let proven = |kind| hint == Some(kind) || different >= CHANCE_VALUES_MIN;
+    let proven = |kind| hint == Some(kind) || different >= WEAK_CHECK_VALUES_MIN;
     let found = percent_matching(values, formats::is_mac_address);
-    if found >= FORM_PERCENT {
+    if found >= FORMAT_PERCENT_MIN {
         return Some(value_assessment(DataCategory::Mac, found, "are MAC addresses", hint));
     }
     let found = percent_matching(values, formats::is_lat_long);
-    if found >= FORM_PERCENT
-        && (hint == Some(DataCategory::Location) || different >= CHANCE_VALUES_MIN)
+    if found >= FORMAT_PERCENT_MIN
+        && (hint == Some(DataCategory::Location) || different >= WEAK_CHECK_VALUES_MIN)
     {
         return Some(value_assessment(
             DataCategory::Location,
@@ -103,7 +103,7 @@ pub(crate) fn detect_by_format(
         ));
     }
     let found = percent_matching(values, checksums::is_nhs_number);
-    if found >= HEALTH_PERCENT && proven(DataCategory::HealthRecord) {
+    if found >= NHS_CHECKSUM_PERCENT_MIN && proven(DataCategory::HealthRecord) {
         return Some(value_assessment(
             DataCategory::HealthRecord,
             found,
@@ -112,7 +112,7 @@ pub(crate) fn detect_by_format(
         ));
     }
     let found = percent_matching(values, formats::is_bic);
-    (found >= CHECKED_PERCENT && proven(DataCategory::BankAccount)).then(|| {
+    (found >= CHECKSUM_PERCENT_MIN && proven(DataCategory::BankAccount)).then(|| {
         value_assessment(DataCategory::BankAccount, found, "are bank identifier codes", hint)
     })
 }

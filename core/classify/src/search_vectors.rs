@@ -10,7 +10,7 @@ use crate::{ColumnFinding, ColumnSample, embedded};
 const VECTORS_MIN: usize = 100;
 /// The percentage of distinct lexemes that must be the stem of a word in another column. Stemming
 /// changes a few words beyond recognition.
-const EXPLAINED_PERCENT: usize = 90;
+const KNOWN_STEMS_PERCENT_MIN: usize = 90;
 
 /// Removes the tag of each such column, if no other column of the table has a tag.
 pub(crate) fn untag_harmless_vectors(samples: &[ColumnSample], findings: &mut [ColumnFinding]) {
@@ -42,6 +42,6 @@ fn are_lexemes_from_words(vectors: &[String], words: &BTreeSet<String>) -> bool 
     };
     let explained =
         lexemes.iter().filter(|it| it.split(|c: char| !c.is_alphanumeric()).all(is_stem));
-    explained.count() * 100 >= lexemes.len() * EXPLAINED_PERCENT
+    explained.count() * 100 >= lexemes.len() * KNOWN_STEMS_PERCENT_MIN
         && lexemes.iter().all(|lexeme| embedded::most_sensitive_category(lexeme).is_none())
 }

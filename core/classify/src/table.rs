@@ -13,10 +13,10 @@ use crate::tags::DataCategory;
 use crate::{ColumnFinding, ColumnSample, name_hints, search_vectors, table_context};
 
 /// The minimum number of values for a sample to be representative.
-const JUDGED_VALUES_MIN: usize = 100;
+const REPRESENTATIVE_VALUES_MIN: usize = 100;
 /// The maximum confidence, in percent, for a small sample. It is below the threshold at which
 /// screening stops.
-const FEW_VALUES_PERCENT: u8 = 60;
+const SMALL_SAMPLE_CONFIDENCE_MAX: u8 = 60;
 
 /// Classifies each column of a table. An uncertain column is `unclassified` if the table has
 /// personal data, and harmless otherwise.
@@ -61,7 +61,8 @@ fn assessment_to_finding(
     personal: bool,
 ) -> ColumnFinding {
     let column = &sample.column;
-    let few = is_text_or_document(sample) && non_empty_values(sample).len() < JUDGED_VALUES_MIN;
+    let few =
+        is_text_or_document(sample) && non_empty_values(sample).len() < REPRESENTATIVE_VALUES_MIN;
     let name_says = if few { name_or_id_hint(sample) } else { None };
     match judged {
         ColumnAssessment::Is(DataCategory::Location, ..)
@@ -83,7 +84,7 @@ fn assessment_to_finding(
         ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if name_says.is_some() => {
             let reason =
                 "suggested by the column name, with too few values to rule it out".to_owned();
-            build_finding(column, name_says, FEW_VALUES_PERCENT, reason)
+            build_finding(column, name_says, SMALL_SAMPLE_CONFIDENCE_MAX, reason)
         }
         ColumnAssessment::Harmless(..) if is_payroll_amount(sample) => {
             let reason = "an amount in a payroll table".to_owned();
@@ -95,7 +96,7 @@ fn assessment_to_finding(
             build_finding(column, Some(DataCategory::BirthDate), 65, reason)
         }
         ColumnAssessment::Harmless(confidence, reason) if few => {
-            let confidence = confidence.min(FEW_VALUES_PERCENT);
+            let confidence = confidence.min(SMALL_SAMPLE_CONFIDENCE_MAX);
             build_finding(column, None, confidence, format!("{reason} (small sample)"))
         }
         ColumnAssessment::Harmless(confidence, reason) => {
@@ -109,12 +110,12 @@ fn assessment_to_finding(
         }
         ColumnAssessment::Unsure(_) if is_migration_metadata(sample) => {
             let reason = "metadata of a migration tool".to_owned();
-            build_finding(column, None, FEW_VALUES_PERCENT, reason)
+            build_finding(column, None, SMALL_SAMPLE_CONFIDENCE_MAX, reason)
         }
         ColumnAssessment::Unsure(_) if is_job_or_company(column) => build_finding(
             column,
             None,
-            FEW_VALUES_PERCENT,
+            SMALL_SAMPLE_CONFIDENCE_MAX,
             "a job title or a company's name".to_owned(),
         ),
         ColumnAssessment::Unsure(reason) if personal => {
@@ -141,11 +142,11 @@ fn has_shared_locations(sample: &ColumnSample) -> bool {
     const SHARED_ROWS_MIN: usize = 4;
     let values = non_empty_values(sample);
     let distinct = values.iter().collect::<std::collections::BTreeSet<_>>().len();
-    values.len() >= JUDGED_VALUES_MIN && distinct * SHARED_ROWS_MIN <= values.len()
+    values.len() >= REPRESENTATIVE_VALUES_MIN && distinct * SHARED_ROWS_MIN <= values.len()
 }
 
 /// Translations of `name`. They can also refer to things.
-const NAME_ABROAD: [&str; 12] = [
+const NAME_TRANSLATIONS: [&str; 12] = [
     "nom",
     "nombre",
     "nome",
@@ -164,12 +165,12 @@ const NAME_ABROAD: [&str; 12] = [
 /// contradicts it.
 fn is_person_name_column(sample: &ColumnSample) -> bool {
     let words = name_hints::split_words(&sample.column.column);
-    let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "name" | "first" | "last") || NAME_ABROAD.contains(&only.as_str()));
+    let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "name" | "first" | "last") || NAME_TRANSLATIONS.contains(&only.as_str()));
     let values = non_empty_values(sample);
     plain
         && matches!(sample.type_category, 'S' | 'U')
         && name_hints::suggests_people_table(&sample.column.relation)
-        && (values.len() < JUDGED_VALUES_MIN
+        && (values.len() < REPRESENTATIVE_VALUES_MIN
             || percent_matching(&values, |v| {
                 person_names::has_full_name_format(v) || person_names::has_single_name_format(v)
             }) >= 50)

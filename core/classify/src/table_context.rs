@@ -10,38 +10,38 @@ use crate::name_hints::{ends_with_any, has_listed_word};
 use crate::tags::DataCategory;
 use crate::{ColumnSample, name_hints};
 
-const GENDER: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
-const GENDERS: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
-const NATIONALITY: &str = "nationality nationalities citizenship nationalite nacionalidad nacionalidade nazionalita \
+const GENDER_COLUMNS: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
+const GENDER_VALUES: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
+const NATIONALITY_WORDS: &str = "nationality nationalities citizenship nationalite nacionalidad nacionalidade nazionalita \
     nationaliteit staatsangehoerigkeit staatsangehorigkeit";
-const EXPIRY: &str = "exp expiry expiration expires expire thru";
-const CARD: &str = "card cards cc creditcard";
+const EXPIRY_WORDS: &str = "exp expiry expiration expires expire thru";
+const CARD_WORDS: &str = "card cards cc creditcard";
 const TOKEN_TABLES: &str = "session sessions token tokens";
 const TOKEN_COLUMNS: &str = "id key sid value jti jwt cookie refresh bearer code";
 /// Words in the name of a table whose codes let somebody log in or take over an account.
-const CODE_TABLES: &str = "verification verifications challenge challenges mfa otp otps totp factor factors magic reset resets \
+const ONE_TIME_CODE_TABLES: &str = "verification verifications challenge challenges mfa otp otps totp factor factors magic reset resets \
     oauth auth login logins invitation invitations invite invites confirmation confirmations activation activations recovery";
 /// The words that the name of such a code consists of.
-const CODE_WORDS: &str = "code codes nonce pin user device short hashed access invite invitation confirmation activation";
+const ONE_TIME_CODE_WORDS: &str = "code codes nonce pin user device short hashed access invite invitation confirmation activation";
 const HEALTH_COLUMNS: &str =
     "disease diseases illness illnesses disability disabilities comorbidities ailment";
 /// Conditions and treatments. Words with a common other meaning, such as "stroke" or "aids", are left out.
-const CONDITIONS: &str = "abortion addiction alcoholism alzheimer anorexia anxiety arthritis asthma autism bipolar bronchitis \
+const HEALTH_CONDITIONS: &str = "abortion addiction alcoholism alzheimer anorexia anxiety arthritis asthma autism bipolar bronchitis \
     burnout cancer chemotherapy covid dementia depression diabetes dialysis epilepsy flu hepatitis hiv hypertension infertility \
     influenza ivf leukemia leukaemia migraine miscarriage obesity oncology parkinson pneumonia pregnancy pregnant psychiatric \
     psychotherapy ptsd radiotherapy rehab schizophrenia sclerosis surgery tuberculosis tumor tumour";
 /// Words in the names of business identifiers, such as order numbers.
-const BUSINESS_CODES: &str = "order invoice sku ean upc isbn gtin tracking shipment ticket product item batch lot serial \
+const BUSINESS_ID_WORDS: &str = "order invoice sku ean upc isbn gtin tracking shipment ticket product item batch lot serial \
     transaction booking reference ref coupon voucher customer user account employee member loyalty uuid guid hash checksum \
     version time timestamp date at";
 /// The minimum number of digits in a government-issued identity number.
-const CODE_DIGITS_MIN: usize = 7;
+const NATIONAL_ID_DIGITS_MIN: usize = 7;
 /// Fewer values than this may have the same length by chance.
-const CODE_VALUES_MIN: usize = 5;
+const SAME_LENGTH_VALUES_MIN: usize = 5;
 /// The minimum length of a session token, in bytes.
 const TOKEN_BYTES_MIN: usize = 20;
 /// The minimum length of a token that consists only of letters and digits, in bytes.
-const RANDOM_BYTES_MIN: usize = 12;
+const RANDOM_TOKEN_BYTES_MIN: usize = 12;
 
 /// The categories detected in a table's columns.
 pub(crate) struct TableContext {
@@ -64,14 +64,15 @@ pub(crate) fn category_from_context(
     );
     let values = non_empty_values(sample);
     let of_people = table.is_personal || name_hints::suggests_people_table(&sample.column.relation);
-    let is_word = |v: &str| has_listed_word(&[v.to_lowercase()], GENDERS);
+    let is_word = |v: &str| has_listed_word(&[v.to_lowercase()], GENDER_VALUES);
     let has_salary = table.kinds.contains(&DataCategory::Salary);
     let link = if has_salary { EmployeeLink::Salary } else { EmployeeLink::None };
-    let of_cards = table.kinds.contains(&DataCategory::Card) || has_listed_word(&relation, CARD);
-    if has_listed_word(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
+    let of_cards =
+        table.kinds.contains(&DataCategory::Card) || has_listed_word(&relation, CARD_WORDS);
+    if has_listed_word(&name, NATIONALITY_WORDS) && (of_people || !ends_with_any(&name, "id")) {
         Some((DataCategory::Nationality, "suggested by the column name"))
     } else if of_people
-        && (has_listed_word(&name, GENDER) || percent_matching(&values, is_word) >= 80)
+        && (has_listed_word(&name, GENDER_COLUMNS) || percent_matching(&values, is_word) >= 80)
     {
         Some((DataCategory::Gender, "a gender in a table of people"))
     } else if let Some(found) =
@@ -87,8 +88,8 @@ pub(crate) fn category_from_context(
         && ends_with_any(&name, "value")
     {
         Some((DataCategory::FreeText, "values under keys that suggest personal data"))
-    } else if has_listed_word(&name, EXPIRY)
-        && (has_listed_word(&name, CARD) || of_cards)
+    } else if has_listed_word(&name, EXPIRY_WORDS)
+        && (has_listed_word(&name, CARD_WORDS) || of_cards)
         && !is_store_card(sample)
     {
         Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
@@ -141,13 +142,13 @@ fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values:
         sample.type_category == 'S' || (base_type_name(sample) == "uuid" && name != ["id"]);
     // A rotated token keeps its predecessor under any name, such as `parent`.
     let is_random = |v: &str| {
-        v.len() >= RANDOM_BYTES_MIN
+        v.len() >= RANDOM_TOKEN_BYTES_MIN
             && v.bytes().all(|b| b.is_ascii_alphanumeric())
             && !v.bytes().all(|b| b.is_ascii_digit())
     };
     let is_unnamed_token = sample.type_category == 'S'
         && !ends_with_any(name, "id name")
-        && values.len() >= CODE_VALUES_MIN
+        && values.len() >= SAME_LENGTH_VALUES_MIN
         && values.iter().collect::<BTreeSet<_>>().len() == values.len()
         && percent_matching(values, is_random) >= 90;
     is_unnamed_token
@@ -159,10 +160,10 @@ fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values:
 
 fn is_one_time_code(relation: &[String], name: &[String], values: &[&str]) -> bool {
     // `country_code` is something else, and the codes of errors repeat.
-    has_listed_word(relation, CODE_TABLES)
+    has_listed_word(relation, ONE_TIME_CODE_TABLES)
         && !ends_with_any(relation, "types statuses methods roles permissions scopes providers")
         && ends_with_any(name, "code codes nonce pin")
-        && name.chunks(1).all(|word| has_listed_word(word, CODE_WORDS))
+        && name.chunks(1).all(|word| has_listed_word(word, ONE_TIME_CODE_WORDS))
         && 2 * values.iter().collect::<BTreeSet<_>>().len() >= values.len()
 }
 
@@ -180,7 +181,7 @@ fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) 
     ) {
         return false;
     }
-    let names_one = |v: &str| has_listed_word(&name_hints::split_words(v), CONDITIONS);
+    let names_one = |v: &str| has_listed_word(&name_hints::split_words(v), HEALTH_CONDITIONS);
     matches!(sample.type_category, 'S' | 'E' | 'A')
         && match has_low_cardinality(values) {
             true => values.iter().any(|v| names_one(v)),
@@ -190,14 +191,14 @@ fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) 
 
 /// Returns whether the values could be identity numbers of a country that no detector knows.
 fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
-    let Some(first) = values.first().filter(|_| values.len() >= CODE_VALUES_MIN) else {
+    let Some(first) = values.first().filter(|_| values.len() >= SAME_LENGTH_VALUES_MIN) else {
         return false;
     };
     let is_code = |v: &str| {
         let digits = v.bytes().filter(u8::is_ascii_digit).count();
         let letters = v.bytes().filter(u8::is_ascii_alphabetic).count();
         v.len() == first.len()
-            && (CODE_DIGITS_MIN..=20).contains(&digits)
+            && (NATIONAL_ID_DIGITS_MIN..=20).contains(&digits)
             && letters <= 4
             && !dates::is_date(v)
     };
@@ -211,7 +212,7 @@ fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str])
     };
     can_hold_one
         && !has_prefix
-        && !has_listed_word(name, BUSINESS_CODES)
+        && !has_listed_word(name, BUSINESS_ID_WORDS)
         && percent_matching(values, is_code) >= 90
         && 2 * values.iter().collect::<BTreeSet<_>>().len() > values.len()
 }

@@ -9,9 +9,9 @@ use writ_policy::session::deployment::{
 use crate::request::DecisionRequest;
 
 /// The time for which a guarded statement waits.
-const EXPIRES: DurationMs = DurationMs::from_seconds(5 * 60);
+const GUARD_HOLD_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The most tables and columns that a reason names.
-const NAMED_MAX: usize = 5;
+const NAMES_SHOWN_MAX: usize = 5;
 
 /// Applies the guard. `answer` may be the decision on another statement with the same facts, so only a denial is kept.
 pub(crate) fn apply_guard(
@@ -33,8 +33,8 @@ pub(crate) fn apply_guard(
         )),
         Ok(effects) => {
             let names: Vec<&str> =
-                effects.destroyed.0.values().take(NAMED_MAX).map(String::as_str).collect();
-            let more = if effects.destroyed.0.len() > NAMED_MAX { " and more" } else { "" };
+                effects.destroyed.0.values().take(NAMES_SHOWN_MAX).map(String::as_str).collect();
+            let more = if effects.destroyed.0.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
             let drops = format!(
                 "the deployment destroys data that its request did not name with --may-drop: {}{more}",
                 names.join(", ")
@@ -57,7 +57,7 @@ pub(crate) fn apply_guard(
         verdict: Verdict::Hold(HoldTerms {
             approvers,
             quorum: terms.quorum,
-            expires: EXPIRES,
+            expires: GUARD_HOLD_TIMEOUT,
             reason,
             ..HoldTerms::default()
         }),

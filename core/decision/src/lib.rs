@@ -24,7 +24,7 @@ mod unverified_calls;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
 pub use labels::is_label_only;
-pub use recent_renames::{REMEMBERED, RecentRenames};
+pub use recent_renames::{OLD_NAME_RETENTION, RecentRenames};
 pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
 pub use untrusted::tags_read;
 pub use writ_policy::session::{

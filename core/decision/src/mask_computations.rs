@@ -7,7 +7,7 @@ use crate::request::{DecisionOutcome, DecisionRequest};
 use crate::sensitivity::UNCLASSIFIED;
 
 /// The rule that the refusal names.
-const RULE: &str = "masked-computation";
+const MASKED_COMPUTATION_RULE: &str = "masked-computation";
 
 /// Returns the first column that the statement may not compute on. A column that is merely not classified
 /// yet is usually harmless and is soon unmasked, so it only gets a notice.
@@ -44,7 +44,7 @@ pub(crate) fn computation_denial(
     };
     DecisionOutcome::new(
         facts,
-        crate::builtin_denial(RULE, denial, request.policy.subject.epoch),
+        crate::builtin_denial(MASKED_COMPUTATION_RULE, denial, request.policy.subject.epoch),
         sqlstate::REFUSED,
     )
 }

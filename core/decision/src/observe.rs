@@ -6,12 +6,12 @@
 use writ_model::{Decision, OpaqueReason, StatementFacts, Verdict};
 
 use crate::request::DecisionRequest;
-use crate::undefined_objects::CLOSED_RULE;
+use crate::undefined_objects::OPAQUE_DENIAL_RULE;
 
 /// The rule that the record of a statement names if policy would have held it.
-pub const OBSERVED_HOLD: &str = "observe.hold";
+pub const OBSERVED_HOLD_RULE: &str = "observe.hold";
 /// The rule that the record of a statement names if policy would have refused it.
-pub const OBSERVED_REFUSAL: &str = "observe.refusal";
+pub const OBSERVED_REFUSAL_RULE: &str = "observe.refusal";
 
 /// Returns the name of the function, as `(schema, name)`, if `reason` is a call of one that was defined in
 /// the database. A built-in function that is not known to be harmless can reach the server's files.
@@ -40,16 +40,16 @@ pub(crate) fn apply_observe_mode(
         && !facts.opaque.is_empty()
         && facts.opaque.iter().all(|it| user_function_name(it).is_some());
     match decision.verdict {
-        Verdict::Hold(_) => allow_with_marker(decision, OBSERVED_HOLD),
+        Verdict::Hold(_) => allow_with_marker(decision, OBSERVED_HOLD_RULE),
         Verdict::Deny(_)
-            if only_calls && decision.rules.iter().all(|it| it.as_str() == CLOSED_RULE) =>
+            if only_calls && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE) =>
         {
             // Evaluation stopped at the function, before any rule about the statement's tables.
             let rest =
                 request.evaluate_policy(&StatementFacts { opaque: [].into(), ..facts.clone() });
             match rest.verdict {
                 Verdict::Deny(_) => rest,
-                _ => allow_with_marker(Decision { strict: true, ..rest }, OBSERVED_REFUSAL),
+                _ => allow_with_marker(Decision { strict: true, ..rest }, OBSERVED_REFUSAL_RULE),
             }
         }
         _ => decision,

@@ -11,7 +11,7 @@ use writ_policy::ColumnSensitivity;
 use crate::classified_catalog::ClassifiedCatalog;
 
 /// The time for which an old name may still be resolved. No edge decides with an older catalog.
-pub const REMEMBERED: DurationMs = DurationMs::from_seconds(30);
+pub const OLD_NAME_RETENTION: DurationMs = DurationMs::from_seconds(30);
 
 /// A relation as it was before it was renamed, altered or dropped.
 #[derive(Debug, Clone)]
@@ -35,7 +35,8 @@ impl RecentRenames {
         now: &Catalog,
         at: Timestamp,
     ) -> Self {
-        let is_recent = |former: &&FormerRelation| at.since(former.detected_at) <= REMEMBERED;
+        let is_recent =
+            |former: &&FormerRelation| at.since(former.detected_at) <= OLD_NAME_RETENTION;
         let mut all: Vec<FormerRelation> =
             before.renames.0.iter().filter(is_recent).cloned().collect();
         let gone = |relation: &&Relation| {
@@ -99,7 +100,7 @@ impl ClassifiedCatalog<'_> {
         let is_called_so = |former: &&FormerRelation| {
             former.relation.schema == name.schema
                 && former.relation.name == name.relation
-                && now.since(former.detected_at) <= REMEMBERED
+                && now.since(former.detected_at) <= OLD_NAME_RETENTION
         };
         let mut former = self.renames.0.iter().filter(is_called_so);
         here.is_some() || former.any(|former| shows(&former.relation, &former.sensitive))

@@ -7,7 +7,7 @@ use writ_policy::session::PolicyContext;
 use writ_policy::{ColumnSensitivity, RequestContext};
 
 use crate::classified_catalog::masks_for_principal;
-use crate::recent_renames::REMEMBERED;
+use crate::recent_renames::OLD_NAME_RETENTION;
 use crate::request::DecisionRequest;
 
 impl DecisionRequest<'_> {
@@ -86,7 +86,7 @@ impl DecisionRequest<'_> {
             format!(
                 "{after} recently referred to another object, and other sessions may still resolve it that way: choose another name for {}, or free the name {} s before reusing it",
                 found.column,
-                REMEMBERED.0 / 1_000
+                OLD_NAME_RETENTION.0 / 1_000
             )
         })
     }

@@ -13,16 +13,16 @@ use writ_model::{
     Limits, MaskKind, OpaqueReason, PrincipalKind, RuleId, SessionChannel, StatementFacts, Usage,
     Verdict,
 };
-use writ_policy::session::EXHAUSTED_RULE;
+use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_using};
 
-use crate::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL};
+use crate::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE};
 use crate::simulation::{SimulatedDatabase, SimulatedSession};
 
 /// The prefix of the rule that the record of a template's run names.
-const TEMPLATE_RULE: &str = "template.";
+const TEMPLATE_RULE_PREFIX: &str = "template.";
 /// A count that exceeds the thresholds in rules.
-const MANY: u64 = 1 << 50;
+const COUNT_ABOVE_THRESHOLDS: u64 = 1 << 50;
 
 /// A statement and its decision, as the audit lake has them.
 #[derive(Debug, Clone, Copy)]
@@ -227,12 +227,12 @@ impl UnrecordedInputs {
         if self.reads_usage {
             add_context_variants(
                 &mut all,
-                &[Usage { rows: MANY, bytes: MANY, bits: 0 }],
+                &[Usage { rows: COUNT_ABOVE_THRESHOLDS, bytes: COUNT_ABOVE_THRESHOLDS, bits: 0 }],
                 |context, usage| context.usage = *usage,
             );
         }
         if !facts.writes.is_empty() {
-            add_context_variants(&mut all, &[MANY], |context, rows| {
+            add_context_variants(&mut all, &[COUNT_ABOVE_THRESHOLDS], |context, rows| {
                 context.rows_undone = Some(*rows)
             });
         }
@@ -304,24 +304,27 @@ impl RecordedDecision<'_> {
     }
 
     fn is_template_run(&self) -> bool {
-        self.rule_ids().any(|it| it.starts_with(TEMPLATE_RULE))
+        self.rule_ids().any(|it| it.starts_with(TEMPLATE_RULE_PREFIX))
     }
 
     /// Returns true if the record is what an edge writes when policy decides so.
     fn matches_decision(&self, decision: &Decision) -> bool {
         let verdict = match self.decision {
-            _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL) => {
+            _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL_RULE) => {
                 return matches!(decision.verdict, Verdict::Deny(_));
             }
-            _ if self.rule_ids().any(|it| it == EXHAUSTED_RULE) => {
+            _ if self.rule_ids().any(|it| it == BUDGET_EXHAUSTED_RULE) => {
                 return !matches!(decision.verdict, Verdict::Deny(_));
             }
-            _ if self.is_template_run() || self.rule_ids().any(|it| it == OBSERVED_HOLD) => "hold",
+            _ if self.is_template_run() || self.rule_ids().any(|it| it == OBSERVED_HOLD_RULE) => {
+                "hold"
+            }
             "mask" => "allow",
             other => other,
         };
-        let of_policy =
-            self.rule_ids().filter(|it| *it != OBSERVED_HOLD && !it.starts_with(TEMPLATE_RULE));
+        let of_policy = self
+            .rule_ids()
+            .filter(|it| *it != OBSERVED_HOLD_RULE && !it.starts_with(TEMPLATE_RULE_PREFIX));
         verdict == decision.verdict.as_str()
             && of_policy.collect::<BTreeSet<_>>()
                 == decision.rules.iter().map(RuleId::as_str).collect()

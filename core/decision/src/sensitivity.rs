@@ -14,7 +14,7 @@ pub const UNCLASSIFIED: &str = "unclassified";
 /// The tag of system catalog columns that expose other users' data, SQL or secrets.
 pub const SYSTEM_SENSITIVE: &str = "system.sensitive";
 
-pub use writ_model::config::SURE_PERCENT;
+pub use writ_model::config::CONCLUSIVE_PERCENT_MIN;
 
 /// Returns true if a classification is conclusive. Otherwise the column's values are screened in
 /// results.
@@ -236,8 +236,8 @@ pub fn sensitive_columns(
 
 /// Returns the column that represents all server activity statistics in policy evaluation.
 pub(crate) fn server_activity_columns() -> Vec<ColumnSensitivity> {
-    let (schema, relation, column) = writ_sql::WORK_COLUMN;
-    let tag = writ_sql::WORK_TAG.parse::<Tag>();
+    let (schema, relation, column) = writ_sql::SERVER_ACTIVITY_COLUMN;
+    let tag = writ_sql::SERVER_ACTIVITY_TAG.parse::<Tag>();
     tag.iter().map(|tag| column_sensitivity(schema, relation, column, tag)).collect()
 }
 

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The call with which an administrator asks an edge for a [`CatalogSnapshot`], as JSON.
-pub const CATALOG_CALL: &str = "SELECT * FROM writ.catalog_snapshot()";
+pub const CATALOG_SNAPSHOT_QUERY: &str = "SELECT * FROM writ.catalog_snapshot()";
 
 /// A database's catalog in a form that can be stored. It contains definitions, and no rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

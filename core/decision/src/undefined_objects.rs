@@ -5,7 +5,7 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
 
 /// The rule that denies opaque statements.
-pub(crate) const CLOSED_RULE: &str = "closed.opaque";
+pub(crate) const OPAQUE_DENIAL_RULE: &str = "closed.opaque";
 
 /// Returns true if the catalog lists all functions and none has this name. A name with spaces
 /// (`triggers of …`) describes other code, not a function.
@@ -21,7 +21,7 @@ pub(crate) fn denial_sqlstate(
     catalog: &Catalog,
     decision: &mut Decision,
 ) -> SqlState {
-    if !decision.rules.iter().all(|r| r.as_str() == CLOSED_RULE) {
+    if !decision.rules.iter().all(|r| r.as_str() == OPAQUE_DENIAL_RULE) {
         return sqlstate::REFUSED;
     }
     match facts.opaque.first() {

@@ -5,10 +5,10 @@
 use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
 
 use crate::request::DecisionRequest;
-use crate::undefined_objects::CLOSED_RULE;
+use crate::undefined_objects::OPAQUE_DENIAL_RULE;
 
 /// The comment with which a statement asks for an approval.
-const REQUEST: &str = "/* writ:request-approval */";
+const APPROVAL_REQUEST_COMMENT: &str = "/* writ:request-approval */";
 
 /// Returns the OIDs of the functions that a reason names, except built-in ones, which can reach the server's files.
 fn user_function_oids(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
@@ -42,7 +42,7 @@ pub(crate) fn make_reasons_approvable(
         {
             OpaqueReason::StoredCode(format!("event trigger {}", reason.detail()))
         }
-        [_, ..] if text.contains(REQUEST) => {
+        [_, ..] if text.contains(APPROVAL_REQUEST_COMMENT) => {
             OpaqueReason::UnverifiedCall(reason.detail().to_owned())
         }
         _ => reason.clone(),
@@ -55,7 +55,7 @@ pub(crate) fn make_reasons_approvable(
 
 fn is_denied_as_opaque(decision: &Decision) -> bool {
     matches!(decision.verdict, Verdict::Deny(_))
-        && decision.rules.iter().all(|it| it.as_str() == CLOSED_RULE)
+        && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE)
 }
 
 /// Adds the way to ask for an approval to a refusal that one could lift.
@@ -71,10 +71,10 @@ pub(crate) fn add_approval_hint(
             .iter()
             .any(|reason| !user_function_oids(reason, request.catalog).is_empty());
     if let (Verdict::Deny(denial), true) = (&mut decision.verdict, can_ask)
-        && !denial.next_step.contains(REQUEST)
+        && !denial.next_step.contains(APPROVAL_REQUEST_COMMENT)
     {
-        denial
-            .next_step
-            .push_str(&format!("; to ask for an approval, add {REQUEST} to the statement"));
+        denial.next_step.push_str(&format!(
+            "; to ask for an approval, add {APPROVAL_REQUEST_COMMENT} to the statement"
+        ));
     }
 }

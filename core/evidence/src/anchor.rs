@@ -10,9 +10,9 @@ use writ_audit::{Checkpoint, KeyId, MerkleHash};
 use crate::record_line::parse_hash;
 
 /// The prefix of an anchor line.
-const BEGINS: &str = "writ-anchor";
+const ANCHOR_PREFIX: &str = "writ-anchor";
 /// Length of the checksum that detects copying errors, in hexadecimal digits.
-const CHECK_DIGITS: usize = 8;
+const CHECKSUM_DIGITS: usize = 8;
 
 /// The state of a lake at one checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Anchor {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AnchorError {
     /// The line is not an anchor.
-    #[error("invalid anchor: the output of `writ evidence anchor` starts with `{BEGINS}`")]
+    #[error("invalid anchor: the output of `writ evidence anchor` starts with `{ANCHOR_PREFIX}`")]
     Other,
     /// The checksum does not match.
     #[error("anchor checksum does not match; check for a copying error")]
@@ -56,14 +56,14 @@ impl Anchor {
     fn format_fields(&self) -> String {
         let Self { lake, checkpoint, records, root, key } = self;
         format!(
-            "{BEGINS} lake={lake} checkpoint={checkpoint} records={records} root={root} key={key}"
+            "{ANCHOR_PREFIX} lake={lake} checkpoint={checkpoint} records={records} root={root} key={key}"
         )
     }
 }
 
 fn checksum(words: &str) -> String {
     let mut digits = hex::encode(Sha256::digest(words));
-    digits.truncate(CHECK_DIGITS);
+    digits.truncate(CHECKSUM_DIGITS);
     digits
 }
 
@@ -78,7 +78,7 @@ impl FromStr for Anchor {
     type Err = AnchorError;
     fn from_str(text: &str) -> Result<Self, AnchorError> {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        if !text.starts_with(BEGINS) {
+        if !text.starts_with(ANCHOR_PREFIX) {
             return Err(AnchorError::Other);
         }
         let (words, its) = text.rsplit_once(" check=").ok_or(AnchorError::Copied)?;

@@ -9,7 +9,7 @@ use crate::moment::{HOUR_US, Moment};
 use crate::tables::PeriodSettings;
 
 /// Minimum time between the first checkpoint and the period, in microseconds. It allows for clock skew.
-pub const BEFORE_US: i64 = HOUR_US;
+pub const CLOCK_SKEW_MARGIN_US: i64 = HOUR_US;
 
 /// The signed checkpoints that enclose the period.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,7 +139,7 @@ impl CheckpointRange {
     fn check_period_enclosed(&self, period: &PeriodSettings) -> Vec<IntegrityError> {
         let (begins, ends) = (period.period_start, period.period_end);
         let first = self.first.as_ref().map(|first| Moment::from(first.content.at));
-        let late = first.filter(|at| at.plus_micros(BEFORE_US) > begins);
+        let late = first.filter(|at| at.plus_micros(CLOCK_SKEW_MARGIN_US) > begins);
         let late = late.map(|checkpoint| IntegrityError::Begin { checkpoint, begins });
         let last = Moment::from(self.last.content.at);
         let early = (last < ends).then_some(IntegrityError::End { checkpoint: last, ends });

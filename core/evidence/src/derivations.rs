@@ -10,7 +10,7 @@ macro_rules! derivation {
 }
 
 /// The name and content of each file.
-pub const DERIVATIONS: &[(&str, &str)] = &[
+pub const DERIVATION_SQL_FILES: &[(&str, &str)] = &[
     derivation!("tables/0-records.sql"),
     derivation!("tables/1-events.sql"),
     derivation!("tables/1-manifest.sql"),

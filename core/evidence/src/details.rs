@@ -146,7 +146,7 @@ impl DetailCollector<'_> {
         let (start, end) = (tables.settings.period_start, tables.settings.period_end);
         match check.population {
             "accounts" => tables.accounts.iter().for_each(|row| {
-                let left_at = row.left_at.filter(|_| checks::OF_LEAVERS.contains(&check.id));
+                let left_at = row.left_at.filter(|_| checks::LEAVER_TESTS.contains(&check.id));
                 let object = || describe_account_state(check.id, row);
                 self.add_detail(&row.principal, left_at.unwrap_or(end), &row.principal, object);
             }),

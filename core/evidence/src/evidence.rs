@@ -8,9 +8,9 @@ use writ_audit::MerkleHash;
 
 use crate::checkpoints::{CheckpointRange, IntegrityError};
 use crate::checks::{
-    self, CHECKS, OF_LEAVERS, TestDefinition, TestDescription, TestFindings, TestKind,
+    self, CHECKS, LEAVER_TESTS, TestDefinition, TestDescription, TestFindings, TestKind,
 };
-use crate::derivations::DERIVATIONS;
+use crate::derivations::DERIVATION_SQL_FILES;
 use crate::details::{self, ItemDetail};
 use crate::fold::{DailyResult, FoldOutput, RecordCounts};
 use crate::framework::Framework;
@@ -18,12 +18,12 @@ use crate::moment::Moment;
 use crate::options::ExportOptions;
 use crate::pack::ManifestEntry;
 use crate::redaction::RedactedKind;
-use crate::tables::{PopulationTables, SHAPES, ServerDay, duckdb_load_sql};
+use crate::tables::{PopulationTables, ServerDay, TABLE_SCHEMAS, duckdb_load_sql};
 use crate::{fedramp, oscal, report};
 
 /// The file with machine-readable results.
-pub const RESULTS: &str = "results.json";
-const LOAD: &str = "queries/load.sql";
+pub const RESULTS_FILE: &str = "results.json";
+const LOAD_SQL_FILE: &str = "queries/load.sql";
 
 /// The tests that rely on the databases' own connection counters.
 const COUNTER_TESTS: [&str; 2] = ["nobody-went-around", "server-count-usable"];
@@ -186,8 +186,9 @@ impl Evidence {
             events_missing,
             uncounted_databases,
         } = folded;
-        let can_run =
-            |check: &&TestDefinition| options.leavers.is_some() || !OF_LEAVERS.contains(&check.id);
+        let can_run = |check: &&TestDefinition| {
+            options.leavers.is_some() || !LEAVER_TESTS.contains(&check.id)
+        };
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
         let is_reconciled = uncounted_databases.is_empty()
@@ -318,11 +319,18 @@ impl Evidence {
     #[must_use]
     pub fn file_names(&self) -> Vec<String> {
         let framework = self.options.framework;
-        let fixed = [report::HTML, report::PDF, report::WORKBOOK, RESULTS, LOAD];
+        let fixed = [
+            report::HTML_FILE,
+            report::PDF_FILE,
+            report::WORKBOOK_FILE,
+            RESULTS_FILE,
+            LOAD_SQL_FILE,
+        ];
         let queries = CHECKS.iter().map(|check| format!("queries/{}.sql", check.id));
-        let derivations = DERIVATIONS.iter().map(|(name, _)| (*name).to_owned());
-        let tables = SHAPES.iter().map(|table| format!("populations/{}.jsonl.gz", table.name));
-        let fedramp = fedramp::NAMES.into_iter().filter(|_| framework == Framework::Fedramp);
+        let derivations = DERIVATION_SQL_FILES.iter().map(|(name, _)| (*name).to_owned());
+        let tables =
+            TABLE_SCHEMAS.iter().map(|table| format!("populations/{}.jsonl.gz", table.name));
+        let fedramp = fedramp::FILE_NAMES.into_iter().filter(|_| framework == Framework::Fedramp);
         let last = fedramp.chain(oscal::file_names(framework)).map(str::to_owned);
         let sql = queries.chain(derivations);
         fixed.into_iter().map(str::to_owned).chain(sql).chain(tables).chain(last).collect()
@@ -335,17 +343,17 @@ impl Evidence {
         files: &[ManifestEntry],
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        if let Some((_, sql)) = DERIVATIONS.iter().find(|(its, _)| *its == name) {
+        if let Some((_, sql)) = DERIVATION_SQL_FILES.iter().find(|(its, _)| *its == name) {
             return out.write_all(sql.as_bytes());
         }
         let table = name.strip_prefix("populations/").and_then(|n| n.strip_suffix(".jsonl.gz"));
         let query = name.strip_prefix("queries/").and_then(|name| name.strip_suffix(".sql"));
         match (name, table, query) {
-            (report::HTML | report::PDF | report::WORKBOOK, ..) => {
+            (report::HTML_FILE | report::PDF_FILE | report::WORKBOOK_FILE, ..) => {
                 report::write_report(self, name, out)
             }
-            (RESULTS, ..) => self.write_results(out),
-            (LOAD, ..) => out.write_all(duckdb_load_sql().as_bytes()),
+            (RESULTS_FILE, ..) => self.write_results(out),
+            (LOAD_SQL_FILE, ..) => out.write_all(duckdb_load_sql().as_bytes()),
             (_, Some(table), _) => self.tables.write_table(table, out),
             (_, _, Some(id)) => {
                 let check = CHECKS.iter().find(|check| check.id == id);

@@ -10,9 +10,9 @@ use crate::framework::Control;
 use crate::report::result_text;
 
 pub(crate) const DIRECTORY: &str = "fedramp/";
-const INDICATORS: &str = "fedramp/key-security-indicators.json";
-const DAYS: &str = "fedramp/daily-values.jsonl";
-pub(crate) const NAMES: [&str; 2] = [DAYS, INDICATORS];
+const INDICATORS_FILE: &str = "fedramp/key-security-indicators.json";
+const DAILY_VALUES_FILE: &str = "fedramp/daily-values.jsonl";
+pub(crate) const FILE_NAMES: [&str; 2] = [DAILY_VALUES_FILE, INDICATORS_FILE];
 
 /// Writes the document `name`.
 pub(crate) fn write_document(
@@ -21,7 +21,7 @@ pub(crate) fn write_document(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let controls = &evidence.options.framework.controls().shown;
-    if name == DAYS {
+    if name == DAILY_VALUES_FILE {
         return write_daily_results(evidence, controls, out);
     }
     let indicators: Vec<Value> =
@@ -85,7 +85,7 @@ fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
         "ksiAssessment": [],
         "ksiTests": tests.collect::<Vec<String>>(),
         "ksiEvidence": [
-            evidence_entry(evidence, "Daily values of each test", DAYS),
+            evidence_entry(evidence, "Daily values of each test", DAILY_VALUES_FILE),
             evidence_entry(evidence, "Test results with all exceptions", "results.json"),
             evidence_entry(evidence, "Every file with its hash, and the signed checkpoints", "manifest.json"),
         ],

@@ -73,14 +73,14 @@ static CONTROLS: LazyLock<BTreeMap<Framework, ControlCatalog>> = LazyLock::new(|
     // A unit test checks that this file parses.
     serde_json::from_str(include_str!("../data/documents/controls.json")).unwrap_or_default()
 });
-static NONE: ControlCatalog =
+static EMPTY_CATALOG: ControlCatalog =
     ControlCatalog { title: String::new(), shown: Vec::new(), not_shown: Vec::new() };
 
 impl Framework {
     /// Returns the framework's controls.
     #[must_use]
     pub fn controls(self) -> &'static ControlCatalog {
-        CONTROLS.get(&self).unwrap_or(&NONE)
+        CONTROLS.get(&self).unwrap_or(&EMPTY_CATALOG)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::moment::{DAY_US, Moment, date_to_micros, parse_date_and_time};
 /// Excel's day 0, adjusted for its nonexistent 29 February 1900.
 const EXCEL_DAY_0: (i64, i64, i64) = (1899, 12, 30);
 /// Excel's serial numbers for 1982 to 2119. Other numbers are not accepted as dates.
-const EXCEL_DAYS: std::ops::Range<f64> = 30_000.0..80_000.0;
+const EXCEL_SERIAL_RANGE: std::ops::Range<f64> = 30_000.0..80_000.0;
 
 /// A terminated employee or contractor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ fn parse_dotted_date(text: &str) -> Option<(i64, Option<i64>)> {
 /// Parses an Excel serial number such as `46183` or `46183.375`.
 fn parse_excel_date(text: &str) -> Option<(i64, Option<i64>)> {
     let days: f64 = text.parse().ok()?;
-    if !EXCEL_DAYS.contains(&days) {
+    if !EXCEL_SERIAL_RANGE.contains(&days) {
         return None;
     }
     let (year, month, day) = EXCEL_DAY_0;

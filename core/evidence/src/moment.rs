@@ -15,7 +15,7 @@ const SECOND_US: i64 = 1_000_000;
 /// The Julian day of 1970-01-01.
 const JULIAN_DAY_OF_1970: i32 = 2_440_588;
 /// The latest representable time, in 2261, as in the lake's tables.
-const SHOWN_MAX: i64 = 9_214_646_399_999_999;
+const UNIX_MICROS_MAX: i64 = 9_214_646_399_999_999;
 
 /// Microseconds of Unix time, from 1970 to 2261.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,7 +25,7 @@ impl Moment {
     /// Creates a time from Unix microseconds, clamped to the supported range.
     #[must_use]
     pub fn from_micros(micros: i64) -> Self {
-        Self(micros.clamp(0, SHOWN_MAX))
+        Self(micros.clamp(0, UNIX_MICROS_MAX))
     }
 
     /// Returns Unix microseconds.

@@ -18,11 +18,11 @@ const NAME_CHARS_MAX: usize = 120;
 
 /// The default of [`Thresholds::dormant_days`]. FedRAMP requires each provider to set this
 /// threshold and the next two.
-pub const DORMANT_DAYS: u32 = 90;
+pub const DORMANT_DAYS_DEFAULT: u32 = 90;
 /// The default of [`Thresholds::leaver_hours`].
-pub const LEAVER_HOURS: u32 = 24;
+pub const LEAVER_HOURS_DEFAULT: u32 = 24;
 /// The default of [`Thresholds::review_days`].
-pub const REVIEW_DAYS: u32 = 92;
+pub const REVIEW_DAYS_DEFAULT: u32 = 92;
 
 /// The organization's thresholds, which the report states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

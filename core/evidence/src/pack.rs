@@ -19,16 +19,16 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{SHAPES, format_adding_column};
+use crate::tables::{TABLE_SCHEMAS, format_adding_column};
 
 /// The format version written. Earlier formats can still be verified.
-pub const FORMAT: u32 = 6;
+pub const FORMAT_VERSION: u32 = 6;
 /// The manifest's file name.
-pub const MANIFEST: &str = "manifest.json";
+pub const MANIFEST_FILE: &str = "manifest.json";
 /// The file with the manifest's hash, in `sha256sum -c` format.
-pub const MANIFEST_HASH: &str = "manifest.sha256";
+pub const MANIFEST_HASH_FILE: &str = "manifest.sha256";
 /// The file with the audit records.
-pub const RECORDS: &str = "records.jsonl.gz";
+pub const RECORDS_FILE: &str = "records.jsonl.gz";
 
 /// A file listed in the manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub enum ManifestError {
     #[error("invalid JSON: {0}")]
     Json(String),
     /// The format version is not supported.
-    #[error("unsupported pack format {0}; this version reads formats 1 to {FORMAT}")]
+    #[error("unsupported pack format {0}; this version reads formats 1 to {FORMAT_VERSION}")]
     Format(u32),
     /// A checkpoint or the key is malformed.
     #[error("invalid checkpoint or key: {0}")]
@@ -77,12 +77,12 @@ impl Manifest {
     fn new(setup: &ExportOptions, seals: &CheckpointRange, files: Vec<ManifestEntry>) -> Self {
         let hex = |signed: &SignedCheckpoint| hex::encode(signed.to_bytes());
         Self {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             setup: setup.clone(),
             first_checkpoint: seals.first.as_ref().map(hex),
             last_checkpoint: hex(&seals.last),
             key: seals.key.map(|key| key.to_string()),
-            tables: table_schemas_json(FORMAT),
+            tables: table_schemas_json(FORMAT_VERSION),
             files,
         }
     }
@@ -102,7 +102,7 @@ impl Manifest {
         }
         let json = |error: serde_json::Error| ManifestError::Json(error.to_string());
         let FormatHeader { format } = serde_json::from_str(text).map_err(json)?;
-        if !(1..=FORMAT).contains(&format) {
+        if !(1..=FORMAT_VERSION).contains(&format) {
             return Err(ManifestError::Format(format));
         }
         serde_json::from_str(text).map_err(json)
@@ -137,13 +137,13 @@ fn table_schemas_json(format: u32) -> serde_json::Value {
     let table = |shape: &crate::tables::TableShape| {
         (shape.name.to_owned(), serde_json::Value::Array(columns(shape.columns)))
     };
-    serde_json::Value::Object(SHAPES.iter().map(table).collect())
+    serde_json::Value::Object(TABLE_SCHEMAS.iter().map(table).collect())
 }
 
 /// Returns the content of `manifest.sha256`.
 #[must_use]
 pub fn manifest_hash(manifest: &str) -> String {
-    format!("{}  {MANIFEST}\n", hex::encode(Sha256::digest(manifest)))
+    format!("{}  {MANIFEST_FILE}\n", hex::encode(Sha256::digest(manifest)))
 }
 
 /// An error writing a pack.
@@ -225,7 +225,8 @@ impl<'p> PackWriter<'p> {
     ) -> Result<Self, PackError> {
         let fold = RecordFold::new(options, checkpoints, BTreeSet::new());
         borders.insert(checkpoints.start_index());
-        let records = GzEncoder::new(HashingWriter::new(create(RECORDS)?), Compression::fast());
+        let records =
+            GzEncoder::new(HashingWriter::new(create(RECORDS_FILE)?), Compression::fast());
         Ok(Self {
             options,
             checkpoints,
@@ -283,7 +284,7 @@ impl<'p> PackWriter<'p> {
     pub fn finish(mut self) -> Result<Evidence, PackError> {
         self.flush_omitted()?;
         let Self { options, checkpoints, create_file: mut create, records, fold, .. } = self;
-        let mut files = vec![records.finish()?.finish(RECORDS)?];
+        let mut files = vec![records.finish()?.finish(RECORDS_FILE)?];
         let evidence = Evidence::new(options.clone(), checkpoints.clone(), fold.finish());
         for name in evidence.file_names() {
             let mut file = HashingWriter::new(create(&name)?);
@@ -298,7 +299,9 @@ impl<'p> PackWriter<'p> {
         }
         let manifest = Manifest::new(options, checkpoints, files).render();
         // The manifest is written last, so an interrupted export is not a valid pack.
-        for (name, text) in [(MANIFEST_HASH, &manifest_hash(&manifest)), (MANIFEST, &manifest)] {
+        for (name, text) in
+            [(MANIFEST_HASH_FILE, &manifest_hash(&manifest)), (MANIFEST_FILE, &manifest)]
+        {
             let mut file = create(name)?;
             file.write_all(text.as_bytes())?;
             file.flush()?;

@@ -5,7 +5,7 @@ use serde_json::Value;
 use writ_audit::{ControlEvent, Record, RecordBody};
 
 /// The fields with a database's address and login.
-const PLACE: &[&str] = &[
+const CONNECTION_FIELDS: &[&str] = &[
     "host",
     "port",
     "dbname",
@@ -19,19 +19,19 @@ const PLACE: &[&str] = &[
     "writer",
 ];
 /// Event fields that are always removed because they would help an attacker.
-const NEVER: &[(&str, &str, &[&str])] =
-    &[("password_set", "", &["salt", "keys"]), ("database_set", "/database", PLACE)];
+const ALWAYS_REDACTED_FIELDS: &[(&str, &str, &[&str])] =
+    &[("password_set", "", &["salt", "keys"]), ("database_set", "/database", CONNECTION_FIELDS)];
 /// Event fields that contain SQL text or values.
-const TEXTS: &[(&str, &str, &[&str])] = &[(
+const SQL_TEXT_FIELDS: &[(&str, &str, &[&str])] = &[(
     "approval_requested",
     "/request",
     &["statement_text", "bind_summary", "ahead", "deployment"],
 )];
 
 /// The source name prefix of control plane nodes.
-const CONTROL_PLANE: &str = "control-plane:";
+const CONTROL_PLANE_PREFIX: &str = "control-plane:";
 /// The source name prefix of a lake's own query log.
-const LAKE: &str = "lake:";
+const LAKE_PREFIX: &str = "lake:";
 
 /// The kinds of record that may be redacted. Nothing binds a redacted record's content to its leaf hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,14 +63,17 @@ impl RedactedKind {
 
 /// Classifies a redacted record. Returns `None` if an export would not have redacted the record in this way.
 pub(crate) fn classify_redacted(left: &Record, with_text: bool) -> Option<RedactedKind> {
-    let writer = [CONTROL_PLANE, LAKE].into_iter().find(|name| left.source.starts_with(name));
+    let writer =
+        [CONTROL_PLANE_PREFIX, LAKE_PREFIX].into_iter().find(|name| left.source.starts_with(name));
     let kind = match (&left.body, writer) {
         (RecordBody::Intent(_), None) if !with_text => RedactedKind::Statement,
-        (RecordBody::Question(_), Some(LAKE)) if !with_text => RedactedKind::Question,
-        (RecordBody::ControlEvent(event), Some(CONTROL_PLANE)) => {
-            let texts = TEXTS.iter().filter(|_| !with_text);
-            let (kind, path, _) =
-                NEVER.iter().chain(texts).find(|(kind, ..)| *kind == event.kind)?;
+        (RecordBody::Question(_), Some(LAKE_PREFIX)) if !with_text => RedactedKind::Question,
+        (RecordBody::ControlEvent(event), Some(CONTROL_PLANE_PREFIX)) => {
+            let texts = SQL_TEXT_FIELDS.iter().filter(|_| !with_text);
+            let (kind, path, _) = ALWAYS_REDACTED_FIELDS
+                .iter()
+                .chain(texts)
+                .find(|(kind, ..)| *kind == event.kind)?;
             let payload: Value = serde_json::from_str(&event.payload).ok()?;
             payload.pointer(path)?.as_object()?;
             match *kind {
@@ -89,9 +92,9 @@ pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> 
     let mut left = record.clone();
     match &mut left.body {
         RecordBody::ControlEvent(event) => {
-            strip_payload_fields(event, NEVER);
+            strip_payload_fields(event, ALWAYS_REDACTED_FIELDS);
             if !with_text {
-                strip_payload_fields(event, TEXTS);
+                strip_payload_fields(event, SQL_TEXT_FIELDS);
             }
         }
         RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => {

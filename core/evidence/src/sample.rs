@@ -24,7 +24,7 @@ pub enum Population {
     Changes,
 }
 
-const CHANGES: [&str; 5] = ["create", "alter", "alter_new", "drop", "truncate"];
+const DDL_KINDS: [&str; 5] = ["create", "alter", "alter_new", "drop", "truncate"];
 
 impl Population {
     fn contains(self, row: &StatementRow) -> bool {
@@ -33,7 +33,7 @@ impl Population {
             Self::Statements => true,
             Self::Approved => forwarded && row.approval_id.is_some(),
             Self::Changes => {
-                forwarded && row.statement_kinds.split(',').any(|kind| CHANGES.contains(&kind))
+                forwarded && row.statement_kinds.split(',').any(|kind| DDL_KINDS.contains(&kind))
             }
         }
     }

@@ -306,7 +306,7 @@ pub(crate) fn format_adding_column(column: &str) -> u32 {
 }
 
 /// The schemas of all tables, in presentation order.
-pub const SHAPES: &[TableShape] = &[
+pub const TABLE_SCHEMAS: &[TableShape] = &[
     TableShape {
         name: "settings",
         columns: &[
@@ -581,7 +581,7 @@ impl PopulationTables {
 #[must_use]
 pub fn duckdb_load_sql() -> String {
     let mut sql = String::from("-- In the pack's directory: duckdb -init queries/load.sql\n");
-    for TableShape { name, columns } in SHAPES {
+    for TableShape { name, columns } in TABLE_SCHEMAS {
         let columns: Vec<String> =
             columns.iter().map(|(name, kind)| format!("\"{name}\": '{kind}'")).collect();
         sql.push_str(&format!(

@@ -53,12 +53,12 @@ pub enum UpstreamTls {
 }
 
 /// The default size of a database's connection pool.
-pub const SHARED_CONNECTIONS: u16 = 20;
+pub const POOL_SIZE_DEFAULT: u16 = 20;
 /// The maximum size of a database's connection pool.
-pub const SHARED_CONNECTIONS_MAX: u16 = 10_000;
+pub const POOL_SIZE_MAX: u16 = 10_000;
 
 /// The reason why a database behind a connection pooler cannot be served.
-pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBouncer or RDS Proxy, which does not forward startup parameters";
+pub const BEHIND_POOLER_REASON: &str = "its address is a connection pooler such as PgBouncer or RDS Proxy, which does not forward startup parameters";
 
 /// The pooling mode: how long a session keeps its database connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub enum ConnectionPooling {
     /// For one transaction. The sessions of one principal on an edge share connections. A session
     /// that leaves state on a connection is pinned to it.
     Transaction {
-        /// The maximum number of connections per edge, from 1 to [`SHARED_CONNECTIONS_MAX`].
+        /// The maximum number of connections per edge, from 1 to [`POOL_SIZE_MAX`].
         connections_max: u16,
     },
 }
@@ -206,14 +206,14 @@ pub struct ColumnClassification {
 
 /// The confidence, in percent, below which a harmless column is screened, because later values may
 /// differ from the sample.
-pub const SURE_PERCENT: u8 = 70;
+pub const CONCLUSIVE_PERCENT_MIN: u8 = 70;
 
 impl ColumnClassification {
     /// Returns true if the classification is conclusive. Otherwise the column's values are screened
     /// in results.
     #[must_use]
     pub fn is_conclusive(&self) -> bool {
-        self.tag.is_some() || self.confidence_percent >= SURE_PERCENT
+        self.tag.is_some() || self.confidence_percent >= CONCLUSIVE_PERCENT_MIN
     }
 
     /// Returns true if an edge treats both classifications alike. The reason and the exact

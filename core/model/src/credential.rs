@@ -10,13 +10,17 @@ use crate::config::CredentialRef;
 /// The longest reference, in bytes.
 pub const VAULT_REF_BYTES_MAX: usize = 512;
 /// An optional prefix that distinguishes a Vault reference from other credential references.
-const SCHEME: &str = "vault:";
+const VAULT_PREFIX: &str = "vault:";
 
-const STATIC_ROLES: &str = "static-creds";
+const STATIC_ROLE_ENDPOINT: &str = "static-creds";
 
 /// Returns the part of a Vault path between the mount and the secret's name, if it is a supported one.
 fn vault_endpoint(path: &str) -> Option<&str> {
-    path.rsplit_once('/')?.0.split('/').skip(1).find(|it| ["data", STATIC_ROLES].contains(it))
+    path.rsplit_once('/')?
+        .0
+        .split('/')
+        .skip(1)
+        .find(|it| ["data", STATIC_ROLE_ENDPOINT].contains(it))
 }
 
 /// A field of a secret in a Vault (KV version 2), written `secret/data/PATH#FIELD`, or a static role, written
@@ -38,7 +42,7 @@ impl VaultRef {
     /// Returns true for a static role of the database secrets engine.
     #[must_use]
     pub fn is_static_role(&self) -> bool {
-        vault_endpoint(&self.path) == Some(STATIC_ROLES)
+        vault_endpoint(&self.path) == Some(STATIC_ROLE_ENDPOINT)
     }
 
     /// The secret's field, such as `password`.
@@ -62,8 +66,9 @@ impl FromStr for VaultRef {
                 "`{text}` {why}; write it as secret/data/PATH#FIELD or database/static-creds/ROLE"
             )
         };
-        let rest = text.strip_prefix(SCHEME).unwrap_or(text);
-        let of_role = (vault_endpoint(rest) == Some(STATIC_ROLES)).then_some((rest, "password"));
+        let rest = text.strip_prefix(VAULT_PREFIX).unwrap_or(text);
+        let of_role =
+            (vault_endpoint(rest) == Some(STATIC_ROLE_ENDPOINT)).then_some((rest, "password"));
         let (path, field) =
             rest.split_once('#').or(of_role).ok_or_else(|| wrong("names no field"))?;
         if text.len() > VAULT_REF_BYTES_MAX {
@@ -170,7 +175,7 @@ impl FromStr for CredentialRef {
 
     /// Parses a reference to a secret store or to a cloud provider.
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.starts_with(SCHEME) || (text.contains('/') && !text.contains(':')) {
+        match text.starts_with(VAULT_PREFIX) || (text.contains('/') && !text.contains(':')) {
             true => text.parse().map(Self::Vault),
             false => text.to_owned().try_into().map(Self::Cloud),
         }

@@ -18,7 +18,7 @@ pub const APPLICATION_NAME_BYTES_MAX: usize = 63;
 /// The prefix of every label.
 const PREFIX: &str = "writ:";
 /// The marker at the end of a truncated principal ID.
-const CUT: char = '~';
+const TRUNCATION_MARKER: char = '~';
 
 /// The session details that are added to a connection's `application_name`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl LabelMode {
         let mut who = replace_unprintable(&principal.to_string());
         if who.len() > room {
             who.truncate(room.saturating_sub(1));
-            who.push(CUT);
+            who.push(TRUNCATION_MARKER);
         }
         let mut text = format!("{PREFIX}{who}{session}");
         text.truncate(APPLICATION_NAME_BYTES_MAX);

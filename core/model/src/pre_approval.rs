@@ -10,16 +10,16 @@ use crate::DurationMs;
 /// The maximum number of statements in one request.
 pub const STATEMENTS_MAX: usize = 10_000;
 /// The maximum number of objects on which one request may depend.
-pub const FOOTING_MAX: usize = 20_000;
+pub const DEPENDENCIES_MAX: usize = 20_000;
 
 /// The time after the last vote during which an approved change may run.
-pub const USABLE: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
+pub const VALIDITY_PERIOD: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
 
 /// The start of the Query that asks an edge for a pre-approval. The SQL to approve follows with its
-/// quotes doubled, and then [`REQUEST_END`].
-pub const REQUEST_START: &str = "CALL writ.request_approval('";
-/// See [`REQUEST_START`].
-pub const REQUEST_END: &str = "')";
+/// quotes doubled, and then [`REQUEST_SQL_SUFFIX`].
+pub const REQUEST_SQL_PREFIX: &str = "CALL writ.request_approval('";
+/// See [`REQUEST_SQL_PREFIX`].
+pub const REQUEST_SQL_SUFFIX: &str = "')";
 
 /// The subject of an approval request that is made before its statements run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,9 +13,9 @@ pub const ROLE_RULES_MAX: usize = 256;
 /// The maximum length of a role name, in bytes (NAMEDATALEN - 1).
 pub const ROLE_BYTES_MAX: usize = 63;
 /// The wildcard for principals that no other rule matches.
-const ANYONE: &str = "*";
+const WILDCARD: &str = "*";
 /// The prefix of a group name in a rule.
-const GROUP: &str = "group:";
+const GROUP_PREFIX: &str = "group:";
 
 /// The principals to which a role rule applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,8 +32,8 @@ impl fmt::Display for RoleRuleSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Principal(id) => id.fmt(f),
-            Self::Group(name) => write!(f, "{GROUP}{name}"),
-            Self::Anyone => f.write_str(ANYONE),
+            Self::Group(name) => write!(f, "{GROUP_PREFIX}{name}"),
+            Self::Anyone => f.write_str(WILDCARD),
         }
     }
 }
@@ -61,8 +61,8 @@ impl FromStr for RoleRule {
             format!("`{text}` {why}; write user:NAME=ROLE, group:NAME=ROLE or *=ROLE")
         };
         let (whom, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
-        let whom = match whom.strip_prefix(GROUP) {
-            _ if whom == ANYONE => RoleRuleSubject::Anyone,
+        let whom = match whom.strip_prefix(GROUP_PREFIX) {
+            _ if whom == WILDCARD => RoleRuleSubject::Anyone,
             Some(group) => RoleRuleSubject::Group(
                 group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
             ),

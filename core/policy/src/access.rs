@@ -17,9 +17,9 @@ use crate::holds;
 
 pub(crate) const SCHEMA: &str = include_str!("../pack/temporary.cedarschema");
 
-const REQUEST: &str = "RequestAccess";
-const BREAK_GLASS: &str = "BreakGlass";
-pub(crate) const DEPLOY: &str = "RequestDeployment";
+const REQUEST_ACCESS_ACTION: &str = "RequestAccess";
+const BREAK_GLASS_ACTION: &str = "BreakGlass";
+pub(crate) const DEPLOYMENT_ACTION: &str = "RequestDeployment";
 
 /// The longest access that a rule without `@max_duration` permits.
 const DURATION_DEFAULT: DurationMs = DurationMs::from_seconds(60 * 60);
@@ -27,7 +27,7 @@ const DURATION_DEFAULT: DurationMs = DurationMs::from_seconds(60 * 60);
 /// Returns the action of a rule that is written as `action == …`.
 pub(crate) fn single_action(policy: &Policy) -> Option<&'static str> {
     let ActionConstraint::Eq(action) = policy.action_constraint() else { return None };
-    ["WithoutApproval", REQUEST, BREAK_GLASS, DEPLOY]
+    ["WithoutApproval", REQUEST_ACCESS_ACTION, BREAK_GLASS_ACTION, DEPLOYMENT_ACTION]
         .into_iter()
         .find(|it| *it == action.id().unescaped())
 }
@@ -36,7 +36,7 @@ pub(crate) fn single_action(policy: &Policy) -> Option<&'static str> {
 pub(crate) fn is_temporary_access_rule(policy: &Policy) -> bool {
     policy.action_constraint() != ActionConstraint::Any
         && crate::limits::applies_to_any_action(policy, |action| {
-            [REQUEST, BREAK_GLASS, DEPLOY].contains(&action)
+            [REQUEST_ACCESS_ACTION, BREAK_GLASS_ACTION, DEPLOYMENT_ACTION].contains(&action)
         })
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn parse_max_duration(policy: &Policy) -> Result<DurationMs, String> 
     match holds::parse_duration_annotation(policy, "max_duration")? {
         None => Ok(DURATION_DEFAULT),
         Some(_) if !permits_access => Err(format!(
-            "@max_duration is only valid on a rule that permits {REQUEST}, {BREAK_GLASS} or {DEPLOY}; remove it"
+            "@max_duration is only valid on a rule that permits {REQUEST_ACCESS_ACTION}, {BREAK_GLASS_ACTION} or {DEPLOYMENT_ACTION}; remove it"
         )),
         Some(long) if long > DURATION_MAX => {
             Err(format!("@max_duration can be at most {}", DURATION_MAX.describe()))
@@ -81,7 +81,7 @@ impl Policies {
                 context: access_context(now, amr)?,
                 authorizer: Authorizer::new(),
             };
-            let action = if *emergency { BREAK_GLASS } else { REQUEST };
+            let action = if *emergency { BREAK_GLASS_ACTION } else { REQUEST_ACCESS_ACTION };
             Ok(asker.authorize(&principal_uid(user)?, action, &uid("Group", group.as_str())?))
         };
         let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
@@ -108,7 +108,11 @@ impl Policies {
                 context: access_context(now, amr)?,
                 authorizer: Authorizer::new(),
             };
-            Ok(asker.authorize(&principal_uid(requester)?, DEPLOY, &database_uid(subject)?))
+            Ok(asker.authorize(
+                &principal_uid(requester)?,
+                DEPLOYMENT_ACTION,
+                &database_uid(subject)?,
+            ))
         };
         let what = format!("a deployment to {}", subject.database.name);
         // A long run must not escape the approvers of a rule that permits only short ones.

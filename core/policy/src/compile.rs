@@ -14,18 +14,18 @@ use writ_model::{DurationMs, MaskKind, RuleId};
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::holds::RuleHold;
 use crate::limits::{
-    LIMITS, RuleLimits, applies_to_action, applies_to_any_action, byte_budget_warning,
+    LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, applies_to_any_action, byte_budget_warning,
 };
 use crate::{access, columns, holds, session_terms, tokens};
 
 /// The action that permits seeing a column unmasked.
-pub(crate) const UNMASKED: &str = "Unmasked";
+pub(crate) const UNMASKED_ACTION: &str = "Unmasked";
 /// The action that permits equality comparisons on a masked column's real values.
-pub(crate) const MATCH: &str = "Match";
+pub(crate) const MATCH_ACTION: &str = "Match";
 /// The action that permits filters, joins, groups and aggregates on a column's constant mask.
-pub(crate) const COMPUTE_ON_MASK: &str = "ComputeOnMask";
+pub(crate) const COMPUTE_ON_MASK_ACTION: &str = "ComputeOnMask";
 /// The actions that are evaluated for each sensitive column, independently of any statement.
-pub(crate) const MASK_ACTIONS: [&str; 3] = [UNMASKED, MATCH, COMPUTE_ON_MASK];
+pub(crate) const MASK_ACTIONS: [&str; 3] = [UNMASKED_ACTION, MATCH_ACTION, COMPUTE_ON_MASK_ACTION];
 
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
@@ -328,7 +328,7 @@ impl Policies {
         let has_budgets = self.rules.values().any(|rule| rule.limits.has_budget());
         self.counts_usage = has_budgets || says("_last_hour");
         self.wants_estimates = says("rows_expected");
-        let timed = |p: &Policy| split_words(&p.to_string()).any(|w| TIME_WORDS.contains(&w));
+        let timed = |p: &Policy| split_words(&p.to_string()).any(|w| TIME_ATTRIBUTES.contains(&w));
         self.depends_on_time = self.set.policies().any(timed);
         let forbids = |p: &Policy| p.effect() == Effect::Forbid && applies_to_action(p, "Call");
         self.forbids_calls = self.set.policies().any(forbids);
@@ -337,7 +337,8 @@ impl Policies {
                 .policies()
                 .any(|p| p.effect() == Effect::Permit && applies_to_action(p, action))
         };
-        (self.permits_match, self.permits_computing) = (permits(MATCH), permits(COMPUTE_ON_MASK));
+        (self.permits_match, self.permits_computing) =
+            (permits(MATCH_ACTION), permits(COMPUTE_ON_MASK_ACTION));
     }
 
     fn add_file(
@@ -430,7 +431,7 @@ fn validate_against_schema(
 }
 
 /// The context attributes that depend on the current time.
-const TIME_WORDS: [&str; 3] = ["now", "hour", "weekday"];
+const TIME_ATTRIBUTES: [&str; 3] = ["now", "hour", "weekday"];
 
 fn split_words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
@@ -453,7 +454,7 @@ fn depends_only_on_tags(policy: &Policy) -> bool {
 fn parse_mask_annotation(policy: &Policy) -> Result<MaskKind, String> {
     let Some(kind) = policy.annotation("mask") else { return Ok(MaskKind::Redact) };
     let kind = kind.parse().map_err(|e| format!("@mask: {e}"))?;
-    if policy.effect() == Effect::Forbid && applies_to_action(policy, UNMASKED) {
+    if policy.effect() == Effect::Forbid && applies_to_action(policy, UNMASKED_ACTION) {
         return Ok(kind);
     }
     // On a `permit` it would look like a mask, and show everything.
@@ -463,7 +464,7 @@ fn parse_mask_annotation(policy: &Policy) -> Result<MaskKind, String> {
 }
 
 fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
-    let known = [ANNOTATIONS.as_slice(), &LIMITS, &session_terms::ANNOTATIONS].concat();
+    let known = [ANNOTATIONS.as_slice(), &LIMIT_ANNOTATIONS, &session_terms::ANNOTATIONS].concat();
     if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known.contains(key)) {
         // A misspelled @audit or @quorum would silently weaken the rule.
         let all = known.join(", @");

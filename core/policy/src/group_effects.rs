@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use writ_model::GroupName;
 
 use crate::compile::Policies;
-use crate::limits::LIMITS;
+use crate::limits::LIMIT_ANNOTATIONS;
 
 /// How joining the group can change the value of an expression.
 #[derive(Debug, Clone, Copy, Default)]
@@ -107,7 +107,7 @@ impl Policies {
                 Effect::Permit => {
                     may_become_false
                         || (may_become_true
-                            && LIMITS
+                            && LIMIT_ANNOTATIONS
                                 .iter()
                                 .chain(&crate::session_terms::ANNOTATIONS)
                                 .chain(&["mask", "audit", "record"])

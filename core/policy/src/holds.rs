@@ -12,9 +12,9 @@ use crate::access;
 const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 
 /// The name in `@approvers` that stands for the group that owns the database.
-pub(crate) const OWNER: &str = "owner";
+pub(crate) const OWNER_PLACEHOLDER: &str = "owner";
 
-const KEYS: [&str; 8] = [
+const HOLD_ANNOTATIONS: [&str; 8] = [
     "approvers",
     "then_approvers",
     "quorum",
@@ -41,7 +41,7 @@ impl RuleHold {
         let is_permit = policy.effect() == Effect::Permit;
         let of_access = is_permit && access::is_temporary_access_rule(policy);
         if !of_access && (is_permit || access::single_action(policy) != Some("WithoutApproval")) {
-            return KEYS.into_iter().find(has).map_or(Ok(None), |key| {
+            return HOLD_ANNOTATIONS.into_iter().find(has).map_or(Ok(None), |key| {
                 Err(format!(
                     "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
                      use that form, or remove the annotation"
@@ -62,7 +62,7 @@ impl RuleHold {
         let hold = Self { terms: parse_hold_terms(id, policy)?, dry_run };
         if of_access
             && hold.has_owner_approver()
-            && access::single_action(policy) != Some(access::DEPLOY)
+            && access::single_action(policy) != Some(access::DEPLOYMENT_ACTION)
         {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
         }
@@ -79,7 +79,7 @@ impl RuleHold {
 }
 
 fn is_owner(group: &GroupName) -> bool {
-    group.as_str() == OWNER
+    group.as_str() == OWNER_PLACEHOLDER
 }
 
 fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {

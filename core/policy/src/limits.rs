@@ -3,10 +3,10 @@
 use cedar_policy::{ActionConstraint, Effect, EntityUid, Policy};
 use writ_model::{Budget, BudgetWindow, LeakLimit, Limits, PrincipalId, RuleId};
 
-use crate::compile::UNMASKED;
+use crate::compile::UNMASKED_ACTION;
 
 /// The annotations that limit what a permitted statement may do while it runs.
-pub(crate) const LIMITS: [&str; 9] = [
+pub(crate) const LIMIT_ANNOTATIONS: [&str; 9] = [
     "max_rows",
     "max_bytes",
     "max_rows_affected",
@@ -37,7 +37,8 @@ struct RuleBudget {
 impl RuleLimits {
     /// Reads a rule's annotations.
     pub(crate) fn from_policy(policy: &Policy) -> Result<Self, String> {
-        let Some(first) = LIMITS.iter().find(|key| policy.annotation(key).is_some()) else {
+        let Some(first) = LIMIT_ANNOTATIONS.iter().find(|key| policy.annotation(key).is_some())
+        else {
             return Ok(Self::default());
         };
         if policy.effect() == Effect::Forbid {
@@ -46,9 +47,9 @@ impl RuleLimits {
                  `permit (principal, action == Action::\"WithoutApproval\", resource)`"
             ));
         }
-        if !applies_to_any_action(policy, |action| action != UNMASKED) {
+        if !applies_to_any_action(policy, |action| action != UNMASKED_ACTION) {
             return Err(format!(
-                "@{first} has no effect on Action::\"{UNMASKED}\"; write it on a rule about Connect, \
+                "@{first} has no effect on Action::\"{UNMASKED_ACTION}\"; write it on a rule about Connect, \
                  Read, Write, Export or WithoutApproval"
             ));
         }

@@ -6,7 +6,7 @@ use cedar_policy::{Authorizer, EntityUid};
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, PrincipalId, Tag};
 
-use crate::compile::{COMPUTE_ON_MASK, MATCH, Policies, UNMASKED};
+use crate::compile::{COMPUTE_ON_MASK_ACTION, MATCH_ACTION, Policies, UNMASKED_ACTION};
 use crate::decide::{empty_facts, principal_chain_uids};
 use crate::entities::{
     ColumnResource, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, build_context,
@@ -153,8 +153,8 @@ fn decide_column_mask(
         }
         Ok(true)
     };
-    let may_match = asker.policies.permits_match && all_may(MATCH)?;
-    let may_compute = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK)?;
+    let may_match = asker.policies.permits_match && all_may(MATCH_ACTION)?;
+    let may_compute = asker.policies.permits_computing && all_may(COMPUTE_ON_MASK_ACTION)?;
     Ok(Some(MaskDecision { kind, may_match, may_compute }))
 }
 
@@ -166,7 +166,7 @@ fn combined_mask_kind(
 ) -> Result<Option<MaskKind>, PolicyDenial> {
     let mut strongest: Option<MaskKind> = None;
     for (_, principal) in principals {
-        match asker.authorize(principal, UNMASKED, column) {
+        match asker.authorize(principal, UNMASKED_ACTION, column) {
             AuthorizationResult::Yes(_) => {}
             AuthorizationResult::No(rules) => {
                 let kinds = rules.iter().map(|r| r.mask.clone());

@@ -66,7 +66,7 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
                 let groups = name
                     .split(',')
                     .map(str::trim)
-                    .filter(|it| !["", crate::holds::OWNER].contains(it));
+                    .filter(|it| !["", crate::holds::OWNER_PLACEHOLDER].contains(it));
                 groups.for_each(|group| add(ReferenceKind::Group, group.to_owned()));
             }
             _ => infer_reference_kind(before, after)

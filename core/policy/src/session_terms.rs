@@ -13,7 +13,7 @@ pub(crate) const ANNOTATIONS: [&str; 3] = ["idle_timeout", "max_session", "notic
 const USER_IDLE_TIMEOUT: DurationMs = DurationMs::from_seconds(60 * 60);
 const USER_MAX_SESSION: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
 /// The value `"never"`, which replaces a default and loses to any other value.
-const NEVER: DurationMs = DurationMs(u64::MAX);
+const NO_TIME_LIMIT: DurationMs = DurationMs(u64::MAX);
 /// libpq accepts about 30 kB in a message during login.
 const NOTICE_BYTES_MAX: usize = 4_000;
 
@@ -29,7 +29,7 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
     let duration = |key: &str| {
         match policy.annotation(key) {
         None => Ok(None),
-        Some("never") => Ok(Some(NEVER)),
+        Some("never") => Ok(Some(NO_TIME_LIMIT)),
         Some(text) => text.parse().ok().filter(|it: &DurationMs| it.0 >= 1_000).map(Some).ok_or_else(|| {
             format!("@{key}({text:?}) is not a duration of a second or more; write a value such as \"15m\", \"8h\" or \"never\"")
         }),
@@ -72,7 +72,7 @@ impl Policies {
             let smallest = rules.iter().filter_map(|it| of(&it.session)).min();
             smallest
                 .or(is_user.then_some(default))
-                .filter(|it| *it != NEVER && context.deployment().is_none())
+                .filter(|it| *it != NO_TIME_LIMIT && context.deployment().is_none())
         };
         let mut notices: Vec<_> = rules.iter().flat_map(|it| it.session.notices.clone()).collect();
         notices.dedup();

@@ -7,10 +7,11 @@ use heck::{ToSnakeCase, ToUpperCamelCase};
 use crate::fields::{FieldKind, FieldSpec, NodeSpec, ParserSchema};
 
 /// Field names that are Rust keywords.
-const KEYWORDS: &[&str] = &["type", "override", "ref", "match", "final", "move", "loop", "where"];
+const RUST_KEYWORDS: &[&str] =
+    &["type", "override", "ref", "match", "final", "move", "loop", "where"];
 
 /// Nodes whose conversion is written by hand.
-const BY_HAND: &[&str] = &[
+const HAND_CONVERTED_NODES: &[&str] = &[
     "Integer",
     "Float",
     "Boolean",
@@ -82,12 +83,12 @@ fn write_node_converter(out: &mut String, node: &NodeSpec) {
 }
 
 fn escape_keyword(name: &str, mark: &str) -> String {
-    if KEYWORDS.contains(&name) { format!("{mark}{name}") } else { name.to_owned() }
+    if RUST_KEYWORDS.contains(&name) { format!("{mark}{name}") } else { name.to_owned() }
 }
 
 fn field_conversion(field: &FieldSpec) -> String {
     // The binding generator puts an underscore after a keyword.
-    let name = match KEYWORDS.contains(&field.c_name.as_str()) {
+    let name = match RUST_KEYWORDS.contains(&field.c_name.as_str()) {
         true => format!("node.{}_", field.c_name),
         false => format!("node.{}", field.c_name),
     };
@@ -113,7 +114,7 @@ fn field_conversion(field: &FieldSpec) -> String {
 /// Generates the dispatch table. Each tag has its own function, so that no stack frame holds the
 /// variables of all node types.
 fn write_dispatch_table(out: &mut String, library: &ParserSchema) {
-    for arm in library.arms.iter().filter(|a| !BY_HAND.contains(&a.message.as_str())) {
+    for arm in library.arms.iter().filter(|a| !HAND_CONVERTED_NODES.contains(&a.message.as_str())) {
         let node = library.nodes.iter().find(|n| n.message == arm.message);
         let c_type = &node.expect("each arm has a node").c_type;
         let _ = writeln!(
@@ -141,7 +142,7 @@ pub(crate) fn encoders_source(library: &ParserSchema) -> String {
     let mut out = String::new();
     let nodes = library.nodes.iter().map(|node| node.message.as_str());
     // A constant has one of several fields, and is written by hand.
-    let values = BY_HAND.iter().copied().filter(|name| *name != "A_Const");
+    let values = HAND_CONVERTED_NODES.iter().copied().filter(|name| *name != "A_Const");
     for name in nodes.chain(values).chain(["ParseResult"]) {
         let _ = writeln!(out, "impl Message for pb::{} {{", name.to_upper_camel_case());
         let _ = writeln!(out, "    fn write(&self, out: &mut Vec<u8>) {{\n        let _ = &out;");

@@ -9,9 +9,9 @@ use pg_query::{NodeEnum, protobuf as pb};
 // Protobuf's wire types.
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
-const LENGTH_FIRST: u64 = 2;
+const LENGTH_DELIMITED: u64 = 2;
 /// The fixed size of an encoded length, in bytes. This is the most that a decoder accepts.
-const LENGTH_BYTES: usize = 5;
+const LENGTH_PREFIX_BYTES: usize = 5;
 
 /// A node, or a tree of them.
 pub(crate) trait Message {
@@ -39,12 +39,12 @@ fn write_field_key(number: u32, wire_type: u64, out: &mut Vec<u8>) {
 }
 
 fn write_nested_message(number: u32, message: &dyn Message, out: &mut Vec<u8>) {
-    write_field_key(number, LENGTH_FIRST, out);
+    write_field_key(number, LENGTH_DELIMITED, out);
     let at = out.len();
     out.extend_from_slice(&[0x80, 0x80, 0x80, 0x80, 0]);
     message.write(out);
-    let length = out.len() - at - LENGTH_BYTES;
-    for (place, byte) in out[at..at + LENGTH_BYTES].iter_mut().enumerate() {
+    let length = out.len() - at - LENGTH_PREFIX_BYTES;
+    for (place, byte) in out[at..at + LENGTH_PREFIX_BYTES].iter_mut().enumerate() {
         *byte |= (length >> (7 * place)) as u8 & 0x7f;
     }
 }
@@ -108,7 +108,7 @@ impl EncodeField for Vec<u64> {
 impl EncodeField for String {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         if !self.is_empty() {
-            write_field_key(number, LENGTH_FIRST, out);
+            write_field_key(number, LENGTH_DELIMITED, out);
             write_varint(self.len() as u64, out);
             out.extend_from_slice(self.as_bytes());
         }

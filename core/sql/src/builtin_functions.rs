@@ -13,14 +13,14 @@ use writ_model::catalog::{FIRST_USER_OID, Volatility};
 use crate::names::overlay::CatalogOverlay;
 
 /// Functions that are not IMMUTABLE and that anybody may call.
-const HARMLESS: &str = include_str!("known/harmless.txt");
+const HARMLESS_LIST: &str = include_str!("known/harmless.txt");
 /// Functions that report server activity.
-const OF_WORK: &str = include_str!("known/physical.txt");
+const SERVER_ACTIVITY_LIST: &str = include_str!("known/physical.txt");
 /// Functions that a stored expression may call without an approval.
-const STORABLE: &str = include_str!("known/storable.txt");
+const STORED_EXPRESSION_ALLOWLIST: &str = include_str!("known/storable.txt");
 
 /// Built-in functions that run a string as SQL, or read relations by name.
-const DYNAMIC: &[&str] = &[
+const DYNAMIC_SQL_FUNCTIONS: &[&str] = &[
     "query_to_xml",
     "query_to_xmlschema",
     "query_to_xml_and_xmlschema",
@@ -57,16 +57,16 @@ const DYNAMIC: &[&str] = &[
 
 /// Harmless functions whose arguments other sessions can observe. The author of a function that
 /// calls them could learn its callers' data.
-const CARRYING: &[&str] =
+const ARGUMENT_EXPOSING_FUNCTIONS: &[&str] =
     &["pg_notify", "set_config", "setval", "pg_sleep", "pg_sleep_for", "pg_sleep_until"];
 
 /// Returns true if other sessions can observe the arguments of this built-in function.
 pub(crate) fn exposes_arguments(name: &str) -> bool {
-    CARRYING.contains(&name) || name.contains("advisory")
+    ARGUMENT_EXPOSING_FUNCTIONS.contains(&name) || name.contains("advisory")
 }
 
 /// Built-in functions that access files, other sessions, replication or server state.
-const UNTRUSTED: &[&str] = &[
+const UNTRUSTED_FUNCTIONS: &[&str] = &[
     "pg_terminate_backend",
     "pg_cancel_backend",
     "pg_reload_conf",
@@ -144,7 +144,8 @@ const UNTRUSTED_PREFIXES: &[&str] = &[
 ];
 
 /// Read-only functions that are exempt from the prefixes above.
-const TRUSTED: &[&str] = &["pg_wal_lsn_diff", "pg_event_trigger_table_rewrite_oid"];
+const UNTRUSTED_PREFIX_EXCEPTIONS: &[&str] =
+    &["pg_wal_lsn_diff", "pg_event_trigger_table_rewrite_oid"];
 
 pub(crate) fn is_system_schema(schema: &str) -> bool {
     schema.is_empty() || schema == "pg_catalog" || schema == "information_schema"
@@ -152,11 +153,12 @@ pub(crate) fn is_system_schema(schema: &str) -> bool {
 
 pub(crate) fn is_untrusted(name: &str) -> bool {
     let prefixed = UNTRUSTED_PREFIXES.iter().any(|p| name.starts_with(p));
-    UNTRUSTED.contains(&name) || (prefixed && !TRUSTED.contains(&name))
+    UNTRUSTED_FUNCTIONS.contains(&name)
+        || (prefixed && !UNTRUSTED_PREFIX_EXCEPTIONS.contains(&name))
 }
 
 /// Volatile functions whose side effects are harmless.
-const KEEPS_LITTLE: &[&str] = &[
+const HARMLESS_VOLATILE_FUNCTIONS: &[&str] = &[
     "clock_timestamp",
     "gen_random_uuid",
     "nextval",
@@ -176,7 +178,7 @@ const KEEPS_LITTLE: &[&str] = &[
 pub(crate) fn only_computes_or_reads(function: &Function) -> bool {
     let name = function.name.as_str();
     let changes = function.volatility == Volatility::Volatile
-        && !KEEPS_LITTLE.contains(&name)
+        && !HARMLESS_VOLATILE_FUNCTIONS.contains(&name)
         && !name.starts_with("RI_FKey_");
     !changes
         && !matches!(name, "set_config" | "current_setting")
@@ -187,7 +189,7 @@ pub(crate) fn only_computes_or_reads(function: &Function) -> bool {
 
 /// Returns true if a function runs a string as SQL.
 pub(crate) fn runs_dynamic_sql(name: &str) -> bool {
-    DYNAMIC.contains(&name)
+    DYNAMIC_SQL_FUNCTIONS.contains(&name)
 }
 
 /// Returns true if a line of a list file is a comment.
@@ -202,14 +204,16 @@ pub(crate) fn list_entries(list: &'static str) -> impl Iterator<Item = &'static 
 
 /// The lists are long, and a bulk INSERT may call something in every row.
 static HARMLESS_NAMES: LazyLock<BTreeSet<&str>> =
-    LazyLock::new(|| list_entries(HARMLESS).collect());
-static OF_WORK_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| list_entries(OF_WORK).collect());
-static OF_WORK_BEGINNINGS: LazyLock<Vec<&str>> =
-    LazyLock::new(|| list_entries(OF_WORK).filter_map(|name| name.strip_suffix('*')).collect());
+    LazyLock::new(|| list_entries(HARMLESS_LIST).collect());
+static SERVER_ACTIVITY_NAMES: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| list_entries(SERVER_ACTIVITY_LIST).collect());
+static SERVER_ACTIVITY_PREFIXES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    list_entries(SERVER_ACTIVITY_LIST).filter_map(|name| name.strip_suffix('*')).collect()
+});
 
 /// Returns true if a stored expression may call the built-in functions of this name without an approval.
 pub(crate) fn is_storable(name: &str) -> bool {
-    list_entries(STORABLE).any(|word| word == name)
+    list_entries(STORED_EXPRESSION_ALLOWLIST).any(|word| word == name)
 }
 
 fn is_harmless(name: &str) -> bool {
@@ -219,8 +223,8 @@ fn is_harmless(name: &str) -> bool {
 /// Returns true if a function reports WAL, positions, buffers, statistics or counters.
 fn reports_server_activity(name: &str) -> bool {
     !is_harmless(name)
-        && (OF_WORK_NAMES.contains(name)
-            || OF_WORK_BEGINNINGS.iter().any(|beginning| name.starts_with(beginning)))
+        && (SERVER_ACTIVITY_NAMES.contains(name)
+            || SERVER_ACTIVITY_PREFIXES.iter().any(|beginning| name.starts_with(beginning)))
 }
 
 /// The information that the built-in functions of one name can reveal.

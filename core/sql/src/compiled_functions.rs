@@ -14,30 +14,34 @@ use writ_model::implicit_code::FunctionBody;
 use crate::builtin_functions::is_comment;
 use crate::names::overlay::CatalogOverlay;
 
-const KNOWN: &str = include_str!("known/compiled.txt");
+const PURE_FUNCTION_LIST: &str = include_str!("known/compiled.txt");
 /// Stands for all functions of an extension.
-const ALL: &str = "*";
+const ALL_FUNCTIONS_WILDCARD: &str = "*";
 
 /// A PostGIS function, and the functions that it calls with an expression such as `[rast1.val]` to
 /// intersect rasters. The geometry intersection has the same name.
-const MAP_ALGEBRA: (&str, &[&str]) = ("st_intersection", &["st_mapalgebra", "st_mapalgebraexpr"]);
+const POSTGIS_MAP_ALGEBRA_CALLS: (&str, &[&str]) =
+    ("st_intersection", &["st_mapalgebra", "st_mapalgebraexpr"]);
 
 /// The names of known functions by extension.
-static BY_EXTENSION: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| {
-    let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for line in KNOWN.lines().filter(|line| !is_comment(line)) {
-        let mut words = line.split_whitespace();
-        let Some(extension) = words.next() else { continue };
-        known.entry(extension).or_default().extend(words);
-    }
-    known
-});
+static PURE_FUNCTIONS_BY_EXTENSION: LazyLock<BTreeMap<&str, BTreeSet<&str>>> =
+    LazyLock::new(|| {
+        let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for line in PURE_FUNCTION_LIST.lines().filter(|line| !is_comment(line)) {
+            let mut words = line.split_whitespace();
+            let Some(extension) = words.next() else { continue };
+            known.entry(extension).or_default().extend(words);
+        }
+        known
+    });
 
 /// Returns true if a C function only computes.
 pub(crate) fn is_pure_computation(function: &Function, body: &FunctionBody) -> bool {
-    let names = body.extension.as_deref().and_then(|extension| BY_EXTENSION.get(extension));
-    let is_known =
-        names.is_some_and(|names| names.contains(ALL) || names.contains(function.name.as_str()));
+    let names =
+        body.extension.as_deref().and_then(|extension| PURE_FUNCTIONS_BY_EXTENSION.get(extension));
+    let is_known = names.is_some_and(|names| {
+        names.contains(ALL_FUNCTIONS_WILDCARD) || names.contains(function.name.as_str())
+    });
     is_known || (function.volatility == Volatility::Immutable && body.takes_values && !body.trigger)
 }
 
@@ -47,7 +51,7 @@ pub(crate) fn trusted_dynamic_callees(catalog: CatalogOverlay<'_>, oid: u32) -> 
     let extension =
         |oid: u32| catalog.function_body(oid).and_then(|body| body.extension.as_deref());
     let Some(function) = catalog.function_by_oid(oid) else { return Vec::new() };
-    let (caller, called) = MAP_ALGEBRA;
+    let (caller, called) = POSTGIS_MAP_ALGEBRA_CALLS;
     if extension(oid) != Some("postgis_raster") || function.name != caller {
         return Vec::new();
     }

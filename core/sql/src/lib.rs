@@ -43,7 +43,7 @@ pub use lineage::{MaskComputation, unmasked_view_columns};
 pub use mask_sql::hmac_masks::MASK_KEY_SETTINGS;
 pub use mask_sql::write_back::MaskWriteBack;
 pub use mask_sql::write_back::OmissionRule;
-pub use masking::mask_write_back::{MASK_NOT_OMITTED, MASKS_AS_DATA};
+pub use masking::mask_write_back::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR};
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
 pub use resolve::dependencies::{CatalogDependencies, find_dependencies, named_relations};
@@ -52,13 +52,15 @@ pub use routines::deferred_calls::are_functions_still_safe;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
 pub use routines::fast_path::function_call_text;
 pub use routines::trigger_writes::trigger_writes;
-pub use side_channels::{WORK_COLUMN, WORK_TAG, mask_server_activity, unclassified_builtins};
+pub use side_channels::{
+    SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, mask_server_activity, unclassified_builtins,
+};
 pub use sql_text::ascii::to_ascii_sql;
 pub use sql_text::escape_strings::with_escape_strings;
 pub use sql_text::given_values::{GivenValue, given_values};
 pub use sql_text::literal_settings::{literal_settings, may_depend_on_date_order};
 pub use sql_text::normalize::{NormalizedStatement, may_return_rows, normalize_statements};
-pub use sql_text::redact::{VALUE, redact_literals};
+pub use sql_text::redact::{LITERAL_PLACEHOLDER, redact_literals};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 pub use sql_text::template::{
     check_template, fill_template, matches_template, may_use_time, suggest_template, template_key,
@@ -80,7 +82,7 @@ use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 use crate::syntax_tree::parse;
 
 /// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
-const REWRITE_LEVELS: usize = 16;
+const REWRITE_EXTRA_DEPTH: usize = 16;
 
 /// The result of analysing a query string. It keeps the SQL, which the rewrite parses again.
 #[derive(Debug, Clone, PartialEq)]
@@ -169,7 +171,7 @@ pub fn readable_columns(
         relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
     // These count the changes of a row, which may have been to a masked value.
     let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
-    let system = masking::system_columns::SHOWN
+    let system = masking::system_columns::EXPOSED_SYSTEM_COLUMNS
         .into_iter()
         .chain(of_changes)
         .filter(|_| mask_sql::mask::may_show_system_columns(relation));
@@ -311,7 +313,7 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
 }
 
 const TOO_LONG_TO_REWRITE: &str = "the INSERT is too long to be rewritten, and it reads a masked column or may store a mask; send fewer rows at a time";
-const DEFINITION_NOT_ALONE: &str =
+const MASKED_DDL_IN_MULTI_STATEMENT: &str =
     "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
 
 impl Analysis {
@@ -517,7 +519,7 @@ impl Analysis {
             return Err(reason.clone());
         }
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
-        parse::with_enough_stack(&self.text, REWRITE_LEVELS, || {
+        parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
             let mut tree = parse::parse(&text)?;
             let mask_computations = match expects {
                 true => lineage::masked_in_computations(&tree, catalog, names, masks),
@@ -539,7 +541,7 @@ impl Analysis {
             }
             if !walk.collector.masked_definitions.is_empty() {
                 if self.facts.statements > 1 {
-                    return Err(OpaqueReason::Rewrite(DEFINITION_NOT_ALONE.to_owned()));
+                    return Err(OpaqueReason::Rewrite(MASKED_DDL_IN_MULTI_STATEMENT.to_owned()));
                 }
                 let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
                 return Ok(Some(RewriteOutcome {

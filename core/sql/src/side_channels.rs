@@ -21,18 +21,18 @@ use crate::statements::utility::is_option_off;
 use crate::system_catalogs::SystemColumn;
 
 /// The allowlist of system relations and their columns.
-const RELATIONS: &str = include_str!("known/relations.txt");
+const SYSTEM_RELATION_ALLOWLIST: &str = include_str!("known/relations.txt");
 /// The tag of all columns that report server activity.
-pub const WORK_TAG: &str = "system.work";
+pub const SERVER_ACTIVITY_TAG: &str = "system.work";
 /// The column that represents all server activity columns when policy is evaluated.
-pub const WORK_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
+pub const SERVER_ACTIVITY_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
 /// The EXPLAIN options that report the plan and row counts, but no server activity.
-const OPTIONS: [&str; 8] =
+const SAFE_EXPLAIN_OPTIONS: [&str; 8] =
     ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
 
 /// Returns the allowed columns of a system relation, or `None` if all are allowed.
 fn allowed_columns(relation: &str) -> Option<BTreeSet<&'static str>> {
-    for line in RELATIONS.lines().filter(|line| !line.starts_with('#')) {
+    for line in SYSTEM_RELATION_ALLOWLIST.lines().filter(|line| !line.starts_with('#')) {
         match line.split_once(':') {
             Some((name, columns)) if name == relation => {
                 return Some(columns.split_whitespace().collect());
@@ -59,7 +59,7 @@ pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
     let functions: BTreeSet<&str> = own.map(|f| f.name.as_str()).collect();
     let functions = functions.into_iter().filter(|name| unsaid(name)).map(str::to_owned);
     let listed = |relation: &str| {
-        let lines = RELATIONS.lines().filter(|line| !line.starts_with('#'));
+        let lines = SYSTEM_RELATION_ALLOWLIST.lines().filter(|line| !line.starts_with('#'));
         lines
             .flat_map(|line| line.split(':').next().unwrap_or_default().split_whitespace())
             .any(|name| name == relation)
@@ -73,7 +73,7 @@ pub fn unclassified_builtins(catalog: &Catalog) -> Vec<String> {
 /// Adds masks for all system columns that report server activity.
 pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     masks.hide_activity_stats();
-    let Ok(tag) = WORK_TAG.parse::<Tag>() else { return };
+    let Ok(tag) = SERVER_ACTIVITY_TAG.parse::<Tag>() else { return };
     let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
     for relation in catalog.relations().iter().filter(of_server) {
         let Some(shown) = allowed_columns(&relation.name) else { continue };
@@ -133,7 +133,9 @@ pub(crate) fn strip_leaking_options(tree: &mut pb::ParseResult, work: bool, cost
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
                 if work {
-                    explain.options.retain(|option| OPTIONS.contains(&option_name(option)));
+                    explain
+                        .options
+                        .retain(|option| SAFE_EXPLAIN_OPTIONS.contains(&option_name(option)));
                     // Since PostgreSQL 18, ANALYZE implies BUFFERS.
                     explain.options.push(disabled_option("buffers"));
                 }

@@ -33,8 +33,8 @@ const METADATA_PATH: &str = "/.well-known/oauth-protected-resource";
 const DISCARDED_BYTES_MAX: usize = 64 * 1024;
 /// The interval at which idle sessions are closed, and the number of those intervals between
 /// searches for old files.
-const CLEAN_EVERY: Duration = Duration::from_secs(5);
-const CLEANINGS_PER_FILE_SEARCH: u64 = 720;
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
+const CLEANUPS_PER_FILE_SWEEP: u64 = 720;
 
 /// The public addresses of an MCP server.
 #[derive(Debug, Clone)]
@@ -90,11 +90,11 @@ pub async fn serve(
 async fn run_cleanup_loop(tools: &Tools) {
     for round in 0_u64.. {
         tools.clean_up();
-        if round.is_multiple_of(CLEANINGS_PER_FILE_SEARCH) {
+        if round.is_multiple_of(CLEANUPS_PER_FILE_SWEEP) {
             let changes = Arc::clone(&tools.changes);
             tokio::task::spawn_blocking(move || changes.delete_old_files());
         }
-        tokio::time::sleep(CLEAN_EVERY).await;
+        tokio::time::sleep(CLEANUP_INTERVAL).await;
     }
 }
 

@@ -16,7 +16,7 @@ use crate::output::ToolOutput;
 use crate::{CALL_TIME_MAX, Refusal};
 
 /// The time that an edge may take beyond [`CALL_TIME_MAX`].
-const OVERTIME: Duration = Duration::from_millis(4_500);
+const CALL_TIMEOUT_GRACE: Duration = Duration::from_millis(4_500);
 
 struct EdgeClient {
     http: reqwest::Client,
@@ -87,8 +87,10 @@ impl ToolRunner for EdgeClient {
 /// at `url`, with `token`.
 pub async fn serve(url: String, token: Secret<String>) -> Result<(), String> {
     let http = http_client::builder(&url, None, ProxyUse::ForHttps)?;
-    let http =
-        http.timeout(CALL_TIME_MAX + OVERTIME).build().map_err(http_client::describe_error)?;
+    let http = http
+        .timeout(CALL_TIME_MAX + CALL_TIMEOUT_GRACE)
+        .build()
+        .map_err(http_client::describe_error)?;
     let server = ToolServer(Arc::new(EdgeClient { http, url, token }));
     let running = server.serve((tokio::io::stdin(), tokio::io::stdout())).await;
     running

@@ -19,7 +19,7 @@ use crate::refusal::truncate_text;
 use crate::{CALL_TIME_MAX, Refusal};
 
 /// The time that a call may take beyond [`CALL_TIME_MAX`], to report that it has run out of time.
-const OVERTIME: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT_GRACE: Duration = Duration::from_secs(3);
 /// The maximum number of calls per second and delegation, apart from `query`. The edge limits the rate
 /// of statements itself.
 const CALLS_PER_SECOND_MAX: u32 = 20;
@@ -28,7 +28,7 @@ const TABLES_MAX: usize = 200;
 /// The maximum length of an argument other than `sql`, in bytes.
 const ARGUMENT_BYTES_MAX: usize = 1_000;
 /// The time for which an idle session of `query` stays open, and the most that one caller keeps.
-const SESSION_KEPT: DurationMs = DurationMs::from_seconds(30);
+const IDLE_SESSION_TTL: DurationMs = DurationMs::from_seconds(30);
 const IDLE_SESSIONS_MAX: usize = 2;
 
 /// The inputs to policy that a session is opened with: delegation, database and client.
@@ -392,7 +392,7 @@ impl Tools {
     pub(crate) fn clean_up(&self) {
         let now = self.gateway.now();
         self.idle_sessions.lock().retain(|_, sessions| {
-            sessions.retain(|(_, since)| since.plus(SESSION_KEPT) > now);
+            sessions.retain(|(_, since)| since.plus(IDLE_SESSION_TTL) > now);
             !sessions.is_empty()
         });
         self.call_counts.lock().retain(|_, (second, _)| *second == now.seconds());
@@ -404,7 +404,7 @@ impl Tools {
 async fn with_call_timeout(
     call: impl Future<Output = Result<ToolOutput, Refusal>>,
 ) -> Result<ToolOutput, Refusal> {
-    let answer = tokio::time::timeout(CALL_TIME_MAX + OVERTIME, call).await;
+    let answer = tokio::time::timeout(CALL_TIME_MAX + CALL_TIMEOUT_GRACE, call).await;
     answer.unwrap_or_else(|_| Err(Refusal::unavailable("the database did not answer in time")))
 }
 

@@ -9,7 +9,7 @@ use crate::wire::binary;
 use crate::wire::frame::{self, BindParameters};
 
 /// The separator between a statement and the prepared statements that it executes.
-pub(crate) const PREPARED_BEFORE: &str = "\n\n-- prepared before, and run by it:\n";
+pub(crate) const PREPARED_SQL_SEPARATOR: &str = "\n\n-- prepared before, and run by it:\n";
 
 /// Builds the view. `executes` is the SQL of the prepared statements that `text` runs, and
 /// `bind` has the values of its Bind message.
@@ -22,7 +22,7 @@ pub fn approver_view(
 ) -> ApproverView {
     let mut statement = String::from_utf8_lossy(text).into_owned();
     for prepared in executes {
-        statement.push_str(PREPARED_BEFORE);
+        statement.push_str(PREPARED_SQL_SEPARATOR);
         statement.push_str(&String::from_utf8_lossy(prepared));
     }
     ApproverView { statement, values: render_bind_values(bind, redacts) }

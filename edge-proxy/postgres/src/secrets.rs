@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use aho_corasick::AhoCorasick;
 
 /// Words that appear next to secrets in connection strings, headers and options.
-const WORDS: [&str; 12] = [
+const SECRET_KEYWORDS: [&str; 12] = [
     "password",
     "passwd=",
     "pwd=",
@@ -20,8 +20,9 @@ const WORDS: [&str; 12] = [
     "bearer ",
 ];
 
-static FINDS: LazyLock<Option<AhoCorasick>> =
-    LazyLock::new(|| AhoCorasick::builder().ascii_case_insensitive(true).build(WORDS).ok());
+static SECRET_KEYWORD_MATCHER: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
+    AhoCorasick::builder().ascii_case_insensitive(true).build(SECRET_KEYWORDS).ok()
+});
 
 /// Returns true if the SQL may contain a secret, such as `password=…` in a connection string or
 /// `scheme://user:…@host`. This is checked for every statement, even if its decision comes from the
@@ -33,7 +34,7 @@ pub(crate) fn may_contain_secret(text: &[u8]) -> bool {
 /// Returns true if the SQL contains one of the words that indicate a secret.
 pub(crate) fn has_secret_keyword(text: &[u8]) -> bool {
     // Fail closed if the matcher could not be built.
-    FINDS.as_ref().is_none_or(|finds| finds.is_match(text))
+    SECRET_KEYWORD_MATCHER.as_ref().is_none_or(|finds| finds.is_match(text))
 }
 
 /// Returns true if the SQL contains a URL with a password.

@@ -12,9 +12,9 @@ use writ_node::client_address::ProxyNetworks;
 use crate::refusal::ClientRefusal;
 
 /// The longest header of version 1, in bytes.
-const LINE_BYTES_MAX: usize = 107;
+const V1_HEADER_BYTES_MAX: usize = 107;
 /// The longest accepted header of version 2, in bytes. Cloud balancers add about 100 bytes of their own.
-const BINARY_BYTES_MAX: usize = 4_096;
+const V2_HEADER_BYTES_MAX: usize = 4_096;
 
 /// Consumes the header, if there is one. Returns the client's address, or the refusal for its login.
 ///
@@ -49,7 +49,7 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<Option
     Ok(Some(match first {
         [b'P'] => {
             let mut line = Vec::new();
-            while !line.ends_with(b"\n") && line.len() < LINE_BYTES_MAX {
+            while !line.ends_with(b"\n") && line.len() < V1_HEADER_BYTES_MAX {
                 line.push(tcp.read_u8().await?);
             }
             if !line.is_ascii() || !line.ends_with(b"\r\n") {
@@ -68,7 +68,7 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<Option
             tcp.read_exact(&mut start).await?;
             let [.., high, low] = start;
             let mut rest =
-                vec![0; usize::from(u16::from_be_bytes([high, low])).min(BINARY_BYTES_MAX)];
+                vec![0; usize::from(u16::from_be_bytes([high, low])).min(V2_HEADER_BYTES_MAX)];
             tcp.read_exact(&mut rest).await?;
             let bytes = [&start[..], &rest].concat();
             let header = v2::Header::try_from(bytes.as_slice()).map_err(io::Error::other)?;

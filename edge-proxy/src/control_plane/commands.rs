@@ -12,14 +12,14 @@ use writ_model::Timestamp;
 use writ_model::config::EdgeConfig;
 use writ_node::{FollowerHandle, NodeCommand, NodeIdentity};
 
-use crate::control_plane::shared_usage::{SharedUsage, TELL_EVERY};
+use crate::control_plane::shared_usage::{SharedUsage, USAGE_REPORT_INTERVAL};
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
 use crate::open_sessions::listing;
 use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
 
 /// The interval at which the edge looks for temporary access that has expired.
-const EXPIRY_CHECK_EVERY: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns true if somebody's temporary membership of a group ends during `period`.
 fn access_ends_in(config: &EdgeConfig, period: &RangeInclusive<Timestamp>) -> bool {
@@ -39,8 +39,8 @@ pub(crate) async fn run_command_loop(
     shipping: CancellationToken,
 ) {
     let mut asked = JoinSet::new();
-    let mut tell = tokio::time::interval(TELL_EVERY);
-    let mut expiry = tokio::time::interval(EXPIRY_CHECK_EVERY);
+    let mut tell = tokio::time::interval(USAGE_REPORT_INTERVAL);
+    let mut expiry = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
     let mut checked_at = databases.now();
     loop {
         while asked.try_join_next().is_some() {}

@@ -14,9 +14,9 @@ use writ_node::{Clock, files};
 use writ_proto::v1;
 
 /// Interval between usage reports.
-pub(crate) const TELL_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const USAGE_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// One report in this many contains all counts, in case the control plane has restarted.
-const ALL_EVERY: u32 = 15;
+const REPORTS_PER_FULL_REPORT: u32 = 15;
 
 /// This process's view of the budget usage on all edges.
 pub(crate) struct SharedUsage {
@@ -86,7 +86,11 @@ impl SharedUsage {
         let own = v1::UsageReport { counts: counts.collect() };
         let mut known = self.sync_state.lock();
         let is_new = known.table.merge(&own, now);
-        let after = if known.times.is_multiple_of(ALL_EVERY) { 0 } else { known.last_reported };
+        let after = if known.times.is_multiple_of(REPORTS_PER_FULL_REPORT) {
+            0
+        } else {
+            known.last_reported
+        };
         known.times = known.times.wrapping_add(1);
         let report = known.table.changes_since(after, Some(&self.process)).map(|(report, last)| {
             known.last_reported = last;

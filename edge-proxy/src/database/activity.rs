@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use writ_model::DatabaseName;
 
-const IDLE_AFTER_DEFAULT: Duration = Duration::from_secs(60);
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// When the edge reads its databases.
 #[derive(Debug, Clone)]
@@ -22,7 +22,8 @@ pub struct WatchSettings {
 impl WatchSettings {
     pub(super) fn idle_after(&self, database: &DatabaseName) -> Option<Duration> {
         let is_exempt = self.always_watched.iter().any(|it| it == database.as_str());
-        Some(self.idle_after.unwrap_or(IDLE_AFTER_DEFAULT)).filter(|it| !it.is_zero() && !is_exempt)
+        Some(self.idle_after.unwrap_or(DEFAULT_IDLE_TIMEOUT))
+            .filter(|it| !it.is_zero() && !is_exempt)
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use writ_classify::propagate_tags;
 use writ_edge_postgres::catalog::{
-    CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_QUERY, ParsedCatalog, catalog_query_without,
-    parse_definitions, parse_partial_catalog,
+    CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_DEFINITIONS_QUERY, ParsedCatalog,
+    catalog_query_without, parse_definitions, parse_partial_catalog,
 };
 use writ_model::Catalog;
 use writ_model::config::Database;
@@ -18,14 +18,16 @@ use super::{DatabaseReadError, run_query, single_text};
 use crate::database::census::{CensusPorts, ServerCensus};
 use crate::database::sampler_task::TableSamplerHandle;
 use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
-use crate::database::{CONNECT, ColumnClassifierFn, DatabaseView, grants, open_internal};
+use crate::database::{
+    ColumnClassifierFn, DatabaseView, READER_CONNECT_LIMITS, grants, open_internal,
+};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, UpstreamConnection};
 
 /// The number of attempts to read the catalog with all unlocked definitions. After that, it is read
 /// without any definitions.
-const TRIES_MAX: u32 = 3;
+const READ_ATTEMPTS_MAX: u32 = 3;
 /// The SQLSTATE of a statement timeout.
-const TIMED_OUT: &str = "57014";
+const STATEMENT_TIMEOUT_SQLSTATE: &str = "57014";
 
 /// Reads the current catalog. `before` is the previous catalog, and `unread` lists the definitions
 /// that could not be read for it.
@@ -40,15 +42,15 @@ pub(super) async fn read_catalog(
     }
     let mut tries = 0;
     let json = loop {
-        let without = (tries < TRIES_MAX).then_some(&left_out);
+        let without = (tries < READ_ATTEMPTS_MAX).then_some(&left_out);
         match run_query(upstream, &catalog_query_without(without)).await {
             Ok(rows) => break single_text(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
             Err(DatabaseReadError::Query(error))
-                if tries < TRIES_MAX && error.connection_is_usable() =>
+                if tries < READ_ATTEMPTS_MAX && error.connection_is_usable() =>
             {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
-                tries = if is_timeout(&error) { TRIES_MAX } else { tries + 1 };
+                tries = if is_timeout(&error) { READ_ATTEMPTS_MAX } else { tries + 1 };
                 left_out.extend(locked_definitions(upstream).await?);
             }
             Err(error) => return Err(error),
@@ -64,11 +66,11 @@ pub(super) async fn read_catalog(
 pub(super) async fn locked_definitions(
     upstream: &mut UpstreamConnection,
 ) -> Result<DefinitionOids, DatabaseReadError> {
-    Ok(parse_definitions(&single_text(run_query(upstream, LOCKED_QUERY).await?)?)?)
+    Ok(parse_definitions(&single_text(run_query(upstream, LOCKED_DEFINITIONS_QUERY).await?)?)?)
 }
 
 fn is_timeout(error: &QueryError) -> bool {
-    matches!(error, QueryError::Server(said) if said.sqlstate == TIMED_OUT)
+    matches!(error, QueryError::Server(said) if said.sqlstate == STATEMENT_TIMEOUT_SQLSTATE)
 }
 
 /// The `statement_timeout` for reading the catalog, which takes about two seconds with 10,000
@@ -77,14 +79,14 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The maximum time that a new catalog waits for its new tables to be sampled. The session that
 /// created them is waiting, and others may be too.
-const LOOK_WAIT_MAX: Duration = Duration::from_millis(500);
+const SAMPLING_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The maximum sampling wait for the first catalog, without which no statement can be decided. It
 /// is shorter than the time that sessions wait for that catalog.
-const FIRST_LOOK_WAIT_MAX: Duration = Duration::from_secs(4);
+const FIRST_SAMPLING_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// Selects the maximum number of concurrent connections that the edge's login may have.
-const CONNECTIONS_QUERY: &str = "
+const CONNECTION_LIMIT_QUERY: &str = "
 SELECT LEAST(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int,
   (SELECT NULLIF(rolconnlimit, -1) FROM pg_roles WHERE rolname = SESSION_USER),
   (SELECT NULLIF(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
@@ -143,11 +145,11 @@ impl PostgresCatalogSource {
 
     async fn connect(&self) -> Result<UpstreamConnection, DatabaseReadError> {
         let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
-        let opened = open_internal(target, &CONNECT, CATALOG_TIMEOUT).await;
+        let opened = open_internal(target, &READER_CONNECT_LIMITS, CATALOG_TIMEOUT).await;
         let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
         self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;
-        let connections = single_text(run_query(&mut upstream, CONNECTIONS_QUERY).await?)?;
+        let connections = single_text(run_query(&mut upstream, CONNECTION_LIMIT_QUERY).await?)?;
         let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
         self.observed.connections_max.store(connections, Ordering::Relaxed);
         Ok(upstream)
@@ -181,7 +183,7 @@ impl PostgresCatalogSource {
         known: Option<&DatabaseView>,
     ) -> Result<Arc<Catalog>, DatabaseReadError> {
         let before = known.map(|view| Arc::clone(&view.catalog));
-        let wait = if before.is_some() { LOOK_WAIT_MAX } else { FIRST_LOOK_WAIT_MAX };
+        let wait = if before.is_some() { SAMPLING_WAIT_MAX } else { FIRST_SAMPLING_WAIT_MAX };
         let reading = read_catalog(upstream, before, &self.unread).await?;
         // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
         // that, as they do after this edge's own DDL.
@@ -214,7 +216,7 @@ impl PostgresCatalogSource {
         }
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
-        self.sampler.sample_catalog(&catalog, LOOK_WAIT_MAX).await;
+        self.sampler.sample_catalog(&catalog, SAMPLING_WAIT_MAX).await;
         Ok(catalog)
     }
 

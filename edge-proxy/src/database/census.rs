@@ -13,18 +13,18 @@ use super::{DatabaseReadError, run_query};
 use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, opened_name};
 
 /// The longest delay between a server accepting a session and counting it in its statistics.
-const COUNTED_WITHIN: Duration = Duration::from_secs(11);
+const STATISTICS_LAG_MAX: Duration = Duration::from_secs(11);
 /// The interval at which the roles are recorded again, even if none has changed.
-const ROLES_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
+const ROLES_RECORD_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Selects the database's session count and the time of the last statistics reset. A crash resets
 /// all statistics, but only the cluster-wide ones record when. The count is NULL on servers that do
 /// not count sessions.
-const SESSIONS: &str = "SELECT to_jsonb(d) ->> 'sessions', \
+const SESSION_COUNT_QUERY: &str = "SELECT to_jsonb(d) ->> 'sessions', \
     (extract(epoch FROM greatest(d.stats_reset, b.stats_reset)) * 1000000)::int8 \
     FROM pg_stat_database d LEFT JOIN pg_stat_bgwriter b ON true WHERE d.datname = current_database()";
 /// Selects all roles that can log in, and marks the session's own role.
-const ROLES: &str = "SELECT rolname, rolname = session_user, rolsuper, \
+const LOGIN_ROLES_QUERY: &str = "SELECT rolname, rolname = session_user, rolsuper, \
     CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000000)::int8 END \
     FROM pg_roles WHERE rolcanlogin ORDER BY rolname";
 
@@ -93,14 +93,14 @@ impl ServerCensus {
         while self
             .opened_history
             .get(1)
-            .is_some_and(|(at, _)| has_elapsed(*at, now, COUNTED_WITHIN))
+            .is_some_and(|(at, _)| has_elapsed(*at, now, STATISTICS_LAG_MAX))
         {
             self.opened_history.pop_front();
         }
         if self.last_polled.is_some_and(|asked| !has_elapsed(asked, now, self.ports.interval)) {
             return Ok(());
         }
-        let rows = run_query(upstream, SESSIONS).await?;
+        let rows = run_query(upstream, SESSION_COUNT_QUERY).await?;
         let row = rows.first();
         let sessions = ServerSessions {
             place: place.clone(),
@@ -137,7 +137,7 @@ impl ServerCensus {
         target: ServerDatabase,
         now: Timestamp,
     ) -> Result<(), DatabaseReadError> {
-        let rows = run_query(upstream, ROLES).await?;
+        let rows = run_query(upstream, LOGIN_ROLES_QUERY).await?;
         let is = |row: &ResultRow, at: usize| text_column(row, at) == Some("t");
         let role = |row: &ResultRow| LoginRole {
             name: text_column(row, 0).unwrap_or_default().to_owned(),
@@ -157,7 +157,7 @@ impl ServerCensus {
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
         let is_told = |(at, told): &(Timestamp, ServerRoles)| {
-            *told == roles && !has_elapsed(*at, now, ROLES_EVERY)
+            *told == roles && !has_elapsed(*at, now, ROLES_RECORD_INTERVAL)
         };
         if !self.roles.as_ref().is_some_and(is_told)
             && (self.ports.records)(RecordBody::ServerRoles(roles.clone()))

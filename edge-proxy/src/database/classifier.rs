@@ -12,7 +12,7 @@ use writ_model::{ColumnRef, Tag};
 use crate::database::{ColumnClassifierFn, SampledColumn, TableSample};
 
 /// The kinds of value that can be recognized inside free text.
-const DETECTED: [DataCategory; 9] = [
+const FREE_TEXT_CATEGORIES: [DataCategory; 9] = [
     DataCategory::Email,
     DataCategory::Phone,
     DataCategory::NationalId,
@@ -32,7 +32,8 @@ pub struct SensitiveValueDetector {
 
 impl Default for SensitiveValueDetector {
     fn default() -> Self {
-        let tags = DETECTED.iter().filter_map(|kind| kind.as_str().parse().ok()).collect();
+        let tags =
+            FREE_TEXT_CATEGORIES.iter().filter_map(|kind| kind.as_str().parse().ok()).collect();
         Self { scanner: Scanner::new(), tags }
     }
 }
@@ -44,7 +45,7 @@ impl ValueDetector for SensitiveValueDetector {
 
     fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>)) {
         for found in self.scanner.find(text) {
-            if let Some(place) = DETECTED.iter().position(|kind| *kind == found.kind) {
+            if let Some(place) = FREE_TEXT_CATEGORIES.iter().position(|kind| *kind == found.kind) {
                 each(place, found.range);
             }
         }

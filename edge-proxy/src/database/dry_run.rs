@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_edge_postgres::gate::approval_support::{
-    DryRunRequest, ROW_COUNTS_QUERY, RUN_DEFERRED, parse_row_counts,
+    DryRunRequest, ROW_COUNTS_QUERY, RUN_DEFERRED_CONSTRAINTS_SQL, parse_row_counts,
 };
 use writ_model::approval::impact::{DryRunResult, RowCounts};
 use writ_model::text::format_thousands;
 use writ_model::{Catalog, JointDigest, PrincipalId};
 
 use super::estimate::{EstimateRequest, planned_rows, session_context_sql};
-use super::{CONNECT, DatabaseReadError, open_internal, run_query};
+use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal, run_query};
 use crate::upstream::{ConnectTarget, QueryError, QueryParameters, UpstreamConnection};
 
 /// The `statement_timeout` of a dry run.
-const TIME_MAX: Duration = Duration::from_secs(5);
+const STATEMENT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The longest that a dry run may take with all its steps. Code in the database can ignore a timeout.
 const TOTAL_TIME_MAX: Duration = Duration::from_secs(12);
@@ -33,7 +33,7 @@ const ROWS_MAX: u32 = 100_000;
 const QUEUE_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// The time that one principal's dry runs may take in any [`BUDGET_WINDOW`].
-const BUDGET: Duration = Duration::from_secs(20);
+const TIME_BUDGET_PER_PRINCIPAL: Duration = Duration::from_secs(20);
 const BUDGET_WINDOW: Duration = Duration::from_secs(60);
 
 /// The result of a dry run. Sessions that wait with the same statement share it while one of them keeps
@@ -79,14 +79,15 @@ impl DryRuns {
         };
         recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
         let own = recent.iter().filter(|(who, ..)| who == principal);
-        if own.map(|(.., took)| *took).sum::<Duration>() >= BUDGET {
+        if own.map(|(.., took)| *took).sum::<Duration>() >= TIME_BUDGET_PER_PRINCIPAL {
             return DryRunResult::not_measured(
                 "the requester's dry runs have used up their time for this minute",
             );
         }
         let began = Instant::now();
         let work = async {
-            let mut upstream = open_internal(target, &CONNECT, TIME_MAX).await?;
+            let mut upstream =
+                open_internal(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX).await?;
             let result = measure_impact(&mut upstream, (principal, catalog), request).await;
             // Closing would roll back too, but the locks must be gone before anybody is asked.
             let _ = run_query(&mut upstream, "ROLLBACK").await;
@@ -109,7 +110,7 @@ fn failure_reason(error: &DatabaseReadError) -> String {
     };
     match said.sqlstate.as_str() {
         "55P03" | "40P01" => "another session holds a lock that the statement needs".to_owned(),
-        "57014" => format!("the dry run took longer than {} seconds", TIME_MAX.as_secs()),
+        "57014" => format!("the dry run took longer than {} seconds", STATEMENT_TIME_MAX.as_secs()),
         code if code.starts_with("23") => {
             format!("the dry run violated a constraint (SQLSTATE {code})")
         }
@@ -155,7 +156,7 @@ async fn measure_impact(
     };
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
     upstream.query_with(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters).await?;
-    run_query(upstream, RUN_DEFERRED).await?;
+    run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
     let after = read_row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
     Ok(DryRunResult::Measured { tables: after.excess_over(&before) })
 }

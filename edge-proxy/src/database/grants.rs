@@ -17,10 +17,10 @@ use crate::upstream::{ConnectTarget, QueryError, UpstreamConnection};
 
 /// The time during which a repair is not repeated if it had no effect, or if somebody undid a grant. Two edges
 /// that disagree about a column would otherwise undo each other's work forever.
-const REPEAT_AFTER: Duration = Duration::from_secs(60);
+const REPAIR_COOLDOWN: Duration = Duration::from_secs(60);
 /// The SQLSTATEs of a repair that met another session: a lock timeout, a deadlock, a statement timeout and a
 /// concurrent update of the catalog.
-const CONFLICTS: [&str; 4] = ["55P03", "40P01", "57014", "XX000"];
+const CONFLICT_SQLSTATES: [&str; 4] = ["55P03", "40P01", "57014", "XX000"];
 
 /// The privileges of each limited role that a database has.
 pub(crate) type PrivilegesByLogin = BTreeMap<LoginKind, Arc<RolePrivileges>>;
@@ -126,14 +126,14 @@ impl GrantKeeper {
                 outcome.excess.insert((kind, repair.oid));
             }
             let is_repeat = last.is_some_and(|it| {
-                it.at.elapsed() < REPEAT_AFTER && !(it.has_worked && repair.revokes)
+                it.at.elapsed() < REPAIR_COOLDOWN && !(it.has_worked && repair.revokes)
             });
             if !is_repeat && (is_current || repair.is_new) {
                 due.push((kind, repair));
             }
         }
         self.attempts
-            .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPEAT_AFTER);
+            .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN);
         self.settled = (due.is_empty() && is_current).then(|| Arc::clone(state));
         if !due.is_empty() {
             match self.run_repairs(target, due).await {
@@ -158,7 +158,7 @@ impl GrantKeeper {
                 Ok(_) => {}
                 Err(DatabaseReadError::Query(QueryError::Server(said))) => {
                     run_query(&mut upstream, "ROLLBACK").await?;
-                    if CONFLICTS.contains(&said.sqlstate.as_str()) {
+                    if CONFLICT_SQLSTATES.contains(&said.sqlstate.as_str()) {
                         continue;
                     }
                     tracing::warn!(

@@ -29,14 +29,14 @@ pub use census::{AuditRecordSink, CensusPorts};
 pub use estimate::{EstimateRequest, estimate_rows, expected_rows};
 pub use watch::DatabaseWatch;
 use writ_model::Catalog;
-use writ_model::config::{BEHIND_POOLER, ColumnClassification};
+use writ_model::config::{BEHIND_POOLER_REASON, ColumnClassification};
 
 use crate::upstream::{
     ConnectError, ConnectLimits, ConnectTarget, QueryError, ResultRow, UpstreamConnection, connect,
 };
 
 /// The client-side timeout for the edge's own queries, in case the server's timeout does not fire.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(30);
+const QUERY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The `application_name` of the edge's own sessions, as shown in `pg_stat_activity`.
 pub(crate) const APPLICATION_NAME: &str = "writ edge";
 /// The `statement_timeout` of sessions that read a database.
@@ -44,7 +44,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The `lock_timeout` of the edge's own sessions.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The connect timeout of sessions that read a database.
-const CONNECT: ConnectLimits = ConnectLimits { connect: Duration::from_secs(5) };
+const READER_CONNECT_LIMITS: ConnectLimits = ConnectLimits { connect: Duration::from_secs(5) };
 
 /// A consistent snapshot of one database's catalog, grants and classifications.
 #[derive(Debug, Clone)]
@@ -107,7 +107,7 @@ enum DatabaseReadError {
     #[error("the catalog could not be read: {0}")]
     Query(#[from] QueryError),
     #[error(
-        "the database did not answer within {ANSWER_WAIT_MAX:?}; check its load and the network"
+        "the database did not answer within {QUERY_WAIT_MAX:?}; check its load and the network"
     )]
     Silent,
     #[error(transparent)]
@@ -116,7 +116,7 @@ enum DatabaseReadError {
     Shape,
     #[error("the classifier failed")]
     Classifier,
-    #[error("{BEHIND_POOLER}")]
+    #[error("{BEHIND_POOLER_REASON}")]
     Pooler,
 }
 
@@ -157,7 +157,7 @@ async fn open_internal(
 
 /// Opens a session that reads a database.
 async fn open_reader(target: ConnectTarget<'_>) -> Result<UpstreamConnection, DatabaseReadError> {
-    open_internal(target, &CONNECT, STATEMENT_TIMEOUT).await
+    open_internal(target, &READER_CONNECT_LIMITS, STATEMENT_TIMEOUT).await
 }
 
 /// Runs one simple query with a timeout. After an error, drop the connection unless the error
@@ -166,7 +166,7 @@ async fn run_query(
     upstream: &mut UpstreamConnection,
     sql: &str,
 ) -> Result<Vec<ResultRow>, DatabaseReadError> {
-    match tokio::time::timeout(ANSWER_WAIT_MAX, upstream.query(sql)).await {
+    match tokio::time::timeout(QUERY_WAIT_MAX, upstream.query(sql)).await {
         Ok(answer) => Ok(answer?),
         Err(_) => Err(DatabaseReadError::Silent),
     }

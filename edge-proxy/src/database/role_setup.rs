@@ -5,7 +5,7 @@ use std::time::Duration;
 use writ_model::config::{CredentialRef, Database, LimitedLogin, UpstreamTls};
 use writ_model::credential::CloudCredential;
 
-use super::{CONNECT, DatabaseReadError, open_internal};
+use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, read_password};
 
 /// The time that the script may take. It grants each column of each table.
@@ -42,10 +42,13 @@ pub async fn set_up_roles(
         sql += &hashed;
         plain_sql += &plain;
     }
-    let mut upstream =
-        open_internal(ConnectTarget { database: admin, credentials }, &CONNECT, SCRIPT_TIME_MAX)
-            .await
-            .map_err(failed)?;
+    let mut upstream = open_internal(
+        ConnectTarget { database: admin, credentials },
+        &READER_CONNECT_LIMITS,
+        SCRIPT_TIME_MAX,
+    )
+    .await
+    .map_err(failed)?;
     let mut done = upstream.query(&sql).await;
     // Neon accepts no hashed password. Only a verified server gets the password itself.
     if admin.tls == UpstreamTls::VerifyFull
@@ -69,8 +72,12 @@ pub async fn set_up_roles(
         Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
     }
     for database in &entries {
-        let opened =
-            open_internal(ConnectTarget { database, credentials }, &CONNECT, SCRIPT_TIME_MAX).await;
+        let opened = open_internal(
+            ConnectTarget { database, credentials },
+            &READER_CONNECT_LIMITS,
+            SCRIPT_TIME_MAX,
+        )
+        .await;
         let refused = |error| {
             RoleSetupError::Failed(format!(
                 "{} cannot log in; check pg_hba.conf: {error}",

@@ -17,9 +17,9 @@ use super::{ColumnClassifierFn, DatabaseReadError, open_reader};
 use crate::upstream::{ConnectTarget, CredentialSources, UpstreamConnection};
 
 /// The interval at which empty tables are sampled again.
-const EMPTY_TABLES_AGAIN: Duration = Duration::from_secs(60);
+const EMPTY_TABLE_RESAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which the server's statistics are checked for tables that have grown.
-const GROWTH_EVERY: Duration = Duration::from_secs(1);
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type SampledCatalog = Option<Arc<Catalog>>;
 
@@ -114,7 +114,7 @@ struct TableSamplerTask {
 
 impl TableSamplerTask {
     async fn run(mut self) {
-        let mut ticks = tokio::time::interval(GROWTH_EVERY);
+        let mut ticks = tokio::time::interval(GROWTH_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut trouble = false;
         loop {
@@ -172,7 +172,7 @@ impl TableSamplerTask {
                 self.done.borrow().is_none(),
             );
         }
-        if self.empty_sampled_at.elapsed() >= EMPTY_TABLES_AGAIN {
+        if self.empty_sampled_at.elapsed() >= EMPTY_TABLE_RESAMPLE_INTERVAL {
             self.empty_sampled_at = Instant::now();
             self.findings.lock().schedule_empty_tables();
         }

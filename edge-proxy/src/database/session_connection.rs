@@ -1,9 +1,9 @@
 //! Opens a connection for a session, and checks that it has the expected role.
 
 use writ_edge_postgres::SessionNames;
-use writ_edge_postgres::catalog::{NAMES_QUERY, parse_names};
+use writ_edge_postgres::catalog::{NAME_RESOLUTION_QUERY, parse_names};
 use writ_edge_postgres::policy_gate::hardening::{RoleFault, faults_query};
-use writ_model::config::{BEHIND_POOLER, LoginKind};
+use writ_model::config::{BEHIND_POOLER_REASON, LoginKind};
 use writ_model::sqlstate::{self, SqlState};
 
 use crate::database::registry::DatabaseHandle;
@@ -12,11 +12,11 @@ use crate::upstream::pool::{AcquireError, QUEUE_WAIT_MAX};
 use crate::upstream::{ConnectError, ConnectLimits, UpstreamConnection};
 
 /// The startup parameter that sets the session's role.
-pub(crate) const ROLE: &str = "role";
+pub(crate) const ROLE_PARAMETER: &str = "role";
 
 /// Names the kind of login and the version of its role in the parameters of a session that does not use the main login. It is part of a pool's key, so
 /// two logins never share a connection. The server gets the user name from the database entry.
-pub(crate) const LOGIN: &str = "user";
+pub(crate) const LOGIN_KIND_PARAMETER: &str = "user";
 
 /// Opens a database connection, and queries the settings that determine how names resolve in it.
 pub(crate) async fn connect(
@@ -29,7 +29,9 @@ pub(crate) async fn connect(
         unreachable_refusal(name)
     };
     let is_named = |kind: &LoginKind| {
-        parameters.iter().any(|(name, value)| name == LOGIN && value.starts_with(kind.as_str()))
+        parameters
+            .iter()
+            .any(|(name, value)| name == LOGIN_KIND_PARAMETER && value.starts_with(kind.as_str()))
     };
     let login = LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main);
     let target = served
@@ -38,7 +40,9 @@ pub(crate) async fn connect(
     let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
         .await
         .map_err(|e| match e {
-            ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
+            ConnectError::Server(server)
+                if parameters.iter().any(|(name, _)| name == ROLE_PARAMETER) =>
+            {
                 assume_role_refusal(name, &server.to_string())
             }
             // The server rejected the value of one of the client's startup parameters.
@@ -79,7 +83,7 @@ pub(crate) async fn connect(
             ));
         }
     }
-    let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
+    let rows = upstream.query(NAME_RESOLUTION_QUERY).await.map_err(|e| failed(e.to_string()))?;
     let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
     let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
     let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
@@ -113,7 +117,7 @@ pub(crate) fn not_ready_refusal(served: &DatabaseHandle) -> ClientRefusal {
     }
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} cannot be served: {BEHIND_POOLER}"),
+        format!("the database {database} cannot be served: {BEHIND_POOLER_REASON}"),
         "ask an administrator to add the database again with the address of PostgreSQL itself",
     )
 }

@@ -12,18 +12,18 @@ use crate::upstream::{ResultRow, UpstreamConnection};
 
 /// The minimum delay before a table that has grown is sampled again. The delay doubles with each
 /// sample that changes no finding.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
+const RESAMPLE_DELAY_MIN: Duration = Duration::from_secs(2);
 /// The upper bound of that delay. A table that is written continuously is sampled at this interval.
-const AGAIN_AFTER_MAX: Duration = Duration::from_secs(60);
+const RESAMPLE_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// A finding that is based on fewer rows than this is provisional.
-pub(super) const SETTLED_ROWS_MIN: u64 = 100;
+pub(super) const CONCLUSIVE_SAMPLE_ROWS_MIN: u64 = 100;
 
 /// Selects each table's OID, its total number of written rows and its number of live rows from the
 /// server's statistics, which lag by a few seconds at most. A standby counts no writes, so the
 /// planner's estimate stands in there. The fourth column is 1 on a standby. The last one changes when the
 /// server loses its statistics.
-const ROWS_QUERY: &str = r#"
+const ROW_STATS_QUERY: &str = r#"
 SELECT c.oid,
   CASE WHEN pg_is_in_recovery() THEN greatest(c.reltuples, 0)::int8
     ELSE pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) END,
@@ -57,7 +57,7 @@ impl RowCounts {
     pub(super) async fn fetch(
         upstream: &mut UpstreamConnection,
     ) -> Result<Self, DatabaseReadError> {
-        let rows = run_query(upstream, ROWS_QUERY).await?;
+        let rows = run_query(upstream, ROW_STATS_QUERY).await?;
         let is_standby = rows.first().and_then(|row| row.get(3)?.as_deref()) == Some(b"1");
         Ok(Self {
             by_oid: rows.iter().filter_map(parse_stats_row).collect(),
@@ -151,7 +151,7 @@ impl SampleSchedule {
     /// Returns true if the table has changed enough to be sampled again. A standby does not tell, so
     /// a sample that says little about some column is repeated there after each backoff.
     pub(super) fn needs_resample(&self, now: TableRowStats, is_standby: bool) -> bool {
-        let says_little = self.has_empty_column || self.rows < SETTLED_ROWS_MIN;
+        let says_little = self.has_empty_column || self.rows < CONCLUSIVE_SAMPLE_ROWS_MIN;
         self.needs_resample_after(now, self.sampled_at.elapsed())
             || (is_standby && says_little && self.has_backoff_elapsed())
     }
@@ -171,7 +171,9 @@ impl SampleSchedule {
     }
 
     fn backoff(&self) -> Duration {
-        AGAIN_AFTER.saturating_mul(1 << self.unchanged_samples.min(10)).min(AGAIN_AFTER_MAX)
+        RESAMPLE_DELAY_MIN
+            .saturating_mul(1 << self.unchanged_samples.min(10))
+            .min(RESAMPLE_DELAY_MAX)
     }
 }
 
@@ -186,21 +188,25 @@ mod tests {
     #[test]
     fn table_is_resampled_when_it_has_doubled() {
         let look = SampleSchedule::new(rows(20, 20), 20);
-        let outgrown = |written, live| look.needs_resample_after(rows(written, live), AGAIN_AFTER);
+        let outgrown =
+            |written, live| look.needs_resample_after(rows(written, live), RESAMPLE_DELAY_MIN);
         assert!(outgrown(520, 520));
         assert!(outgrown(40, 20), "all rows were updated");
         let many = SampleSchedule::new(rows(1_000, 20), 20);
-        assert!(many.needs_resample_after(rows(30, 30), AGAIN_AFTER), "the statistics began anew");
+        assert!(
+            many.needs_resample_after(rows(30, 30), RESAMPLE_DELAY_MIN),
+            "the statistics began anew"
+        );
         assert!(!outgrown(39, 39) && !outgrown(20, 20));
-        assert!(!look.needs_resample_after(rows(520, 520), AGAIN_AFTER / 2));
+        assert!(!look.needs_resample_after(rows(520, 520), RESAMPLE_DELAY_MIN / 2));
         let empty = SampleSchedule::new(rows(0, 0), 0);
-        assert!(empty.needs_resample_after(rows(1, 1), AGAIN_AFTER));
-        assert!(!empty.needs_resample_after(rows(0, 0), AGAIN_AFTER));
+        assert!(empty.needs_resample_after(rows(1, 1), RESAMPLE_DELAY_MIN));
+        assert!(!empty.needs_resample_after(rows(0, 0), RESAMPLE_DELAY_MIN));
     }
 
     #[test]
     fn an_empty_column_is_sampled_again_after_any_write_and_always_on_a_standby() {
-        let sampled_at = Instant::now() - AGAIN_AFTER;
+        let sampled_at = Instant::now() - RESAMPLE_DELAY_MIN;
         let full = SampleSchedule { sampled_at, ..SampleSchedule::new(rows(5_000, 5_000), 200) };
         let partly_empty = SampleSchedule { has_empty_column: true, ..full };
         let (same, one_more) = (rows(5_000, 5_000), rows(5_001, 5_001));
@@ -220,7 +226,7 @@ mod tests {
         for _ in 0..40 {
             look = SampleSchedule::new(rows(10, 10), 10).back_off_from(&look);
         }
-        assert!(!look.needs_resample_after(rows(1_000, 10), AGAIN_AFTER_MAX / 2));
-        assert!(look.needs_resample_after(rows(1_000, 10), AGAIN_AFTER_MAX));
+        assert!(!look.needs_resample_after(rows(1_000, 10), RESAMPLE_DELAY_MAX / 2));
+        assert!(look.needs_resample_after(rows(1_000, 10), RESAMPLE_DELAY_MAX));
     }
 }

@@ -17,11 +17,11 @@ use super::activity::{DatabaseActivity, DatabaseClient, WatchPhase};
 use super::ddl_tracker::DdlTracker;
 
 /// The interval at which the database is polled for catalog changes.
-const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A poll reads one row per column. A database with more columns than this is polled proportionally
-/// less often, up to [`POLL_EVERY_MAX`].
+/// less often, up to [`POLL_INTERVAL_MAX`].
 const COLUMNS_PER_POLL: u32 = 40_000;
-const POLL_EVERY_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of queued refresh requests.
 const REFRESH_QUEUE_MAX: usize = 1_024;
 /// The timeout of a refresh.
@@ -163,8 +163,8 @@ impl DatabaseWatch {
 /// Returns the pause between two checks of a catalog that is too large to check every second.
 fn large_catalog_interval(catalog: &Catalog) -> Option<Duration> {
     let columns: usize = catalog.relations().iter().map(|relation| relation.columns.len()).sum();
-    let pause = POLL_EVERY * u32::try_from(columns).unwrap_or(u32::MAX) / COLUMNS_PER_POLL;
-    (pause > POLL_EVERY).then(|| pause.min(POLL_EVERY_MAX))
+    let pause = POLL_INTERVAL * u32::try_from(columns).unwrap_or(u32::MAX) / COLUMNS_PER_POLL;
+    (pause > POLL_INTERVAL).then(|| pause.min(POLL_INTERVAL_MAX))
 }
 
 /// Reads the catalog and the classifications of one database. Each engine has its own.
@@ -194,7 +194,7 @@ impl<S: CatalogSource> WatchTask<S> {
         mut requests: mpsc::Receiver<RefreshReplySender>,
         idle_after: Option<Duration>,
     ) {
-        let mut ticks = tokio::time::interval(POLL_EVERY);
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let mut waiting = Vec::new();

@@ -36,7 +36,7 @@ pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// Maximum number of connections that have not yet sent a startup message. Each has
 /// the login timeout to send it.
-pub const OPENINGS_MAX: usize = 4_096;
+pub const PENDING_HANDSHAKES_MAX: usize = 4_096;
 
 /// A new session's entry in the registry, with its cancel key and mailbox.
 pub(crate) struct RegisteredSession {
@@ -85,7 +85,7 @@ pub struct LoginService {
     pub sessions_max: usize,
     /// A semaphore with `sessions_max` permits.
     pub session_permits: Arc<Semaphore>,
-    /// A semaphore with [`OPENINGS_MAX`] permits, for connections that have not sent a startup
+    /// A semaphore with [`PENDING_HANDSHAKES_MAX`] permits, for connections that have not sent a startup
     /// message.
     pub handshake_permits: Arc<Semaphore>,
     /// Resource limits for principals and sessions.
@@ -143,7 +143,8 @@ impl LoginService {
     #[must_use]
     pub fn pending_logins(&self) -> usize {
         let most = self.sessions_max.min(Semaphore::MAX_PERMITS);
-        let opening = OPENINGS_MAX.saturating_sub(self.handshake_permits.available_permits());
+        let opening =
+            PENDING_HANDSHAKES_MAX.saturating_sub(self.handshake_permits.available_permits());
         let in_rooms = most.saturating_sub(self.session_permits.available_permits());
         opening + in_rooms.saturating_sub(self.sessions.count())
     }

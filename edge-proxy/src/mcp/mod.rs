@@ -22,7 +22,7 @@ use writ_edge_postgres::auth::scram::ChannelBindingData;
 use writ_edge_postgres::policy_gate::{PolicyGate, VisibleColumn};
 use writ_edge_postgres::wire::startup::{ProtocolVersion, StartupMessage};
 use writ_enforcement::ApprovedTemplate;
-use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW};
+use writ_model::approval::{BASIS_CHANGED_REASON, MORE_ROWS_REASON};
 use writ_model::delegation::DelegationUsage;
 use writ_model::{Relation, Secret, SessionChannel, SessionId, Timestamp, sqlstate};
 use writ_node::http_listener::{HttpConfig, HttpListener};
@@ -43,13 +43,13 @@ use crate::telemetry::LoginTrace;
 const CONNECTIONS_MAX: usize = 4_096;
 /// The time after a response at which a connection is closed. HTTP clients drop an idle connection
 /// well before, so a long call does not run into it.
-const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 /// The capacity of a session's stream in each direction, in bytes.
-const STREAM_BYTES: usize = 64 * 1024;
+const STREAM_BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of tables on which one `describe` evaluates policy.
 const TABLES_EXAMINED_MAX: usize = 2_000;
 /// The `application_name` of the tools' sessions.
-const APPLICATION: &str = "writ-mcp";
+const MCP_APPLICATION_NAME: &str = "writ-mcp";
 
 /// The configuration of the MCP server.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ pub(crate) struct McpListener(HttpListener, McpConfig);
 
 impl McpListener {
     pub(crate) fn new(socket: TcpListener, config: &McpConfig) -> Result<Self, StartError> {
-        let listener = HttpListener::new(socket, &config.http, CONNECTIONS_MAX, IDLE_MAX)?;
+        let listener = HttpListener::new(socket, &config.http, CONNECTIONS_MAX, IDLE_TIME_MAX)?;
         Ok(Self(listener, config.clone()))
     }
 
@@ -115,7 +115,8 @@ impl EdgeGateway {
         database: Arc<DatabaseHandle>,
     ) -> Result<PolicyGate, Refusal> {
         let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
-        let client = connecting_client(facts, (caller.address, SessionChannel::Query), APPLICATION);
+        let client =
+            connecting_client(facts, (caller.address, SessionChannel::Query), MCP_APPLICATION_NAME);
         PolicyGate::connect(database, client, SessionNames::default(), self.now()).map_err(
             |denial| Refusal::from_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step),
         )
@@ -127,7 +128,7 @@ impl EdgeGateway {
             ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_here },
             // A revoked grant may have been used, and a cancelled request may have a successor.
             _ if approval.sessions_executed > 0
-                || [BASIS_CHANGED, EFFECT_GREW].contains(&&*approval.ended_reason) =>
+                || [BASIS_CHANGED_REASON, MORE_ROWS_REASON].contains(&&*approval.ended_reason) =>
             {
                 RequestStage::MayHaveRun
             }
@@ -265,7 +266,7 @@ impl Gateway for EdgeGateway {
         let parameters = [
             ("user", caller.agent.name()),
             ("database", database),
-            ("application_name", APPLICATION),
+            ("application_name", MCP_APPLICATION_NAME),
             ("client_encoding", "UTF8"),
         ];
         let of_query =
@@ -282,7 +283,7 @@ impl Gateway for EdgeGateway {
         let origin =
             Box::new((ClientOrigin { address, is_tls: self.is_tls, channel, session }, bound_to));
         let (acceptor, (ours, theirs)) =
-            (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BYTES));
+            (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BUFFER_BYTES));
         // Without workers the stream is closed, which the caller reports.
         if let Some(workers) = self.workers.upgrade() {
             workers.spawn(async move {

@@ -21,8 +21,8 @@ use crate::supervision::SessionServices;
 /// The part of a message that is kept, in bytes. No result has room for more.
 const MESSAGE_BYTES_MAX: u64 = 256 * 1024;
 /// The OIDs of `boolean`, and of `bigint`, `smallint` and `integer`.
-const BOOLEAN: u32 = 16;
-const INTEGERS: [u32; 3] = [20, 21, 23];
+const BOOLEAN_OID: u32 = 16;
+const INTEGER_OIDS: [u32; 3] = [20, 21, 23];
 /// The largest integer that every JSON parser reads exactly.
 const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
@@ -232,8 +232,8 @@ fn parse_data_row(mut body: &[u8], types: &[u32]) -> Vec<Value> {
         let text = String::from_utf8_lossy(bytes);
         let integer = text.parse::<i64>().ok().filter(|it| it.unsigned_abs() <= EXACT_INTEGER_MAX);
         match integer {
-            Some(integer) if INTEGERS.contains(oid) => Value::from(integer),
-            _ if *oid == BOOLEAN => Value::from(text == "t"),
+            Some(integer) if INTEGER_OIDS.contains(oid) => Value::from(integer),
+            _ if *oid == BOOLEAN_OID => Value::from(text == "t"),
             _ => Value::from(text),
         }
     };

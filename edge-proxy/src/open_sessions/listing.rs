@@ -15,7 +15,7 @@ use crate::open_sessions::registry::{ActivityReport, SessionHandle, SessionRegis
 
 /// Time to wait for sessions to reply. A session that is too busy to reply is listed without its
 /// activity.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const ACTIVITY_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of sessions in one reply. Active sessions come first.
 pub const SESSIONS_LISTED_MAX: usize = 1_000;
 /// Length at which a statement's SQL is truncated in the list, in bytes.
@@ -55,7 +55,7 @@ async fn collect_reports(
             answers.insert(described.session.clone(), described);
         }
     };
-    let _ = tokio::time::timeout(ANSWER_WITHIN, all).await;
+    let _ = tokio::time::timeout(ACTIVITY_REPLY_TIMEOUT, all).await;
     answers
 }
 

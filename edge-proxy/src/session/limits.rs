@@ -8,11 +8,11 @@ use crate::session::task::SessionTask;
 
 /// Buffer space that each session may use when the edge's buffer budget is exhausted, in bytes. It
 /// is enough for messages in transit.
-const ROOM_BYTES: usize = 1024 * 1024;
+const GUARANTEED_BUFFER_BYTES: usize = 1024 * 1024;
 
 impl SessionTask {
     /// Charges the session's buffers to the edge's budget. While the budget is exhausted, client
-    /// messages over `ROOM_BYTES` are refused, and a session that is buffering a server message
+    /// messages over `GUARANTEED_BUFFER_BYTES` are refused, and a session that is buffering a server message
     /// over that size is ended.
     pub(crate) fn charge_buffers(&mut self) {
         let from_upstream = self.link.peer_mut().map_or(0, |side| side.inbox.capacity());
@@ -22,8 +22,8 @@ impl SessionTask {
             + self.outbox.to_upstream().capacity();
         let grows = self.supervisor.buffers.set_size(bytes);
         let full = self.supervisor.buffers.budget().is_full();
-        self.session.set_message_limit(if full { ROOM_BYTES } else { usize::MAX });
-        let ends = full && grows && from_upstream > ROOM_BYTES;
+        self.session.set_message_limit(if full { GUARANTEED_BUFFER_BYTES } else { usize::MAX });
+        let ends = full && grows && from_upstream > GUARANTEED_BUFFER_BYTES;
         if !ends || self.session.end_reason().is_some() {
             return;
         }

@@ -9,12 +9,12 @@ use writ_model::{DurationMs, Timestamp};
 use super::Spool;
 
 /// The interval at which the backlog is checked.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until the lake has acknowledged every record.
 pub(crate) async fn wait_until_shipped(spool: &Spool) {
     while spool.stats().records_unshipped > 0 {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
     }
 }
 

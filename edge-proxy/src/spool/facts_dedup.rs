@@ -9,14 +9,14 @@ use writ_model::Timestamp;
 
 /// Interval after which facts that are still in use are written again, in microseconds. The records
 /// of any retained day then include their facts.
-const PERIOD: i64 = 24 * 3_600 * 1_000_000;
+const DEDUP_PERIOD_US: i64 = 24 * 3_600 * 1_000_000;
 /// Maximum number of remembered digests. At this size the set is cleared, and facts are written
 /// again.
-const KNOWN_MAX: usize = 65_536;
+const WRITTEN_DIGESTS_MAX: usize = 65_536;
 
 /// Returns the number of the period that contains `at`. It is never 0.
 pub(crate) fn period_number(at: Timestamp) -> u64 {
-    at.0.div_euclid(PERIOD).unsigned_abs() + 1
+    at.0.div_euclid(DEDUP_PERIOD_US).unsigned_abs() + 1
 }
 
 /// The digests of the facts that were written to one spool in the current period.
@@ -41,7 +41,7 @@ impl WrittenFacts {
         // Hold the lock during the write, so that no intent can refer to the facts before they are
         // in the spool.
         let mut written = self.0.lock();
-        if written.period != period || written.known.len() >= KNOWN_MAX {
+        if written.period != period || written.known.len() >= WRITTEN_DIGESTS_MAX {
             *written = PeriodDigests { period, known: HashSet::new() };
         }
         if !written.known.contains(&inputs.digest()) {
@@ -70,7 +70,7 @@ mod tests {
     use crate::spool::journal::SpoolJournal;
     use crate::spool::{Spool, SpoolConfig};
 
-    const DAY: i64 = PERIOD;
+    const DAY: i64 = DEDUP_PERIOD_US;
 
     fn session() -> SessionProfile {
         SessionProfile {

@@ -7,7 +7,7 @@ use writ_audit::record::{
     ConnectionRefused, FACTS_VERSION, RecordGap, SessionClosed, SessionOpened, SourceStarted,
 };
 use writ_audit::{
-    APART_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
+    DETACHABLE_VERSION, EncodedInputs, IntentRef, OutcomeRef, Record, RecordBody, RecordHeader,
     SaltedDigest, SessionProfile, encode_detachable_intent, encode_facts, encode_intent,
     encode_outcome, is_unnumbered_stream,
 };
@@ -28,11 +28,11 @@ const RESERVE_PERCENT: u64 = 5;
 
 /// Length at which an unauthenticated client's user and database names are truncated in records, in
 /// bytes. Valid names are shorter.
-const STRANGERS_NAME_BYTES_MAX: usize = 256;
+const UNAUTHENTICATED_NAME_BYTES_MAX: usize = 256;
 
 /// Minimum interval between gap records, in microseconds, so that repeated refusals cannot fill the
 /// spool with them.
-const GAPS_EVERY_US: i64 = 10_000_000;
+const GAP_RECORD_INTERVAL_US: i64 = 10_000_000;
 
 /// The state that all sessions' journals share.
 struct JournalState {
@@ -176,8 +176,8 @@ impl SpoolJournal {
     pub fn record_refusal(&self, at: Timestamp, mut refused: ConnectionRefused) {
         self.common.metrics.connections_refused.add(1);
         for said in [&mut refused.user, &mut refused.database] {
-            if said.len() > STRANGERS_NAME_BYTES_MAX {
-                said.truncate(said.floor_char_boundary(STRANGERS_NAME_BYTES_MAX));
+            if said.len() > UNAUTHENTICATED_NAME_BYTES_MAX {
+                said.truncate(said.floor_char_boundary(UNAUTHENTICATED_NAME_BYTES_MAX));
                 said.push('…');
             }
         }
@@ -261,7 +261,7 @@ impl SpoolJournal {
             }
         };
         let mut bytes = 0;
-        let lies_apart = spool.lake_format_version() >= APART_VERSION;
+        let lies_apart = spool.lake_format_version() >= DETACHABLE_VERSION;
         // Compute the seal before the spool is locked.
         let seal = lies_apart.then(|| SaltedDigest::for_intent(intent, rand::random())).flatten();
         let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
@@ -299,7 +299,7 @@ impl JournalState {
             return;
         }
         let named_at = self.last_gap_at.load(Ordering::Relaxed);
-        let is_due = at.0.saturating_sub(named_at) >= GAPS_EVERY_US;
+        let is_due = at.0.saturating_sub(named_at) >= GAP_RECORD_INTERVAL_US;
         // Only one thread writes the gap record.
         let relaxed = Ordering::Relaxed;
         if !is_due || self.last_gap_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err() {
@@ -367,7 +367,7 @@ impl Journal for SpoolJournal {
 
 #[cfg(test)]
 mod tests {
-    use writ_audit::record::SERVER_VERSION;
+    use writ_audit::record::SERVER_RECORDS_VERSION;
     use writ_audit::{ServerDatabase, ServerRoles};
 
     use super::*;
@@ -462,7 +462,7 @@ mod tests {
                 omitted_count,
             })
         };
-        spool.set_lake_format_version(SERVER_VERSION);
+        spool.set_lake_format_version(SERVER_RECORDS_VERSION);
         assert!(!records(said()), "the start comes first");
         let found = SpoolRecoveryReport { last_seq: 0, clean: true, torn_bytes: 0, fresh: true };
         journal.record_start(Timestamp(0), "prod", &found);
@@ -470,7 +470,7 @@ mod tests {
         let before = spool.last_seq();
         assert!(!records(said()), "the lake is of an earlier version");
         assert_eq!(spool.last_seq(), before);
-        spool.set_lake_format_version(SERVER_VERSION);
+        spool.set_lake_format_version(SERVER_RECORDS_VERSION);
         assert!(records(said()));
         assert_eq!(spool.last_seq(), before + 1);
     }

@@ -10,12 +10,12 @@ use writ_model::PrincipalId;
 
 use crate::spool::Spool;
 
-/// Percentage of the spool that must be in use before quotas apply.
-const FREE_PERCENT: u64 = 50;
+/// Quotas apply once less than this percentage of the spool is free.
+const QUOTA_TRIGGER_FREE_PERCENT: u64 = 50;
 /// One user's quota beyond that point, as a percentage of the spool.
-const SHARE_PERCENT: u64 = 10;
+const USER_QUOTA_PERCENT: u64 = 10;
 /// Number of tracked users at which those without sessions are evicted.
-const PEOPLE_MAX: usize = 10_000;
+const TRACKED_USERS_MAX: usize = 10_000;
 
 /// The bytes that one user has written since the lake last caught up with their records.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl SpoolQuota {
         if written.last_seq <= spool.acknowledged().seq {
             written.bytes = 0;
         }
-        written.bytes < spool.bytes_max() / 100 * SHARE_PERCENT
+        written.bytes < spool.bytes_max() / 100 * USER_QUOTA_PERCENT
     }
 
     /// Charges a record of `bytes` bytes with sequence number `seq` to the quota.
@@ -55,7 +55,7 @@ impl SpoolQuotas {
     pub(crate) fn for_session(&self, profile: &SessionProfile) -> SpoolQuota {
         let person = profile.on_behalf_of.last().unwrap_or(&profile.principal);
         let mut shares = self.0.lock();
-        if shares.len() >= PEOPLE_MAX {
+        if shares.len() >= TRACKED_USERS_MAX {
             shares.retain(|_, share| Arc::strong_count(&share.0) > 1);
         }
         shares.entry(person.clone()).or_default().clone()
@@ -63,7 +63,7 @@ impl SpoolQuotas {
 
     /// Returns true if the spool is full enough for quotas to apply.
     pub(crate) fn are_enforced(spool: &Spool) -> bool {
-        !spool.has_free_bytes(spool.bytes_max() / 100 * FREE_PERCENT)
+        !spool.has_free_bytes(spool.bytes_max() / 100 * QUOTA_TRIGGER_FREE_PERCENT)
     }
 }
 

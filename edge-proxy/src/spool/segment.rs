@@ -28,13 +28,13 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 8 + 8 + 32 + 32 + 32;
 pub(super) const ENTRY_HEADER_BYTES: usize = WORD_BYTES + 8 + 32;
 /// The upper half of every commit word. It prevents zeros or stale bytes from being read as an
 /// entry.
-const MARK: u64 = 0x5752_4954 << 32;
+const COMMIT_WORD_MAGIC: u64 = 0x5752_4954 << 32;
 /// The sparse index stores the offset of one in this many entries.
-const INDEX_EVERY: u64 = 64;
+const SPARSE_INDEX_STRIDE: u64 = 64;
 /// Only the owner may read segments, because records contain SQL.
 const PRIVATE_MODE: u32 = 0o600;
 /// The size of each write of zeros, in bytes. Linux may cache a write as one unit, and a sync then rewrites all of it.
-const ZEROS_BYTES: usize = 32 * 1024;
+const ZERO_FILL_CHUNK_BYTES: usize = 32 * 1024;
 /// The file extension of segments.
 pub(super) const SEGMENT_SUFFIX: &str = "seg";
 
@@ -64,10 +64,10 @@ pub(super) fn allocate_file(path: &Path, bytes: u64) -> io::Result<File> {
 }
 
 fn write_zeros(mut file: &File, bytes: u64) -> io::Result<()> {
-    let zeros = [0; ZEROS_BYTES];
+    let zeros = [0; ZERO_FILL_CHUNK_BYTES];
     let mut left = bytes;
     while left > 0 {
-        let count = left.min(ZEROS_BYTES as u64);
+        let count = left.min(ZERO_FILL_CHUNK_BYTES as u64);
         file.write_all(zeros.get(..count as usize).unwrap_or(&zeros))?;
         left -= count;
     }
@@ -247,7 +247,7 @@ impl Segment {
 impl IndexedSegment {
     /// Returns the offset of record `seq`, or of the first record after it.
     pub(super) fn offset_of(&self, seq: u64) -> usize {
-        let nth = seq.saturating_sub(self.chain_before.seq).saturating_sub(1) / INDEX_EVERY;
+        let nth = seq.saturating_sub(self.chain_before.seq).saturating_sub(1) / SPARSE_INDEX_STRIDE;
         let nth = usize::try_from(nth).unwrap_or(usize::MAX);
         let start = self.index.get(nth).or(self.index.last()).copied();
         let mut at = start.unwrap_or(SEGMENT_HEADER_BYTES);
@@ -296,7 +296,7 @@ impl ActiveSegment {
         self.writer.write(at + WORD_BYTES + 8, &chain.0);
         self.end = at + entry_bytes(payload.len());
         // E6: the commit word is written last. Until then, recovery stops before this entry.
-        self.writer.publish(at, MARK | payload.len() as u64, self.end);
+        self.writer.publish(at, COMMIT_WORD_MAGIC | payload.len() as u64, self.end);
         at
     }
 
@@ -312,7 +312,7 @@ pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(ChainedRecordRef<'_>,
     let rest = bytes.get(at..)?;
     let (word, rest) = rest.split_first_chunk()?;
     let word = u64::from_le_bytes(*word);
-    if word & (u64::MAX << 32) != MARK {
+    if word & (u64::MAX << 32) != COMMIT_WORD_MAGIC {
         return None;
     }
     let length = usize::try_from(word & u64::from(u32::MAX)).ok()?;
@@ -329,7 +329,7 @@ pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(ChainedRecordRef<'_>,
 }
 
 fn update_sparse_index(index: &mut Vec<usize>, before: ChainState, seq: u64, at: usize) {
-    if seq.saturating_sub(before.seq).saturating_sub(1).is_multiple_of(INDEX_EVERY) {
+    if seq.saturating_sub(before.seq).saturating_sub(1).is_multiple_of(SPARSE_INDEX_STRIDE) {
         index.push(at);
     }
 }

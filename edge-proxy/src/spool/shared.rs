@@ -28,7 +28,7 @@ use super::{
 };
 
 /// The maximum capacity that the encoding buffer keeps between records, in bytes.
-const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
+const RETAINED_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 thread_local! {
     /// A per-thread encoding buffer, which avoids moving cache lines between cores.
@@ -201,7 +201,7 @@ impl SpoolCore {
         encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
         buffer.clear();
-        buffer.shrink_to(BUFFER_BYTES_KEPT);
+        buffer.shrink_to(RETAINED_BUFFER_BYTES_MAX);
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         if let Some(stopped) = &inner.stopped {

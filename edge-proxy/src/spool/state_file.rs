@@ -18,12 +18,12 @@ const SLOT_BYTES: usize = 2048;
 /// The size of a slot's body: generation, acknowledged sequence number and chain hash, and the last
 /// sequence number at a clean shutdown.
 const BODY_BYTES: usize = 8 + 8 + 32 + 8;
-const NOT_CLEAN: u64 = u64::MAX;
-const FILE: &str = "state";
+const UNCLEAN_SHUTDOWN_MARKER: u64 = u64::MAX;
+const STATE_FILE_NAME: &str = "state";
 
 /// The offset of a byte between the slots that holds the newest record format version the lake
 /// supports. Older releases leave it 0.
-const LAKE_TAKES_AT: usize = SLOT_BYTES / 2;
+const LAKE_FORMAT_VERSION_OFFSET: usize = SLOT_BYTES / 2;
 
 /// The persisted state of a spool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) struct StateFile {
 impl StateFile {
     /// Opens or creates the state file. The returned state is `None` if none was stored.
     pub(super) fn open(dir: &Path) -> io::Result<(Self, File, Option<PersistedSpoolState>)> {
-        let path = dir.join(FILE);
+        let path = dir.join(STATE_FILE_NAME);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Ok(file) if file.metadata()?.len() == STATE_BYTES => file,
             // The process was killed between creating and allocating the file, so it holds no
@@ -66,12 +66,12 @@ impl StateFile {
     /// Returns the newest record format version that the lake supports, or 0 if it has reported
     /// none.
     pub(super) fn lake_format_version(&self) -> u8 {
-        self.writer.all_bytes().get(LAKE_TAKES_AT).copied().unwrap_or_default()
+        self.writer.all_bytes().get(LAKE_FORMAT_VERSION_OFFSET).copied().unwrap_or_default()
     }
 
     /// Stores the newest record format version that the lake supports.
     pub(super) fn set_lake_format_version(&mut self, version: u8) {
-        self.writer.write(LAKE_TAKES_AT, &[version]);
+        self.writer.write(LAKE_FORMAT_VERSION_OFFSET, &[version]);
     }
 
     /// Stores `state`. It then survives a process kill, and becomes durable when the file is
@@ -82,7 +82,7 @@ impl StateFile {
         body.extend_from_slice(&self.generation.to_le_bytes());
         body.extend_from_slice(&state.acked.seq.to_le_bytes());
         body.extend_from_slice(&state.acked.chain.0);
-        body.extend_from_slice(&state.clean_at.unwrap_or(NOT_CLEAN).to_le_bytes());
+        body.extend_from_slice(&state.clean_at.unwrap_or(UNCLEAN_SHUTDOWN_MARKER).to_le_bytes());
         let sum = checksum(&body);
         body.extend_from_slice(&sum.0);
         let slot = if self.generation.is_multiple_of(2) { 0 } else { SLOT_BYTES };
@@ -98,7 +98,7 @@ fn newest_slot(slots: &[u8]) -> Option<(u64, PersistedSpoolState)> {
 /// its records. Needs no lock, because it returns false while a process uses the directory.
 #[must_use]
 pub fn is_fully_shipped(dir: &Path) -> bool {
-    let state = std::fs::read(dir.join(FILE)).ok().and_then(|bytes| newest_slot(&bytes));
+    let state = std::fs::read(dir.join(STATE_FILE_NAME)).ok().and_then(|bytes| newest_slot(&bytes));
     state.is_some_and(|(_, state)| state.clean_at == Some(state.acked.seq))
 }
 
@@ -113,6 +113,6 @@ fn read_slot(slot: &[u8]) -> Option<(u64, PersistedSpoolState)> {
     let (chain, rest) = rest.split_first_chunk()?;
     let clean = u64::from_le_bytes(*rest.first_chunk()?);
     let acked = ChainState { seq: u64::from_le_bytes(*seq), chain: ChainHash(*chain) };
-    let clean_at = (clean != NOT_CLEAN).then_some(clean);
+    let clean_at = (clean != UNCLEAN_SHUTDOWN_MARKER).then_some(clean);
     Some((u64::from_le_bytes(*generation), PersistedSpoolState { acked, clean_at }))
 }

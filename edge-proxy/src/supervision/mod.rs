@@ -53,7 +53,7 @@ pub(crate) struct SessionSummary {
 }
 
 /// The error message for a session that ends because of a drain or shutdown.
-pub(crate) const DRAINED: &str =
+pub(crate) const DRAINED_MESSAGE: &str =
     "terminating connection because this edge is being drained or is shutting down";
 
 /// Returns the error for a session that the edge ends.

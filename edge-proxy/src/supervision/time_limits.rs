@@ -12,7 +12,7 @@ use crate::open_sessions::registry::SessionEvent;
 use crate::supervision::{SessionEnd, SessionSupervisor};
 
 /// PostgreSQL's code for its own `idle_session_timeout`.
-const IDLE_SESSION_TIMEOUT: SqlState = SqlState("57P05");
+const IDLE_TIMEOUT_SQLSTATE: SqlState = SqlState("57P05");
 
 /// The time limits of one session.
 pub(crate) struct SessionTimer {
@@ -61,7 +61,7 @@ impl SessionSupervisor {
                     timer.active_at.plus(it),
                     it,
                     EndReason::IdleTimeout,
-                    IDLE_SESSION_TIMEOUT,
+                    IDLE_TIMEOUT_SQLSTATE,
                     "was idle",
                 )
             }),

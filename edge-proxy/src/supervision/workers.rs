@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Number of sessions assigned to a thread before the next thread is used. Packing lets one wakeup
 /// serve several sessions, and an unused thread costs nothing.
-const SESSIONS_TOGETHER: usize = 16;
+const TARGET_SESSIONS_PER_THREAD: usize = 16;
 /// Stack size of each thread, in bytes. Analyzing deeply nested SQL needs a large stack.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
 
@@ -61,11 +61,11 @@ impl SessionWorkers {
         Ok(workers)
     }
 
-    /// Runs a task on the first thread with fewer than `SESSIONS_TOGETHER` tasks, or else on the
+    /// Runs a task on the first thread with fewer than `TARGET_SESSIONS_PER_THREAD` tasks, or else on the
     /// least loaded thread.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let load = |worker: &&WorkerThread| worker.load.load(Ordering::Relaxed);
-        let first = self.workers.iter().find(|worker| load(worker) < SESSIONS_TOGETHER);
+        let first = self.workers.iter().find(|worker| load(worker) < TARGET_SESSIONS_PER_THREAD);
         let Some(worker) = first.or_else(|| self.workers.iter().min_by_key(load)) else { return };
         worker.load.fetch_add(1, Ordering::Relaxed);
         let counted = LoadGuard(Arc::clone(&worker.load));
@@ -98,7 +98,7 @@ mod tests {
     #[tokio::test]
     async fn tasks_are_balanced_across_threads_and_release_their_load() {
         let workers = SessionWorkers::start(2).expect("threads");
-        const TASKS: usize = 4 * SESSIONS_TOGETHER;
+        const TASKS: usize = 4 * TARGET_SESSIONS_PER_THREAD;
         for round in 0..3 {
             let (threads, mut seen) = mpsc::unbounded_channel::<ThreadId>();
             let mut holds = Vec::new();

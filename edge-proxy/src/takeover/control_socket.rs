@@ -12,9 +12,9 @@ use tokio::net::{UnixListener, UnixStream};
 use writ_node::ensure_private_directory;
 
 /// The name of the socket's directory, inside the edge's data directory.
-const DIRECTORY: &str = "control";
+const SOCKET_DIR_NAME: &str = "control";
 /// The file name of the serving process's socket.
-const SOCKET: &str = "edge.sock";
+const SOCKET_FILE_NAME: &str = "edge.sock";
 /// Only the edge's user may connect.
 const SOCKET_MODE: u32 = 0o600;
 
@@ -27,7 +27,7 @@ struct ControlSocketDir {
 
 impl ControlSocketDir {
     fn open(data_dir: &Path) -> io::Result<Self> {
-        let path = data_dir.join(DIRECTORY);
+        let path = data_dir.join(SOCKET_DIR_NAME);
         let flags = OFlags::DIRECTORY.bits().cast_signed();
         let open = OpenOptions::new().read(true).custom_flags(flags).open(&path)?;
         Ok(Self { path, handle: open })
@@ -41,7 +41,7 @@ impl ControlSocketDir {
 /// Returns the path of the control socket.
 #[must_use]
 pub fn socket_path(data_dir: &Path) -> PathBuf {
-    data_dir.join(DIRECTORY).join(SOCKET)
+    data_dir.join(SOCKET_DIR_NAME).join(SOCKET_FILE_NAME)
 }
 
 /// A control socket that is bound under a temporary name.
@@ -61,7 +61,7 @@ impl Drop for PendingControlSocket {
 impl PendingControlSocket {
     /// Creates the directory and binds a socket in it, next to that of the serving process.
     pub fn new(data_dir: &Path) -> io::Result<Self> {
-        let path = data_dir.join(DIRECTORY);
+        let path = data_dir.join(SOCKET_DIR_NAME);
         ensure_private_directory(data_dir)?;
         ensure_private_directory(&path)?;
         let directory = ControlSocketDir::open(data_dir)?;
@@ -79,7 +79,7 @@ impl PendingControlSocket {
     /// there.
     pub fn publish(mut self) -> io::Result<UnixListener> {
         let path = &self.directory.path;
-        fs::rename(path.join(&self.name), path.join(SOCKET))?;
+        fs::rename(path.join(&self.name), path.join(SOCKET_FILE_NAME))?;
         self.listener.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 }
@@ -87,7 +87,7 @@ impl PendingControlSocket {
 /// Connects to the serving process. Returns `None` if there is none.
 pub async fn connect(data_dir: &Path) -> io::Result<Option<UnixStream>> {
     let connected = match ControlSocketDir::open(data_dir) {
-        Ok(directory) => UnixStream::connect(directory.proc_fd_path(SOCKET)).await,
+        Ok(directory) => UnixStream::connect(directory.proc_fd_path(SOCKET_FILE_NAME)).await,
         Err(error) => Err(error),
     };
     match connected {

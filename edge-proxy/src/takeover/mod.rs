@@ -13,7 +13,7 @@
 //! | starts up; `ready` once it has caught up | stops accepting connections; `yours` |
 //! | serves; `cancel` for a session of the old process | drains; `cancelled` |
 //!
-//! Before `yours`, closing the connection has no effect on the old process. [`VERSIONS`] lists the
+//! Before `yours`, closing the connection has no effect on the old process. [`PROTOCOL_VERSIONS`] lists the
 //! supported protocol versions. Unknown fields are ignored, so adding a field needs no new version.
 
 pub mod cancel_router;
@@ -32,12 +32,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// The protocol versions that this process supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=1;
+pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=1;
 /// The timeout for a reply that requires no work.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time for the new process to become ready. After that it gives up, and the old
 /// process keeps serving.
-pub const READY_WITHIN: Duration = Duration::from_secs(90);
+pub const READINESS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A message from the new process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,14 +15,14 @@ use tokio::task::JoinSet;
 
 use super::wire::TakeoverConnection;
 use super::{
-    ANSWER_WITHIN, EdgeReadiness, ListenerDescription, ListenerRole, PredecessorMessage,
-    READY_WITHIN, SuccessorMessage, VERSIONS,
+    EdgeReadiness, ListenerDescription, ListenerRole, PROTOCOL_VERSIONS, PredecessorMessage,
+    READINESS_TIMEOUT, REPLY_TIMEOUT, SuccessorMessage,
 };
 
 /// The maximum number of concurrent connections to the control socket. Further ones are closed.
-const TALKS_MAX: usize = 8;
+const CONTROL_CONNECTIONS_MAX: usize = 8;
 /// The delay after a failed `accept` on the control socket.
-const AFTER_ERROR: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Duplicates of the file descriptors to hand to the new process. They are closed here after the
 /// handover.
@@ -91,13 +91,13 @@ impl TakeoverServer {
         loop {
             tokio::select! {
                 accepted = socket.accept() => match accepted {
-                    Ok((stream, _)) if talks.len() < TALKS_MAX => {
+                    Ok((stream, _)) if talks.len() < CONTROL_CONNECTIONS_MAX => {
                         talks.spawn(Arc::clone(&self).handle_connection(stream));
                     }
                     Ok(_) => tracing::warn!("too many connections to the edge's control socket"),
                     Err(error) => {
                         tracing::warn!(%error, "could not accept a connection on the edge's control socket");
-                        tokio::time::sleep(AFTER_ERROR).await;
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 },
                 Some(talk) = talks.join_next() => if let Ok(Some(wire)) = talk {
@@ -128,7 +128,7 @@ impl TakeoverServer {
     }
 
     async fn negotiate_takeover(&self, wire: &mut TakeoverConnection) -> Result<(), String> {
-        let version = self.validate_request(receive_with_timeout(wire, ANSWER_WITHIN).await?)?;
+        let version = self.validate_request(receive_with_timeout(wire, REPLY_TIMEOUT).await?)?;
         let busy = "another process is taking over; wait for it to finish, or stop it";
         let _turn = self.takeover_permit.try_acquire().map_err(|_| busy.to_owned())?;
         let holdings = self.descriptors.lock().clone().ok_or("another process has taken over")?;
@@ -138,7 +138,7 @@ impl TakeoverServer {
         descriptors.push(holdings.serving_lock.as_fd());
         let handing = PredecessorMessage::Handing { version, listeners, at: (self.readiness)() };
         wire.send(&handing, &descriptors).await.map_err(|error| error.to_string())?;
-        match receive_with_timeout(wire, READY_WITHIN + ANSWER_WITHIN).await? {
+        match receive_with_timeout(wire, READINESS_TIMEOUT + REPLY_TIMEOUT).await? {
             SuccessorMessage::Ready => {}
             other => return Err(format!("the new process sent {other:?} before it was ready")),
         }
@@ -157,12 +157,12 @@ impl TakeoverServer {
         if edge != self.edge {
             return Err(format!("this is edge {}, not {edge}; check data_dir", self.edge));
         }
-        let version = newest.min(*VERSIONS.end());
-        if version < oldest || version < *VERSIONS.start() {
+        let version = newest.min(*PROTOCOL_VERSIONS.end());
+        if version < oldest || version < *PROTOCOL_VERSIONS.start() {
             return Err(format!(
                 "this process supports takeover protocol versions {} to {}, the new one {oldest} to {newest}; stop this process, then start the new one",
-                VERSIONS.start(),
-                VERSIONS.end()
+                PROTOCOL_VERSIONS.start(),
+                PROTOCOL_VERSIONS.end()
             ));
         }
         tracing::info!(%software, "another process is starting to take over from this one");

@@ -14,9 +14,9 @@ use crate::login::LoginService;
 
 /// The grace period for clients that connected just before the handover, after which their idle
 /// connections are closed. It lets a program run the statement that it connected for.
-pub const SETTLE: Duration = Duration::from_secs(1);
+pub const NEW_CLIENT_GRACE: Duration = Duration::from_secs(1);
 /// The interval at which logins in progress are checked.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LOGIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The task that hands this process's work over to a successor and then drains it.
 pub struct RetirementTask {
@@ -73,14 +73,15 @@ impl RetirementTask {
     }
 }
 
-/// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
+/// Waits until no login has been in progress for [`NEW_CLIENT_GRACE`]. The wait is bounded, because a login
 /// starts within the login timeout.
 async fn wait_for_logins(login: &LoginService) {
     let began = Instant::now();
     let mut quiet_since = began;
-    while quiet_since.elapsed() < SETTLE && began.elapsed() < login.limits.login_timeout() + SETTLE
+    while quiet_since.elapsed() < NEW_CLIENT_GRACE
+        && began.elapsed() < login.limits.login_timeout() + NEW_CLIENT_GRACE
     {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(LOGIN_POLL_INTERVAL).await;
         if login.pending_logins() > 0 {
             quiet_since = Instant::now();
         }

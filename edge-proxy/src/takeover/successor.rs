@@ -12,12 +12,12 @@ use tokio::time::Instant;
 
 use super::wire::TakeoverConnection;
 use super::{
-    ANSWER_WITHIN, EdgeReadiness, ListenerDescription, ListenerRole, PredecessorMessage,
-    READY_WITHIN, SuccessorMessage, TakeOverError, VERSIONS, control_socket,
+    EdgeReadiness, ListenerDescription, ListenerRole, PROTOCOL_VERSIONS, PredecessorMessage,
+    READINESS_TIMEOUT, REPLY_TIMEOUT, SuccessorMessage, TakeOverError, control_socket,
 };
 
 /// The interval at which this process checks whether it is ready.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The sockets and lock that a running edge has offered. That edge keeps serving until
 /// [`TakeoverOffer::complete_takeover`].
@@ -55,16 +55,16 @@ pub(super) async fn request_takeover_as(
         return Err(TakeOverError::Stranger { theirs, ours });
     }
     let hello = SuccessorMessage::TakeOver {
-        oldest: *VERSIONS.start(),
-        newest: *VERSIONS.end(),
+        oldest: *PROTOCOL_VERSIONS.start(),
+        newest: *PROTOCOL_VERSIONS.end(),
         edge: edge.to_owned(),
         software: env!("CARGO_PKG_VERSION").to_owned(),
     };
     wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))?;
-    let answer = tokio::time::timeout(ANSWER_WITHIN, wire.receive()).await;
+    let answer = tokio::time::timeout(REPLY_TIMEOUT, wire.receive()).await;
     match answer {
         Ok(Ok(Some((PredecessorMessage::Handing { version, listeners, at }, descriptors))))
-            if VERSIONS.contains(&version) =>
+            if PROTOCOL_VERSIONS.contains(&version) =>
         {
             let (listeners, serving) = pair_descriptors(listeners, descriptors)?;
             Ok(Some(TakeoverOffer {
@@ -84,7 +84,7 @@ pub(super) async fn request_takeover_as(
         }
         Ok(Err(error)) => Err(TakeOverError::Silent(error.to_string())),
         Err(_) => {
-            Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs())))
+            Err(TakeOverError::Silent(format!("timed out after {} s", REPLY_TIMEOUT.as_secs())))
         }
     }
 }
@@ -142,16 +142,16 @@ impl TakeoverOffer {
             let address = socket.local_addr().unwrap_or(listener.configured);
             tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
         }
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + READINESS_TIMEOUT;
         while let Some(lacking) = position().unready_reason(&self.predecessor_readiness) {
             if Instant::now() >= deadline {
                 return Err(TakeOverError::NotReady(lacking));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(READINESS_POLL_INTERVAL).await;
         }
         // If sending fails, the old process is gone, which the next read detects.
         let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
-        match tokio::time::timeout(ANSWER_WITHIN, self.wire.receive()).await {
+        match tokio::time::timeout(REPLY_TIMEOUT, self.wire.receive()).await {
             Ok(Ok(Some((PredecessorMessage::Yours, _)))) => Ok(Some(self.wire)),
             Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
                 Err(TakeOverError::Refused(reason))
@@ -167,7 +167,7 @@ impl TakeoverOffer {
                 Ok(None)
             }
             Err(_) => {
-                Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs())))
+                Err(TakeOverError::Silent(format!("timed out after {} s", REPLY_TIMEOUT.as_secs())))
             }
         }
     }

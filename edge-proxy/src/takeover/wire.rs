@@ -22,7 +22,7 @@ pub const DESCRIPTORS_MAX: usize = 8;
 /// The size of the length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
 /// The kernel's MSG_CTRUNC flag: more file descriptors were sent than the buffer holds.
-const CUT_OFF: u32 = 0x8;
+const MSG_CTRUNC_FLAG: u32 = 0x8;
 /// The size of one read, in bytes.
 const READ_BYTES: usize = 4 * 1024;
 
@@ -134,7 +134,7 @@ fn receive_with_fds(
             descriptors.extend(came);
         }
     }
-    if got.flags.bits() & CUT_OFF != 0 || descriptors.len() > DESCRIPTORS_MAX {
+    if got.flags.bits() & MSG_CTRUNC_FLAG != 0 || descriptors.len() > DESCRIPTORS_MAX {
         return Err(invalid_data("too many descriptors"));
     }
     into.extend_from_slice(bytes.get(..got.bytes).unwrap_or_default());

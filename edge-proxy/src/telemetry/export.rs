@@ -27,11 +27,11 @@ const BATCH_SPANS_MAX: usize = 512;
 /// The maximum number of attempts to send a batch after retryable errors.
 const ATTEMPTS_MAX: u32 = 4;
 /// The delays between attempts to export one batch.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(700), Duration::from_secs(10));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(700), Duration::from_secs(10));
 /// The minimum interval between logged export failures.
-const LOG_AGAIN: Duration = Duration::from_secs(60);
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum time to wait for the remaining spans to be exported at shutdown.
-pub const FLUSH_MAX: Duration = Duration::from_secs(5);
+pub const FLUSH_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A handle to the task that exports spans.
 pub struct SpanExporter {
@@ -84,11 +84,11 @@ impl SpanExporter {
         Ok(Self { ending, task: tokio::spawn(sending.run()) })
     }
 
-    /// Flushes the remaining spans and stops the task. Waits at most [`FLUSH_MAX`].
+    /// Flushes the remaining spans and stops the task. Waits at most [`FLUSH_WAIT_MAX`].
     pub async fn shut_down(self) {
         self.ending.cancel();
         let abort = self.task.abort_handle();
-        if timeout(FLUSH_MAX, self.task).await.is_err() {
+        if timeout(FLUSH_WAIT_MAX, self.task).await.is_err() {
             abort.abort();
             tracing::warn!("timed out sending the last spans to the trace collector");
         }
@@ -141,7 +141,7 @@ impl SpanExportTask {
         let resource = Some(self.resource.clone());
         let resource_spans = vec![ResourceSpans { resource, scope_spans }];
         let message = ExportTraceServiceRequest { resource_spans };
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         for attempt in 1.. {
             match self.export_once(message.clone()).await {
                 Ok(rejected) => {
@@ -181,7 +181,7 @@ impl SpanExportTask {
     fn record_dropped_spans(&mut self, count: u64, reason: &str) {
         self.dropped.add(count);
         self.lost += count;
-        if self.last_logged.is_some_and(|at| at.elapsed() < LOG_AGAIN) {
+        if self.last_logged.is_some_and(|at| at.elapsed() < FAILURE_LOG_INTERVAL) {
             return;
         }
         let spans = std::mem::take(&mut self.lost);

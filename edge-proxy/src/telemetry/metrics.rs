@@ -22,7 +22,7 @@ const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 
 /// The upper bounds of histogram buckets, in microseconds. They range from a cached decision to a
 /// wait for a human approval.
-const BOUNDS_US: [u64; 18] = [
+const BUCKET_BOUNDS_US: [u64; 18] = [
     10,
     25,
     50,
@@ -129,14 +129,14 @@ pub struct Histogram(Arc<Striped<HistogramBuckets>>);
 
 #[derive(Debug, Default)]
 struct HistogramBuckets {
-    counts: [AtomicU64; BOUNDS_US.len() + 1],
+    counts: [AtomicU64; BUCKET_BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
 
 impl Histogram {
     /// Records a duration in microseconds.
     pub fn observe_us(&self, took: u64) {
-        let bucket = BOUNDS_US.partition_point(|bound| *bound < took);
+        let bucket = BUCKET_BOUNDS_US.partition_point(|bound| *bound < took);
         let mine = self.0.thread_stripe();
         if let Some(count) = mine.counts.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
@@ -162,7 +162,7 @@ impl EncodeMetric for Histogram {
             };
             self.0.sum(|part| of(part).unwrap_or(0))
         };
-        let bounds = BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::MAX]);
+        let bounds = BUCKET_BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6).chain([f64::MAX]);
         let buckets: Vec<(f64, u64)> =
             bounds.enumerate().map(|(at, bound)| (bound, count(at))).collect();
         let all = buckets.iter().map(|(_, count)| count).sum();

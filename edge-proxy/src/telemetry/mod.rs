@@ -16,7 +16,7 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use export::{FLUSH_MAX, SpanExporter};
+pub use export::{FLUSH_WAIT_MAX, SpanExporter};
 pub use login::{LoginTrace, LoginTraceStep};
 pub use session::{SessionTrace, SessionWaits};
 pub use settings::{RootSampler, TraceSampler, TracingSettings};
@@ -30,7 +30,7 @@ use crate::telemetry::metrics::{Counter, EdgeMetrics};
 
 /// The maximum number of finished logins and statements queued for export. Further ones are dropped
 /// and counted.
-pub const FINISHED_MAX: usize = 8_192;
+pub const EXPORT_QUEUE_MAX: usize = 8_192;
 
 /// Fills a buffer with cryptographically secure random bytes.
 pub type TraceIdRandom = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
@@ -65,7 +65,7 @@ impl Telemetry {
         (clock, random): (Clock, TraceIdRandom),
         metrics: &EdgeMetrics,
     ) -> Result<(Self, SpanExporter), String> {
-        let (sender, finished) = mpsc::channel(FINISHED_MAX);
+        let (sender, finished) = mpsc::channel(EXPORT_QUEUE_MAX);
         let resource = settings.resource_attributes(edge, environment);
         let counters = (metrics.spans_exported.clone(), metrics.spans_dropped.clone());
         let exporter =

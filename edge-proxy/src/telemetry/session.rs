@@ -15,9 +15,9 @@ use super::spans::{
 use super::{SpanIds, Telemetry};
 
 /// The maximum number of statements per session that await an outcome. Further ones get no span.
-const OPEN_MAX: usize = 1_024;
+const PENDING_STATEMENTS_MAX: usize = 1_024;
 /// The maximum number of waits recorded per statement.
-const PARTS_MAX: usize = 16;
+const WAITS_PER_STATEMENT_MAX: usize = 16;
 
 /// The things that a session is waiting for at the end of an event loop iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl SessionTrace {
 
     fn end_current_wait(&mut self, to: Timestamp) {
         if let Some((kind, from)) = self.current_wait.take()
-            && self.finished_waits.len() < PARTS_MAX
+            && self.finished_waits.len() < WAITS_PER_STATEMENT_MAX
         {
             self.finished_waits
                 .push(TimedPhase { kind, interval: TimeInterval { from, to: to.max(from) } });
@@ -115,7 +115,7 @@ impl SessionTrace {
         self.end_current_wait(at);
         let arrived = self.arrived.take().unwrap_or(at);
         let mut phases = std::mem::take(&mut self.finished_waits);
-        if self.pending.len() >= OPEN_MAX {
+        if self.pending.len() >= PENDING_STATEMENTS_MAX {
             return self.telemetry.count_dropped_spans(1);
         }
         let context = trace_context::from_sql_comment(intent.text);

@@ -19,7 +19,7 @@ const EXPORT_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The timeout for connecting to the collector.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The usual locations of the system's CA bundle.
-const SYSTEM_ROOTS: [&str; 3] =
+const SYSTEM_CA_BUNDLE_PATHS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 /// The default `service.name`.
 const SERVICE_NAME: &str = "writ-edge";
@@ -144,7 +144,7 @@ impl TracingSettings {
     }
 
     fn read_ca_certificates(&self) -> Result<Vec<u8>, String> {
-        let system = || SYSTEM_ROOTS.iter().map(Path::new).find(|path| path.exists());
+        let system = || SYSTEM_CA_BUNDLE_PATHS.iter().map(Path::new).find(|path| path.exists());
         let Some(path) = self.ca_file.as_deref().or_else(system) else {
             return Err(format!(
                 "no CA certificates found to verify {}: set OTEL_EXPORTER_OTLP_CERTIFICATE to a PEM file",

@@ -15,7 +15,7 @@ use super::SpanIds;
 /// The maximum length of an operation name, in bytes. PostgreSQL's command tags are shorter.
 const OPERATION_BYTES_MAX: usize = 40;
 /// The minimum duration of a phase that gets its own span, in microseconds.
-const PART_US_MIN: i64 = 100;
+const PHASE_SPAN_US_MIN: i64 = 100;
 /// The W3C `sampled` trace flag.
 const FLAG_SAMPLED: u32 = 0x01;
 /// The flag that marks `FLAG_REMOTE` as valid.
@@ -174,7 +174,7 @@ impl FinishedOperation {
 /// if they took long enough.
 fn has_own_span(part: &TimedPhase) -> bool {
     let took = part.interval.to.0.saturating_sub(part.interval.from.0);
-    matches!(part.kind, PhaseKind::Approval | PhaseKind::Database) || took >= PART_US_MIN
+    matches!(part.kind, PhaseKind::Approval | PhaseKind::Database) || took >= PHASE_SPAN_US_MIN
 }
 
 fn statement_spans(

@@ -447,7 +447,7 @@ async fn full_span_queue_drops_and_counts_spans_without_blocking() {
     let world = World::new(&settings(address));
     let mut trace = world.session();
     let statement = Statement::default();
-    let more = FINISHED_MAX as u64 + 10;
+    let more = EXPORT_QUEUE_MAX as u64 + 10;
     // Nothing else runs on this thread meanwhile: nothing is taken from the queue.
     for at in 0..more {
         let at = 2_000_000 + i64::try_from(at).expect("small");
@@ -457,5 +457,5 @@ async fn full_span_queue_drops_and_counts_spans_without_blocking() {
     assert_eq!(world.metrics.spans_dropped.get(), 20, "ten statements of two spans each");
     let began = std::time::Instant::now();
     tokio::time::timeout(PATIENCE, world.exporter.shut_down()).await.expect("it ends");
-    assert!(began.elapsed() < FLUSH_MAX + Duration::from_secs(2));
+    assert!(began.elapsed() < FLUSH_WAIT_MAX + Duration::from_secs(2));
 }

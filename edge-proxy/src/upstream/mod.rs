@@ -29,7 +29,7 @@ use bytes::{BufMut, BytesMut};
 pub use connection_counts::ConnectionCounters;
 pub(crate) use connection_counts::counter_key as opened_name;
 #[cfg(test)]
-pub(crate) use credential::ANYWHERE;
+pub(crate) use credential::UNRESTRICTED_SOURCES;
 use credential::UsedCredentials;
 pub(crate) use credential::read_password;
 pub use credential::{ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig};
@@ -60,7 +60,7 @@ const LOGIN_RETRIES_MAX: u32 = 3;
 const READ_ONLY_PARAMETER: &str = "default_transaction_read_only";
 
 /// The connect timeout per server if a database has several, so that the next one is tried soon.
-const CONNECT_ONE_OF_SEVERAL: Duration = Duration::from_secs(3);
+const MULTI_HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Limits on connecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,7 +145,7 @@ async fn connect_to_any(
         let attrs = database.session_attrs;
         return connect_to(target, server, startup, attrs, limits.connect, used).await;
     }
-    let wait = limits.connect.min(CONNECT_ONE_OF_SEVERAL);
+    let wait = limits.connect.min(MULTI_HOST_CONNECT_TIMEOUT);
     let mut passes = vec![database.session_attrs];
     if database.session_attrs == SessionAttrs::PreferStandby {
         passes.push(SessionAttrs::Any);

@@ -12,7 +12,7 @@ const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The maximum total size of a result's values, in bytes.
 const RESULT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The error for a query that does not fit in one message.
-const TOO_LONG: QueryError = QueryError::Unsendable("it is too long for one message");
+const QUERY_TOO_LONG_ERROR: QueryError = QueryError::Unsendable("it is too long for one message");
 
 /// One row: `None` is NULL.
 pub type ResultRow = Vec<Option<Vec<u8>>>;
@@ -34,7 +34,7 @@ impl UpstreamConnection {
     pub async fn query(&mut self, sql: &str) -> Result<Vec<ResultRow>, QueryError> {
         let mut out = BytesMut::new();
         let sql = nul_free_bytes(sql)?;
-        frames::put_frame(&mut out, b'Q', &[sql, b"\0"]).ok_or(TOO_LONG)?;
+        frames::put_frame(&mut out, b'Q', &[sql, b"\0"]).ok_or(QUERY_TOO_LONG_ERROR)?;
         self.send_and_read_rows(&out).await
     }
 
@@ -57,10 +57,11 @@ impl UpstreamConnection {
             .map_err(|_| QueryError::Unsendable("it has too many parameter types"))?;
         let mut out = BytesMut::new();
         let put = |out: &mut BytesMut, tag, parts: &[&[u8]]| frames::put_frame(out, tag, parts);
-        put(&mut out, b'P', &[b"\0", sql, b"\0", &count.to_be_bytes(), &types]).ok_or(TOO_LONG)?;
-        put(&mut out, b'B', &[b"\0\0", values, b"\0\0"]).ok_or(TOO_LONG)?;
-        put(&mut out, b'E', &[b"\0", b"\0\0\0\0"]).ok_or(TOO_LONG)?;
-        put(&mut out, b'S', &[]).ok_or(TOO_LONG)?;
+        put(&mut out, b'P', &[b"\0", sql, b"\0", &count.to_be_bytes(), &types])
+            .ok_or(QUERY_TOO_LONG_ERROR)?;
+        put(&mut out, b'B', &[b"\0\0", values, b"\0\0"]).ok_or(QUERY_TOO_LONG_ERROR)?;
+        put(&mut out, b'E', &[b"\0", b"\0\0\0\0"]).ok_or(QUERY_TOO_LONG_ERROR)?;
+        put(&mut out, b'S', &[]).ok_or(QUERY_TOO_LONG_ERROR)?;
         self.send_and_read_rows(&out).await
     }
 

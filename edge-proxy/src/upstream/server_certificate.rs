@@ -19,7 +19,7 @@ use x509_parser::prelude::{
 };
 
 /// The most certificates above the server's own.
-const CHAIN_MAX: u32 = 6;
+const CHAIN_DEPTH_MAX: u32 = 6;
 
 /// The issuers whose certificates are accepted.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ fn check_chain(
     let (sent, roots): (Vec<_>, Vec<_>) =
         (sent.iter().flat_map(parse).collect(), roots.iter().flat_map(parse).collect());
     let mut current = own;
-    for below in 0..=CHAIN_MAX {
+    for below in 0..=CHAIN_DEPTH_MAX {
         check_usable(current, now)?;
         if roots.contains(current) {
             return Ok(());

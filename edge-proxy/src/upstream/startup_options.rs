@@ -3,7 +3,7 @@
 //! Managed endpoints such as Neon's forward only the parameters that libpq sends. The server treats both forms alike.
 
 /// The parameters that callers cannot set, because they come from the database's entry or would change the protocol.
-const OWN_PARAMETERS: [&str; 4] = ["user", "database", "replication", "options"];
+const RESERVED_PARAMETERS: [&str; 4] = ["user", "database", "replication", "options"];
 /// The settings that libpq sends as parameters of their own.
 const LIBPQ_PARAMETERS: [&str; 2] = ["application_name", "client_encoding"];
 
@@ -25,7 +25,7 @@ pub(super) fn to_startup_parameters(settings: &[(String, String)]) -> Vec<(&str,
     let (mut parameters, mut arguments) = (Vec::new(), Vec::new());
     for (index, (name, value)) in settings.iter().enumerate() {
         let is_replaced = settings.iter().skip(index + 1).any(|it| it.0.eq_ignore_ascii_case(name));
-        if is_replaced || OWN_PARAMETERS.contains(&name.as_str()) {
+        if is_replaced || RESERVED_PARAMETERS.contains(&name.as_str()) {
             continue;
         }
         let argument = to_option_argument(name, value);

@@ -14,7 +14,7 @@ use super::{address, tls};
 use crate::stream::MaybeTls;
 
 /// The idle time before TCP keepalive probes start.
-const KEEPALIVE: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// A connection to a server.
 pub type UpstreamStream = MaybeTls<TlsStream<TcpStream>>;
@@ -33,7 +33,7 @@ pub(super) async fn open(
     let tcp = TcpStream::connect((database.host.as_str(), database.port)).await;
     let tcp = tcp.map_err(unreachable)?;
     tcp.set_nodelay(true).map_err(unreachable)?;
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE_TIME);
     SockRef::from(&tcp).set_tcp_keepalive(&keepalive).map_err(unreachable)?;
     match database.tls {
         UpstreamTls::Disable => Ok(UpstreamStream::Plain(tcp)),

@@ -15,7 +15,7 @@ use super::{ConnectLimits, UpstreamConnection, connect};
 
 /// The superuser's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
-const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+const POSTGRES_BIN_DIR: &str = "/usr/lib/postgresql/15/bin";
 /// The `pg_hba.conf`, with one role per authentication method. All other roles use SCRAM.
 const HBA: &str = "local all all trust\n\
     hostssl all certified 127.0.0.1/32 cert\n\
@@ -26,7 +26,7 @@ const HBA: &str = "local all all trust\n\
     host all all 127.0.0.1/32 scram-sha-256\n";
 /// Roles with client certificates from the server's CA, in `NAME.crt` and `NAME.key`. The first one
 /// uses certificate authentication.
-pub(crate) const CERTIFIED: [&str; 2] = ["certified", "stranger"];
+pub(crate) const ROLES_WITH_CERTIFICATES: [&str; 2] = ["certified", "stranger"];
 /// The number of ports to try, in case another process takes one first.
 const START_TRIES: usize = 5;
 
@@ -143,7 +143,7 @@ impl Postgres {
         write("ca.crt", ca.pem());
         write("server.crt", leaf.pem());
         write("server.key", key.serialize_pem());
-        for role in CERTIFIED {
+        for role in ROLES_WITH_CERTIFICATES {
             let key = KeyPair::generate().expect("a key");
             let mut shown = CertificateParams::new(Vec::new()).expect("names");
             shown.distinguished_name.push(DnType::CommonName, role);
@@ -207,7 +207,7 @@ fn chown_to_postgres(path: &Path) {
 }
 
 fn program(name: &str) -> Command {
-    let mut command = Command::new(Path::new(PROGRAMS).join(name));
+    let mut command = Command::new(Path::new(POSTGRES_BIN_DIR).join(name));
     command.current_dir("/").env("LC_ALL", "C.UTF-8");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if let Some((uid, gid)) = postgres_uid_gid() {

@@ -23,7 +23,7 @@ use super::server_certificate::{ServerVerifier, TrustedIssuers};
 /// An SSLRequest: its length, and the request code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 /// The hint for an unusable CA file.
-const CA_FILE_NEXT: &str = "name a PEM file of trusted certificates with --tls-ca-file";
+const CA_FILE_HINT: &str = "name a PEM file of trusted certificates with --tls-ca-file";
 /// The part of a CA file that is read, in bytes. A system's bundle has about 200 kB.
 const CA_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The system's CA bundle.
@@ -80,7 +80,7 @@ async fn build_client_config(
             .await?,
         ),
         None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
-        None => return Err(CA_FILE_NEXT.to_owned()),
+        None => return Err(CA_FILE_HINT.to_owned()),
     };
     let verifier = ServerVerifier {
         issuers,
@@ -132,10 +132,10 @@ async fn load_root_certificates(file: &str) -> Result<Vec<CertificateDer<'static
     let read = async {
         tokio::fs::File::open(file).await?.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem).await
     };
-    read.await.map_err(|error| format!("{file}: {error}; {CA_FILE_NEXT}"))?;
+    read.await.map_err(|error| format!("{file}: {error}; {CA_FILE_HINT}"))?;
     let store: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
     if store.is_empty() {
-        return Err(format!("{file} holds no certificate; {CA_FILE_NEXT}"));
+        return Err(format!("{file} holds no certificate; {CA_FILE_HINT}"));
     }
     Ok(store)
 }

@@ -3,7 +3,7 @@
 use datafusion::error::Result;
 use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
 
-use super::populate::{CATALOG, PUBLIC};
+use super::populate::{PG_CATALOG_OID, PUBLIC_SCHEMA_OID};
 use super::{CatalogRow, PgCatalog};
 use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported};
 use crate::functions::quote_ident;
@@ -11,9 +11,9 @@ use crate::typing::type_and_modifiers;
 use crate::values::PgValue;
 
 /// The OID and name of the role that owns every object.
-pub(crate) const OWNER: (i64, &str) = (10, "writ");
+pub(crate) const OWNER_ROLE: (i64, &str) = (10, "writ");
 /// Types whose SQL name differs from their catalog name, as (catalog name, SQL name).
-const NAMES: [(&str, &str); 14] = [
+const SQL_TYPE_NAMES: [(&str, &str); 14] = [
     ("bool", "boolean"),
     ("int2", "smallint"),
     ("int4", "integer"),
@@ -68,7 +68,8 @@ impl PgCatalog {
         if own.starts_with('_') && kind.int("typelem") != 0 {
             return format!("{}[]", self.type_name(kind.int("typelem"), modifier));
         }
-        let name = NAMES.iter().find(|(short, _)| *short == own).map_or(own, |(_, long)| long);
+        let name =
+            SQL_TYPE_NAMES.iter().find(|(short, _)| *short == own).map_or(own, |(_, long)| long);
         // A type modifier includes the four-byte varlena header.
         match (own, modifier.filter(|modifier| *modifier >= 0)) {
             ("varchar" | "bpchar", Some(length)) => format!("{name}({})", length - 4),
@@ -94,7 +95,11 @@ impl PgCatalog {
             "opcnamespace",
             "opfnamespace",
         ];
-        Some(columns.iter().any(|column| [CATALOG, PUBLIC].contains(&row.int(column))))
+        Some(
+            columns
+                .iter()
+                .any(|column| [PG_CATALOG_OID, PUBLIC_SCHEMA_OID].contains(&row.int(column))),
+        )
     }
 
     /// Returns the name that `::regclass` and the other OID alias types print for an OID.
@@ -118,7 +123,7 @@ impl PgCatalog {
             "regoper" | "regoperator" => {
                 self.row_by_oid("pg_operator", number).map(|row| row.text("oprname").to_owned())
             }
-            _ => (number == OWNER.0).then(|| OWNER.1.to_owned()),
+            _ => (number == OWNER_ROLE.0).then(|| OWNER_ROLE.1.to_owned()),
         }
     }
 
@@ -139,9 +144,10 @@ impl PgCatalog {
                     parts.pop().map(|schema| named("pg_namespace", "nspname", &schema)),
                 );
                 let is_there = |row: &CatalogRow<'_>| {
-                    schema.map_or([CATALOG, PUBLIC].contains(&row.int("relnamespace")), |it| {
-                        it == Some(row.int("relnamespace"))
-                    })
+                    schema.map_or(
+                        [PG_CATALOG_OID, PUBLIC_SCHEMA_OID].contains(&row.int("relnamespace")),
+                        |it| it == Some(row.int("relnamespace")),
+                    )
                 };
                 (
                     self.rows("pg_class")
@@ -175,7 +181,7 @@ impl PgCatalog {
     fn type_oid(&self, said: &str) -> Option<i64> {
         let (name, _) = type_and_modifiers(&said.to_lowercase().replace("pg_catalog.", ""));
         let item = name.trim_end_matches("[]");
-        let short = NAMES
+        let short = SQL_TYPE_NAMES
             .iter()
             .chain(&[("int4", "int"), ("numeric", "decimal")])
             .find(|(_, long)| *long == item)

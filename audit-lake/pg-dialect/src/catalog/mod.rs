@@ -19,10 +19,10 @@ use datafusion_pg_catalog::pg_catalog::{ArrowTable, PgCatalogStaticTables};
 pub(super) use table::{CatalogRow, CatalogTable};
 
 /// The queries that define views and table functions. Each follows a line `--- name`.
-const VIEWS: &str = include_str!("views.sql");
+const VIEW_DEFINITIONS: &str = include_str!("views.sql");
 
 /// The schemas of the lake's tables, by table name.
-static LAKE: OnceLock<BTreeMap<String, SchemaRef>> = OnceLock::new();
+static LAKE_TABLE_SCHEMAS: OnceLock<BTreeMap<String, SchemaRef>> = OnceLock::new();
 
 type StaticTableGetter = fn(&PgCatalogStaticTables) -> &Arc<ArrowTable>;
 
@@ -31,12 +31,12 @@ macro_rules! exported {
 }
 
 /// Tables that keep PostgreSQL's built-in rows.
-const FILLED: &[(&str, StaticTableGetter)] = exported!(
+const PREFILLED_TABLES: &[(&str, StaticTableGetter)] = exported!(
     pg_aggregate pg_am pg_amop pg_amproc pg_cast pg_collation pg_description pg_get_keywords pg_language pg_opclass pg_operator pg_opfamily pg_proc
     pg_range pg_tablespace pg_type
 );
 /// Tables that start empty.
-const EMPTY: &[(&str, StaticTableGetter)] = exported!(
+const EMPTY_TABLES: &[(&str, StaticTableGetter)] = exported!(
     pg_constraint pg_index pg_attrdef pg_auth_members pg_conversion pg_db_role_setting pg_default_acl pg_depend pg_enum pg_event_trigger pg_extension
     pg_foreign_data_wrapper pg_foreign_server pg_foreign_table pg_inherits pg_init_privs pg_largeobject pg_largeobject_metadata
     pg_partitioned_table pg_policy pg_publication pg_publication_namespace pg_publication_rel pg_rewrite pg_seclabel pg_sequence pg_shdepend
@@ -46,7 +46,7 @@ const EMPTY: &[(&str, StaticTableGetter)] = exported!(
 
 /// Tables that the library does not provide, with their columns: `name:type`, or just the name for
 /// a `text` column.
-const OWN: [(&str, &str); 3] = [
+const EXTRA_TABLE_DEFINITIONS: [(&str, &str); 3] = [
     ("pg_namespace", "oid:oid nspname nspowner:oid nspacl:text[]"),
     (
         "pg_class",
@@ -64,7 +64,11 @@ const OWN: [(&str, &str); 3] = [
 ];
 
 fn relation_names() -> impl Iterator<Item = &'static str> {
-    FILLED.iter().chain(EMPTY).map(|(name, _)| *name).chain(OWN.map(|(name, _)| name))
+    PREFILLED_TABLES
+        .iter()
+        .chain(EMPTY_TABLES)
+        .map(|(name, _)| *name)
+        .chain(EXTRA_TABLE_DEFINITIONS.map(|(name, _)| name))
 }
 
 /// Returns true if `pg_catalog` has a table or view with this name.
@@ -78,7 +82,7 @@ pub(super) fn column_names(schema: &str, table: &str) -> Result<Option<Vec<Strin
     let of_lake = |all: &SchemaRef| all.fields().iter().map(|it| it.name().clone()).collect();
     let own = |table: &CatalogTable| table.columns().iter().map(|(name, _)| name.clone()).collect();
     Ok(match schema {
-        "public" => LAKE.get().and_then(|tables| tables.get(table)).map(of_lake),
+        "public" => LAKE_TABLE_SCHEMAS.get().and_then(|tables| tables.get(table)).map(of_lake),
         "pg_catalog" => PgCatalog::get()?.tables.get(table).map(own),
         _ => None,
     })
@@ -86,7 +90,7 @@ pub(super) fn column_names(schema: &str, table: &str) -> Result<Option<Vec<Strin
 
 /// Returns the query that defines a view, given its schema-qualified name.
 pub(super) fn view_definition(name: &str) -> Option<&'static str> {
-    VIEWS.split("\n--- ").find_map(|view| view.strip_prefix(name)?.strip_prefix('\n'))
+    VIEW_DEFINITIONS.split("\n--- ").find_map(|view| view.strip_prefix(name)?.strip_prefix('\n'))
 }
 
 /// The contents of all catalog tables.
@@ -100,26 +104,31 @@ pub(super) struct PgCatalog {
 impl PgCatalog {
     pub(super) fn get() -> Result<&'static Self> {
         static IT: LazyLock<Result<PgCatalog>> = LazyLock::new(PgCatalog::new);
-        LAKE.get().ok_or_else(|| internal_datafusion_err!("a worker has no catalog"))?;
+        LAKE_TABLE_SCHEMAS
+            .get()
+            .ok_or_else(|| internal_datafusion_err!("a worker has no catalog"))?;
         IT.as_ref()
             .map_err(|error| internal_datafusion_err!("could not build the catalog: {error}"))
     }
 
     fn new() -> Result<Self> {
         let exported = PgCatalogStaticTables::try_new()?;
-        let filled = FILLED.iter().map(|(name, table)| {
+        let filled = PREFILLED_TABLES.iter().map(|(name, table)| {
             Ok((
                 *name,
                 CatalogTable::from_batches(&table(&exported).schema(), table(&exported).data())?,
             ))
         });
-        let empty = EMPTY.iter().map(|(name, table)| {
+        let empty = EMPTY_TABLES.iter().map(|(name, table)| {
             Ok((*name, CatalogTable::from_batches(&table(&exported).schema(), &[])?))
         });
         let mut catalog = Self {
             tables: filled
                 .chain(empty)
-                .chain(OWN.map(|(name, columns)| Ok((name, CatalogTable::new(columns)))))
+                .chain(
+                    EXTRA_TABLE_DEFINITIONS
+                        .map(|(name, columns)| Ok((name, CatalogTable::new(columns)))),
+                )
                 .collect::<Result<_>>()?,
             functions: BTreeMap::new(),
         };
@@ -129,7 +138,7 @@ impl PgCatalog {
             .collect();
         catalog.convert_column_types();
         catalog.add_system_objects()?;
-        catalog.add_lake_tables(LAKE.get().into_iter().flatten())?;
+        catalog.add_lake_tables(LAKE_TABLE_SCHEMAS.get().into_iter().flatten())?;
         catalog.tables.values_mut().try_for_each(CatalogTable::finish)?;
         Ok(catalog)
     }
@@ -160,7 +169,7 @@ impl CatalogSchemaProvider {
     /// Creates the provider for a lake with these tables. Only the first call's tables are used,
     /// because all lakes have the same ones.
     pub fn for_tables(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
-        LAKE.get_or_init(|| tables);
+        LAKE_TABLE_SCHEMAS.get_or_init(|| tables);
         Arc::new(Self)
     }
 }

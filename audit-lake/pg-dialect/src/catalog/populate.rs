@@ -6,31 +6,31 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
 
-use super::describe::OWNER;
+use super::describe::OWNER_ROLE;
 use super::{CatalogTable, PgCatalog};
 use crate::values::{PgType, PgValue};
 use crate::{functions, typing};
 
 /// The OID of the schema `public`.
-pub(super) const PUBLIC: i64 = 2_200;
+pub(super) const PUBLIC_SCHEMA_OID: i64 = 2_200;
 /// The first OID that PostgreSQL assigns to user objects.
-const FIRST_OID: i64 = 16_384;
+const FIRST_USER_OID: i64 = 16_384;
 /// The OID of the schema `pg_catalog`.
-pub(super) const CATALOG: i64 = 11;
+pub(super) const PG_CATALOG_OID: i64 = 11;
 /// Columns that hold integer arrays. `TEXTS` and `FUNCTIONS` list those that hold text arrays and
 /// function references.
-const NUMBERS: &str = "conkey confkey conpfeqop conppeqop conffeqop confdelsetcols conexclop indkey indcollation indclass indoption polroles prattrs \
+const INT_ARRAY_COLUMNS: &str = "conkey confkey conpfeqop conppeqop conffeqop confdelsetcols conexclop indkey indcollation indclass indoption polroles prattrs \
     proargtypes proallargtypes protrftypes stxkeys partattrs partclass partcollation extconfig tgattr";
-const TEXTS: &str =
+const TEXT_ARRAY_COLUMNS: &str =
     "proargmodes proargnames proconfig setconfig stxkind evttags extcondition subpublications";
-const FUNCTIONS: &str = "aggfnoid aggtransfn aggfinalfn amhandler amproc conproc oprcode oprrest oprjoin prosupport typsubscript typinput typoutput \
+const REGPROC_COLUMNS: &str = "aggfnoid aggtransfn aggfinalfn amhandler amproc conproc oprcode oprrest oprjoin prosupport typsubscript typinput typoutput \
     typreceive typsend typmodin typmodout typanalyze rngcanonical rngsubdiff prsstart prstoken prsend prsheadline prslextype tmplinit tmpllexize";
 /// Primary keys, as (table, key column).
-const KEYS: [(&str, &str); 3] =
+const PRIMARY_KEYS: [(&str, &str); 3] =
     [("approvals", "approval_id"), ("sessions", "session_id"), ("statements", "statement_id")];
 /// Foreign keys, as (referencing table, referenced table). They are not enforced, because retention
 /// may have removed the referenced row.
-const REFERENCES: [(&str, &str); 3] =
+const FOREIGN_KEYS: [(&str, &str); 3] =
     [("access", "statements"), ("decisions", "statements"), ("statements", "sessions")];
 
 /// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
@@ -60,16 +60,18 @@ impl PgCatalog {
         for table in self.tables.values_mut() {
             for (column, _) in table.columns().to_vec() {
                 let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
-                if is_among(NUMBERS) {
+                if is_among(INT_ARRAY_COLUMNS) {
                     table.map_column(&column, PgType::Int4.array_type(), |said| {
                         parse_stored_array(said, true)
                     });
-                } else if is_among(TEXTS) || column.ends_with("acl") || column.ends_with("options")
+                } else if is_among(TEXT_ARRAY_COLUMNS)
+                    || column.ends_with("acl")
+                    || column.ends_with("options")
                 {
                     table.map_column(&column, PgType::Text.array_type(), |said| {
                         parse_stored_array(said, false)
                     });
-                } else if is_among(FUNCTIONS) {
+                } else if is_among(REGPROC_COLUMNS) {
                     table.map_column(&column, PgType::Oid, number);
                 }
             }
@@ -79,12 +81,14 @@ impl PgCatalog {
     /// Adds the schemas and the catalog's own tables under PostgreSQL's OIDs, and removes rows for
     /// objects that the lake does not have.
     pub(super) fn add_system_objects(&mut self) -> Result<()> {
-        for (number, name) in
-            [(CATALOG, "pg_catalog"), (PUBLIC, "public"), (FIRST_OID - 2, "information_schema")]
-        {
+        for (number, name) in [
+            (PG_CATALOG_OID, "pg_catalog"),
+            (PUBLIC_SCHEMA_OID, "public"),
+            (FIRST_USER_OID - 2, "information_schema"),
+        ] {
             self.table_mut("pg_namespace")?.add_row(&format!(
                 "oid={number} nspname={name} nspowner={} nspacl={{=U/{}}}",
-                OWNER.0, OWNER.1
+                OWNER_ROLE.0, OWNER_ROLE.1
             ))?;
         }
         let numbers: HashMap<String, i64> = self
@@ -97,7 +101,7 @@ impl PgCatalog {
             let columns = self.table_mut(name)?.columns().to_vec();
             self.add_relation(
                 number,
-                &format!("relname={name} relnamespace={CATALOG} relkind=r"),
+                &format!("relname={name} relnamespace={PG_CATALOG_OID} relkind=r"),
                 &columns,
             )?;
             if columns.first().is_some_and(|(first, _)| first == "oid") {
@@ -109,7 +113,7 @@ impl PgCatalog {
             numbers.get(kind.trim_start_matches('_')).is_some_and(|relation| *relation != 0)
         };
         self.table_mut("pg_type")?.retain(|row| {
-            row.int("typnamespace") == CATALOG && !is_of_relation(row.text("typname"))
+            row.int("typnamespace") == PG_CATALOG_OID && !is_of_relation(row.text("typname"))
         });
         // `\df` should list only functions that can be called.
         self.table_mut("pg_proc")?.retain(|row| {
@@ -133,7 +137,7 @@ impl PgCatalog {
     ) -> Result<()> {
         let all = format!(
             "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
-            OWNER.0, OWNER.1
+            OWNER_ROLE.0, OWNER_ROLE.1
         );
         self.table_mut("pg_class")?
             .add_row(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
@@ -155,18 +159,18 @@ impl PgCatalog {
         &mut self,
         tables: impl Iterator<Item = (&'t String, &'t SchemaRef)>,
     ) -> Result<()> {
-        let (mut numbers, mut known) = (FIRST_OID.., HashMap::new());
+        let (mut numbers, mut known) = (FIRST_USER_OID.., HashMap::new());
         let mut next = || numbers.next().unwrap_or_default();
         for (name, schema) in tables {
-            let (number, has_key) = (next(), KEYS.iter().any(|(table, _)| table == name));
+            let (number, has_key) = (next(), PRIMARY_KEYS.iter().any(|(table, _)| table == name));
             // psql looks for references only where a table has triggers.
-            let is_related = REFERENCES.iter().any(|(from, to)| from == name || to == name);
+            let is_related = FOREIGN_KEYS.iter().any(|(from, to)| from == name || to == name);
             let columns: Vec<_> = schema
                 .fields()
                 .iter()
                 .map(|field| (field.name().clone(), PgType::from_arrow(field.data_type())))
                 .collect();
-            self.add_relation(number, &format!("relname={name} relnamespace={PUBLIC} relkind=r relhasindex={has_key} relhastriggers={is_related}"), &columns)?;
+            self.add_relation(number, &format!("relname={name} relnamespace={PUBLIC_SCHEMA_OID} relkind=r relhasindex={has_key} relhastriggers={is_related}"), &columns)?;
             known.insert(name.as_str(), (number, schema));
         }
         let place = |table: &str, column: &str| {
@@ -174,12 +178,14 @@ impl PgCatalog {
                 .get(table)
                 .and_then(|(number, schema)| Some((*number, schema.index_of(column).ok()? + 1)))
         };
-        for (table, column) in KEYS {
+        for (table, column) in PRIMARY_KEYS {
             let (Some((number, at)), index) = (place(table, column), next()) else { continue };
             // A B-tree of one text, in the default collation.
             self.add_relation(
                 index,
-                &format!("relname={table}_pkey relnamespace={PUBLIC} relkind=i relam=403"),
+                &format!(
+                    "relname={table}_pkey relnamespace={PUBLIC_SCHEMA_OID} relkind=i relam=403"
+                ),
                 &[(column.to_owned(), PgType::Text)],
             )?;
             self.table_mut("pg_index")?.add_row(&format!(
@@ -187,11 +193,13 @@ impl PgCatalog {
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
             let (all, constraints) = (
-                format!("connamespace={PUBLIC} conindid={index} conislocal=t connoinherit=t"),
+                format!(
+                    "connamespace={PUBLIC_SCHEMA_OID} conindid={index} conislocal=t connoinherit=t"
+                ),
                 self.table_mut("pg_constraint")?,
             );
             constraints.add_row(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
-            for (from, _) in REFERENCES.into_iter().filter(|(_, to)| *to == table) {
+            for (from, _) in FOREIGN_KEYS.into_iter().filter(|(_, to)| *to == table) {
                 let Some((relation, its)) = place(from, column) else { continue };
                 constraints.add_row(&format!(
                     "{all} oid={} conname={from}_{column}_fkey contype=f conrelid={relation} conkey={{{its}}} confrelid={number} confkey={{{at}}} \

@@ -22,16 +22,16 @@ use crate::error::{OUT_OF_MEMORY, pg_error};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, ValueReader, ValueWriter};
 
 /// The UDF name for functions whose results are no longer than their arguments.
-pub const PLAIN: &str = "pg";
+pub const PLAIN_UDF_NAME: &str = "pg";
 /// The UDF name for functions whose results can be longer than their arguments. Each statement has
 /// a limit for these.
-pub const GROWING: &str = "pg_growing";
+pub const GROWING_UDF_NAME: &str = "pg_growing";
 
 /// The maximum size of a string that a function returns, in bytes. A function that consumes the
 /// string may need many times as much memory.
 const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The implementation of the [`PLAIN`] and [`GROWING`] UDFs.
+/// The implementation of the [`PLAIN_UDF_NAME`] and [`GROWING_UDF_NAME`] UDFs.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct DispatchUdf(&'static str, Signature);
 
@@ -44,7 +44,7 @@ impl DispatchUdf {
 
 pub(crate) fn dispatch_udf(grows: bool) -> Arc<ScalarUDF> {
     static BOTH: LazyLock<[Arc<ScalarUDF>; 2]> = LazyLock::new(|| {
-        [PLAIN, GROWING].map(|name| {
+        [PLAIN_UDF_NAME, GROWING_UDF_NAME].map(|name| {
             Arc::new(DispatchUdf(name, Signature::variadic_any(Volatility::Immutable)).into())
         })
     });

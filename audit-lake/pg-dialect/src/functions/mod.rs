@@ -17,7 +17,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 pub(super) use call::{CallArgs, CallDescriptor, dispatch_udf};
-pub use call::{DispatchUdf, GROWING, PLAIN, invoke, is_series};
+pub use call::{DispatchUdf, GROWING_UDF_NAME, PLAIN_UDF_NAME, invoke, is_series};
 use datafusion::error::Result;
 pub use strings::quote_ident;
 
@@ -114,13 +114,13 @@ pub(super) struct FunctionOverload {
     pub(super) entry: FunctionEntry,
 }
 
-const FAMILIES: [(&str, &[&str]); 4] = [
+const TYPE_FAMILIES: [(&str, &[&str]); 4] = [
     ("INT", &["int2", "int4", "int8"]),
     ("FLOAT", &["float8", "float4"]),
     ("STAMP", &["timestamptz", "timestamp"]),
     ("JSON", &["json", "jsonb"]),
 ];
-const TABLES: [&[FunctionEntry]; 8] = [
+const FUNCTION_TABLES: [&[FunctionEntry]; 8] = [
     numbers::ALL,
     arrays::ALL,
     strings::ALL,
@@ -131,10 +131,10 @@ const TABLES: [&[FunctionEntry]; 8] = [
     system::ALL,
 ];
 
-static FUNCTIONS: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::new(|| {
+static OVERLOADS_BY_NAME: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<FunctionOverload>> = HashMap::new();
     for (name, function) in
-        TABLES.into_iter().flatten().filter_map(FunctionEntry::expand_overloads).flatten()
+        FUNCTION_TABLES.into_iter().flatten().filter_map(FunctionEntry::expand_overloads).flatten()
     {
         all.entry(name).or_default().push(function);
     }
@@ -144,12 +144,13 @@ static FUNCTIONS: LazyLock<HashMap<String, Vec<FunctionOverload>>> = LazyLock::n
 impl FunctionEntry {
     /// Expands the entry into its overloads. Returns `None` if the signature is malformed.
     fn expand_overloads(&self) -> Option<Vec<(String, FunctionOverload)>> {
-        let signatures = match FAMILIES.iter().find(|(family, _)| self.signature.contains(family)) {
-            Some((family, members)) => {
-                members.iter().map(|member| self.signature.replace(family, member)).collect()
-            }
-            None => vec![self.signature.to_owned()],
-        };
+        let signatures =
+            match TYPE_FAMILIES.iter().find(|(family, _)| self.signature.contains(family)) {
+                Some((family, members)) => {
+                    members.iter().map(|member| self.signature.replace(family, member)).collect()
+                }
+                None => vec![self.signature.to_owned()],
+            };
         let mut all = Vec::new();
         for signature in signatures {
             let (names, rest) = signature.split_once('(')?;
@@ -184,24 +185,24 @@ impl FunctionEntry {
 
 /// Returns the names of the functions that SQL can call by name.
 pub fn callable_names() -> impl Iterator<Item = &'static str> {
-    FUNCTIONS
+    OVERLOADS_BY_NAME
         .keys()
         .map(String::as_str)
         .filter(|name| name.chars().all(|letter| letter.is_alphanumeric() || letter == '_'))
 }
 
 pub(super) fn exists(name: &str) -> bool {
-    FUNCTIONS.contains_key(name)
+    OVERLOADS_BY_NAME.contains_key(name)
 }
 
 /// Looks up an overload by its [`FunctionOverload::name`].
 fn overload_by_name(name: &str) -> Option<&'static FunctionOverload> {
-    FUNCTIONS.get(name.split_once('(')?.0)?.iter().find(|function| function.name == name)
+    OVERLOADS_BY_NAME.get(name.split_once('(')?.0)?.iter().find(|function| function.name == name)
 }
 
 /// Returns the overload that PostgreSQL would choose for arguments of these types.
 pub(super) fn resolve_overload(name: &str, given: &[PgType]) -> Option<&'static FunctionOverload> {
-    let all = FUNCTIONS.get(name)?;
+    let all = OVERLOADS_BY_NAME.get(name)?;
     // An untyped literal is first assumed to have the type of the other operand.
     if let [PgType::Unknown, other] | [other, PgType::Unknown] = given
         && !name.starts_with(char::is_alphabetic)
@@ -274,10 +275,10 @@ mod tests {
 
     #[test]
     fn all_signatures_parse_and_are_unique() {
-        for entry in TABLES.into_iter().flatten() {
+        for entry in FUNCTION_TABLES.into_iter().flatten() {
             assert!(entry.expand_overloads().is_some(), "{}", entry.signature);
         }
-        for function in FUNCTIONS.values().flatten() {
+        for function in OVERLOADS_BY_NAME.values().flatten() {
             assert!(
                 overload_by_name(&function.name).is_some_and(|found| std::ptr::eq(found, function)),
                 "{}",

@@ -15,16 +15,16 @@ use writ_model::sqlstate::SqlState;
 
 use super::strings::clamp_to_usize;
 use super::{CallArgs, FunctionEntry, ok, per_row};
-use crate::error::{INVALID_PATTERN, INVALID_VALUE, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_REGEX, INVALID_VALUE, pg_error, quote_value, unsupported};
 use crate::values::PgValue;
 
 /// The maximum length of a regular expression, in bytes.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
 /// The limit on the automaton's size in bytes times its number of groups. A search stores the
 /// position of every group for every state.
-const SEARCH_BYTES_MAX: usize = 16 * 1024 * 1024;
+const SEARCH_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// POSIX character classes and their Unicode-aware translations.
-const CLASSES: [(&str, &str); 13] = [
+const POSIX_CHAR_CLASSES: [(&str, &str); 13] = [
     ("alpha", r"\p{Alphabetic}"),
     ("upper", r"\p{Uppercase}"),
     ("lower", r"\p{Lowercase}"),
@@ -88,7 +88,7 @@ pub(crate) struct CompiledRegex {
 }
 
 fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
-    pg_error(INVALID_PATTERN, format!("invalid regular expression: {}", quote_value(pattern)))
+    pg_error(INVALID_REGEX, format!("invalid regular expression: {}", quote_value(pattern)))
 }
 
 impl CompiledRegex {
@@ -97,10 +97,12 @@ impl CompiledRegex {
         let build = |kind| {
             let built = Regex::builder().configure(Config::new().match_kind(kind)).build(&written);
             let built = built.map_err(|_| invalid_regex_error(pattern))?;
-            match built.memory_usage().saturating_mul(built.captures_len()) <= SEARCH_BYTES_MAX {
+            match built.memory_usage().saturating_mul(built.captures_len())
+                <= SEARCH_MEMORY_BYTES_MAX
+            {
                 true => Ok(built),
                 false => Err(pg_error(
-                    INVALID_PATTERN,
+                    INVALID_REGEX,
                     "regular expression is too complex; write (?:…) for groups that are not needed",
                 )),
             }
@@ -275,8 +277,9 @@ fn translate_bracket(
             ']' if !inside.is_empty() => break,
             '[' if letters.next_if_eq(&':').is_some() => {
                 let name: String = letters.by_ref().take_while(|letter| *letter != ']').collect();
-                let class =
-                    CLASSES.iter().find(|(known, _)| Some(*known) == name.strip_suffix(':'));
+                let class = POSIX_CHAR_CLASSES
+                    .iter()
+                    .find(|(known, _)| Some(*known) == name.strip_suffix(':'));
                 inside.push_str(
                     class
                         .ok_or_else(|| unsupported(format!("[:{name}] in regular expressions")))?

@@ -13,7 +13,7 @@ use crate::error::{INVALID_VALUE, pg_error, quote_value, unsupported};
 use crate::values::{PgType, PgValue, binary, casts, text};
 
 /// The number of characters in a line of base64 output.
-const BASE64_LINE: usize = 76;
+const BASE64_LINE_CHARS: usize = 76;
 /// Keywords that must be quoted when used as identifiers.
 const KEYWORDS: &str = include_str!("keywords.txt");
 
@@ -337,11 +337,12 @@ fn encode<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         _ => char::from(*byte).to_string(),
     };
     let line = |bytes: &[u8]| {
-        BASE64_STANDARD.encode(bytes) + if bytes.len() == BASE64_LINE / 4 * 3 { "\n" } else { "" }
+        BASE64_STANDARD.encode(bytes)
+            + if bytes.len() == BASE64_LINE_CHARS / 4 * 3 { "\n" } else { "" }
     };
     match a.text(1).to_ascii_lowercase().as_str() {
         "hex" => ok(hex::encode(a.bytes(0))),
-        "base64" => ok(a.bytes(0).chunks(BASE64_LINE / 4 * 3).map(line).collect::<String>()),
+        "base64" => ok(a.bytes(0).chunks(BASE64_LINE_CHARS / 4 * 3).map(line).collect::<String>()),
         "escape" => ok(a.bytes(0).iter().map(escaped).collect::<String>()),
         other => unknown_encoding(other),
     }

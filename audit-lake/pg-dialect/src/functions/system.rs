@@ -3,9 +3,9 @@
 use datafusion::error::Result;
 
 use super::{CallArgs, FunctionEntry, native, ok, per_row};
-use crate::catalog::describe::OWNER;
+use crate::catalog::describe::OWNER_ROLE;
 use crate::catalog::{PgCatalog, describe};
-use crate::error::{OUT_OF_RANGE, SEVERAL_ROWS, pg_error};
+use crate::error::{CARDINALITY_VIOLATION, OUT_OF_RANGE, pg_error};
 use crate::values::decimal::DIGITS_MAX;
 use crate::values::{PgType, PgValue};
 
@@ -13,7 +13,7 @@ use crate::values::{PgType, PgValue};
 /// partly implements.
 const VERSION: &str = "PostgreSQL 17.0 (the audit lake of Writ)";
 /// PostgreSQL's encoding id for UTF-8.
-const UTF8: i64 = 6;
+const UTF8_ENCODING_ID: i64 = 6;
 
 pub(super) const ALL: &[FunctionEntry] = &[
     per_row("version() text", |_| ok(VERSION)),
@@ -24,9 +24,11 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row("pg_is_in_recovery() bool", |_| ok(false)),
     per_row("pg_advisory_unlock_all() text", |_| ok("")),
     per_row("pg_client_encoding|getdatabaseencoding() text", |_| ok("UTF8")),
-    per_row("pg_encoding_to_char(int4) text", |a| ok(if a.int(0) == UTF8 { "UTF8" } else { "" })),
+    per_row("pg_encoding_to_char(int4) text", |a| {
+        ok(if a.int(0) == UTF8_ENCODING_ID { "UTF8" } else { "" })
+    }),
     per_row("pg_char_to_encoding(text) int4", |a| {
-        ok(if a.text(0).eq_ignore_ascii_case("utf8") { UTF8 } else { -1 })
+        ok(if a.text(0).eq_ignore_ascii_case("utf8") { UTF8_ENCODING_ID } else { -1 })
     }),
     native("gen_random_uuid() text", "uuid"),
     per_row("num_nulls(any, any...) int4", |a| {
@@ -50,7 +52,7 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
     per_row("one row(int8) bool", |a| match a.int(0) {
         2.. => Err(pg_error(
-            SEVERAL_ROWS,
+            CARDINALITY_VIOLATION,
             "more than one row returned by a subquery used as an expression",
         )),
         _ => ok(true),
@@ -81,8 +83,8 @@ pub(super) const ALL: &[FunctionEntry] = &[
     })
     .non_strict(),
     per_row("pg_get_userbyid(int8) text", |a| {
-        ok(if a.int(0) == OWNER.0 {
-            OWNER.1.to_owned()
+        ok(if a.int(0) == OWNER_ROLE.0 {
+            OWNER_ROLE.1.to_owned()
         } else {
             format!("unknown (OID={})", a.int(0))
         })

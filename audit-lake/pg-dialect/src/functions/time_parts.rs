@@ -15,9 +15,9 @@ use crate::values::time::{DAY, HOUR, MINUTE, SECOND};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, time};
 
 /// The day of the week of 1970-01-01, a Thursday.
-const FIRST_WEEKDAY: i64 = 4;
+const UNIX_EPOCH_WEEKDAY: i64 = 4;
 /// The length of a year in microseconds (365.25 days), for converting an interval to seconds.
-const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
+const MICROS_PER_YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
 
 pub(super) const ALL: &[FunctionEntry] = &[
     per_row("extract(text, STAMP) field", extract_from_timestamp),
@@ -87,7 +87,7 @@ pub(super) fn eval_vectorized(
 
 /// Returns the day of the week, where Sunday is 0.
 fn weekday(local: i64) -> i64 {
-    (local.div_euclid(DAY) + FIRST_WEEKDAY).rem_euclid(7)
+    (local.div_euclid(DAY) + UNIX_EPOCH_WEEKDAY).rem_euclid(7)
 }
 
 /// Parses the field argument, which is already in lower case.
@@ -168,7 +168,7 @@ fn extract_from_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         (_, "epoch") => {
             let days = i128::from(months % 12 * DAYS_PER_MONTH) + i128::from(days);
             Decimal {
-                digits: i128::from(months / 12) * YEAR
+                digits: i128::from(months / 12) * MICROS_PER_YEAR
                     + days * i128::from(DAY)
                     + i128::from(micros),
                 scale: 6,

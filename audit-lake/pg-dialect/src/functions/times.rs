@@ -4,7 +4,7 @@ use chrono::Datelike;
 use datafusion::error::Result;
 
 use super::{CallArgs, FunctionEntry, ok, per_row};
-use crate::error::{INVALID_TIME, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_DATETIME_FORMAT, pg_error, quote_value, unsupported};
 use crate::values::decimal::division_by_zero;
 use crate::values::interval::DAYS_PER_MONTH;
 use crate::values::time::{DAY, HOUR, MINUTE, MONTHS, SECOND};
@@ -191,7 +191,7 @@ fn age<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// The supported input template patterns, as (pattern, field index, maximum digits).
-const WORDS: [(&str, usize, usize); 10] = [
+const INPUT_TEMPLATE_PATTERNS: [(&str, usize, usize); 10] = [
     ("yyyy", 0, 4),
     ("yy", 0, 2),
     ("mm", 1, 2),
@@ -214,7 +214,7 @@ fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (mut text, mut rest) = (text.trim_ascii(), pattern.trim_ascii());
     let invalid = || {
         pg_error(
-            INVALID_TIME,
+            INVALID_DATETIME_FORMAT,
             format!(
                 "{} does not match the format {}",
                 quote_value(a.text(0)),
@@ -224,7 +224,7 @@ fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     };
     let (mut parts, mut is_late) = ([1, 1, 1, 0, 0, 0, 0], None);
     while !rest.is_empty() && !text.is_empty() {
-        let word = WORDS.into_iter().chain([("ms", 6, 3)]).find(|(word, ..)| {
+        let word = INPUT_TEMPLATE_PATTERNS.into_iter().chain([("ms", 6, 3)]).find(|(word, ..)| {
             rest.starts_with(word) && !rest.starts_with("ddd") && !rest.starts_with("ssss")
         });
         let (read, taken) = if let Some((word, place, most)) = word {

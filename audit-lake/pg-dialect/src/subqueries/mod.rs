@@ -22,12 +22,12 @@ use datafusion::logical_expr::{
 
 use super::error::unsupported;
 use super::typing::{TypeResolver, row_fields};
-use super::{MARK, any_subexpr};
+use super::{SUFFIX_MARKER, any_subexpr};
 use crate::materialize::MaterializedRows;
 
 /// The maximum number of subqueries in a plan that may be duplicated. Nested subqueries double at
 /// each level.
-const DOUBLED_SUBQUERIES_MAX: usize = 6;
+const DUPLICATED_SUBQUERIES_MAX: usize = 6;
 
 /// Returns the subquery if `expr` is a subquery expression.
 pub(super) fn as_subquery(expr: &Expr) -> Option<&Subquery> {
@@ -48,7 +48,7 @@ pub(super) fn rewrite_as_joins(plan: LogicalPlan, typing: &TypeResolver) -> Resu
         part.apply_with_subqueries(|node| {
             match node {
                 LogicalPlan::SubqueryAlias(it)
-                    if it.alias.table().contains(&format!("{MARK}with")) =>
+                    if it.alias.table().contains(&format!("{SUFFIX_MARKER}with")) =>
                 {
                     joiner.cte_uses.entry(it.alias.table().to_owned()).or_default().0 += 1;
                 }
@@ -127,7 +127,7 @@ fn can_duplicate(plan: &LogicalPlan) -> Result<bool> {
         subqueries += usize::from(matches!(node, LogicalPlan::Subquery(_)));
         Ok(TreeNodeRecursion::Continue)
     })?;
-    Ok(subqueries <= DOUBLED_SUBQUERIES_MAX && outer_refs(plan)?.is_empty())
+    Ok(subqueries <= DUPLICATED_SUBQUERIES_MAX && outer_refs(plan)?.is_empty())
 }
 
 /// Returns true if DataFusion evaluates this subquery as PostgreSQL does.
@@ -154,7 +154,7 @@ fn is_natively_supported(
 impl Decorrelator<'_> {
     fn fresh_column(&mut self) -> Column {
         self.name_count += 1;
-        Column::new_unqualified(format!("{MARK}{}", self.name_count))
+        Column::new_unqualified(format!("{SUFFIX_MARKER}{}", self.name_count))
     }
 
     fn rewrite_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
@@ -321,7 +321,8 @@ impl Decorrelator<'_> {
             )?
             .build()?;
         // The compared value may contain the result of another subquery.
-        let from = if outer_refs(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
+        let from = if outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER))
+        {
             *wider =
                 plan_fixups::materialize_if_unstable(wider.clone(), MaterializedRows::default())?;
             wider.clone()
@@ -393,7 +394,9 @@ impl Decorrelator<'_> {
             let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
             let mut read = outer_refs(&subquery.subquery)?;
             read.extend(part.column_refs().into_iter().cloned());
-            read.retain(|column| join.schema.has_column(column) || column.name.starts_with(MARK));
+            read.retain(|column| {
+                join.schema.has_column(column) || column.name.starts_with(SUFFIX_MARKER)
+            });
             let has_all = |side: &&mut LogicalPlan| {
                 read.iter().all(|column| side.schema().has_column(column))
             };

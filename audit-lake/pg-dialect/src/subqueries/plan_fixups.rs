@@ -17,10 +17,11 @@ use super::{Decorrelator, as_subquery, column_exprs, outer_refs};
 use crate::error::unsupported;
 use crate::materialize::MaterializedRows;
 use crate::values::PgType;
-use crate::{MARK, any_subexpr};
+use crate::{SUFFIX_MARKER, any_subexpr};
 
 /// Aggregates whose result does not depend on row order, except for floating-point input.
-const STEADY: [&str; 7] = ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
+const ORDER_INDEPENDENT_AGGREGATES: [&str; 7] =
+    ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
 
 /// Prepares a plan that is read more than once. Materializes it if a second execution could return
 /// different rows.
@@ -31,7 +32,9 @@ pub(super) fn materialize_if_unstable(
     let (mut may_differ, mut rounds, mut reads_round) = (false, Vec::new(), false);
     plan.apply_with_subqueries(|node| {
         let is_unsteady = |part: &Expr| match part {
-            Expr::AggregateFunction(call) => !STEADY.contains(&call.func.name()),
+            Expr::AggregateFunction(call) => {
+                !ORDER_INDEPENDENT_AGGREGATES.contains(&call.func.name())
+            }
             other => other.is_volatile_node(),
         };
         may_differ |= node.expressions().iter().any(|expr| any_subexpr(expr, is_unsteady));
@@ -50,7 +53,8 @@ pub(super) fn materialize_if_unstable(
             LogicalPlan::RecursiveQuery(it) => rounds.push(it.name.clone()),
             LogicalPlan::TableScan(scan) => {
                 let name = scan.table_name.table();
-                reads_round |= name.contains(MARK) && !rounds.iter().any(|round| round == name);
+                reads_round |=
+                    name.contains(SUFFIX_MARKER) && !rounds.iter().any(|round| round == name);
             }
             _ => {}
         }

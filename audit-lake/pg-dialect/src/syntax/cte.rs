@@ -7,10 +7,10 @@ use writ_model::sqlstate::SqlState;
 use super::size_limits::check_limit;
 use super::{SyntaxRewriter, fold_ident, quoted_ident, scope};
 use crate::error::{pg_error, quote_value, unsupported};
-use crate::{MARK, catalog};
+use crate::{SUFFIX_MARKER, catalog};
 
 /// The maximum number of `WITH` queries in one statement.
-const NAMED_MAX: usize = 256;
+const CTES_MAX: usize = 256;
 
 /// A `WITH` query.
 pub(super) struct CteBinding {
@@ -63,7 +63,7 @@ impl CteScope {
         let first = self.in_scope.len();
         for table in &with.cte_tables {
             self.count += 1;
-            check_limit(self.count, NAMED_MAX, "WITH queries")?;
+            check_limit(self.count, CTES_MAX, "WITH queries")?;
             let name = fold_ident(&table.alias.name);
             if self.in_scope[first..].iter().any(|earlier| earlier.name == name) {
                 let text =
@@ -75,7 +75,7 @@ impl CteScope {
                     "{name} as the name of a WITH query, because it is a system catalog name"
                 )));
             }
-            let own = quoted_ident(format!("{name}{MARK}with{}", self.count));
+            let own = quoted_ident(format!("{name}{SUFFIX_MARKER}with{}", self.count));
             let alias = TableAlias { name: own, ..table.alias.clone() };
             self.in_scope.push(CteBinding {
                 name,

@@ -13,12 +13,12 @@ use super::{
     builtin_name, call, column_names, function_node, null, number_lit, quoted_ident, relations,
     string_lit, take_expr,
 };
-use crate::error::{WRONG_STATEMENT, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_STATEMENT, pg_error, quote_value, unsupported};
 use crate::values::PgType;
-use crate::{MARK, typing};
+use crate::{SUFFIX_MARKER, typing};
 
 /// Set-returning functions, each paired with the function that returns the same values as an array.
-const ROWS: [(&str, &str); 12] = [
+const SET_RETURNING_FUNCTIONS: [(&str, &str); 12] = [
     ("generate_series", "generate_series"),
     ("generate_subscripts", "generate_subscripts"),
     ("regexp_matches", "regexp_matches"),
@@ -34,7 +34,7 @@ const ROWS: [(&str, &str); 12] = [
 ];
 
 pub(super) fn is_set_returning(name: &str) -> bool {
-    ROWS.iter().any(|(known, _)| *known == name)
+    SET_RETURNING_FUNCTIONS.iter().any(|(known, _)| *known == name)
 }
 
 /// Returns a type name in lower case and without `pg_catalog.`, such as `numeric(5,2)[]`.
@@ -353,7 +353,8 @@ fn row_args_to_json(said: &mut Function) -> bool {
     let mut has_any = false;
     for argument in &mut list.args {
         if let FunctionArg::Unnamed(FunctionArgExpr::Expr(row)) = argument
-            && let Some(json) = call_arguments(row, typing::WHOLE_ROW).and_then(|mut all| all.pop())
+            && let Some(json) =
+                call_arguments(row, typing::WHOLE_ROW_PLACEHOLDER).and_then(|mut all| all.pop())
         {
             (*row, has_any) = (json, true);
         }
@@ -390,13 +391,15 @@ fn rewrite_function_call(mut said: Function) -> Result<Expr> {
         }
         _ => {
             return Err(pg_error(
-                WRONG_STATEMENT,
+                INVALID_STATEMENT,
                 format!("{name} is not an aggregate function that the lake supports"),
             ));
         }
     };
-    let list = |name: &str| ROWS.iter().find(|(known, _)| *known == name).map(|(_, list)| *list);
-    Ok(match (name.strip_prefix(MARK), list(&name)) {
+    let list = |name: &str| {
+        SET_RETURNING_FUNCTIONS.iter().find(|(known, _)| *known == name).map(|(_, list)| *list)
+    };
+    Ok(match (name.strip_prefix(SUFFIX_MARKER), list(&name)) {
         (Some(own), _) => call(list(own).unwrap_or(own), arguments),
         (_, Some(list)) if name == "regexp_matches" => {
             cast(call("unnest", [call(list, arguments)]), "text[]")
@@ -434,7 +437,7 @@ fn rewrite_aggregate(mut said: Function, name: &str) -> Result<Expr> {
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
         if is_ordered_set == said.within_group.is_empty() {
             return Err(pg_error(
-                WRONG_STATEMENT,
+                INVALID_STATEMENT,
                 format!(
                     "invalid call of {name}: WITHIN GROUP is required for mode, percentile_cont and percentile_disc, and not allowed for other functions"
                 ),

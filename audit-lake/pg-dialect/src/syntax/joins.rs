@@ -17,7 +17,7 @@ use super::scope::{self, NameScope, ScopeColumn, TableOrigin};
 use super::select::SelectList;
 use super::{SyntaxRewriter, and, call, fold_ident, quoted_ident, relations};
 use crate::error::{pg_error, quote_value, unsupported};
-use crate::{MARK, catalog};
+use crate::{SUFFIX_MARKER, catalog};
 
 fn join_type_and_constraint(
     operator: &mut JoinOperator,
@@ -168,8 +168,9 @@ impl SyntaxRewriter {
             }
             other => return Err(unsupported(format!("{other} in FROM"))),
         };
-        let unnamed =
-            || relations::table_alias(&format!("subquery{MARK}{}", before.table_count()), &[]);
+        let unnamed = || {
+            relations::table_alias(&format!("subquery{SUFFIX_MARKER}{}", before.table_count()), &[])
+        };
         NameScope::for_table(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
     }
 

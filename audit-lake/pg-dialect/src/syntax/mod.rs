@@ -256,7 +256,7 @@ fn function_node(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Funct
 /// Builds a call for [`typing`] to resolve. It is encoded as an operator, because only DataFusion's
 /// operator hook provides the argument types.
 fn call(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
-    let left = Box::new(Expr::Function(function_node(typing::ARGUMENTS, arguments)));
+    let left = Box::new(Expr::Function(function_node(typing::ARGUMENTS_PLACEHOLDER, arguments)));
     Expr::BinaryOp { left, op: BinaryOperator::Custom(name.to_owned()), right: Box::new(null()) }
 }
 

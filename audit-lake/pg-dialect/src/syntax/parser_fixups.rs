@@ -13,10 +13,11 @@ use super::{
     builtin_name, fold_ident, function_node, is_and_or, number_lit, relations, string_lit,
     take_expr,
 };
-use crate::error::{WRONG_TYPE, pg_error};
+use crate::error::{DATATYPE_MISMATCH, pg_error};
 
 /// The parameter names of `make_interval`, which is usually called with named arguments.
-const OF_INTERVAL: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+const MAKE_INTERVAL_PARAMETERS: [&str; 7] =
+    ["years", "months", "weeks", "days", "hours", "mins", "secs"];
 
 /// Corrects one expression, before its subexpressions are visited.
 pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
@@ -79,7 +80,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
                 && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>
         {
             return Err(pg_error(
-                WRONG_TYPE,
+                DATATYPE_MISMATCH,
                 format!("{op} binds as tightly as ||; write the pattern in parentheses"),
             ));
         }
@@ -159,18 +160,21 @@ fn as_number_literal(expr: &Expr) -> Option<&str> {
 
 fn named_args_to_positional(call: &mut Function) -> Result<()> {
     let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
-    let mut all = OF_INTERVAL.map(|_| FunctionArgExpr::Expr(number_lit(0)));
+    let mut all = MAKE_INTERVAL_PARAMETERS.map(|_| FunctionArgExpr::Expr(number_lit(0)));
     for (at, argument) in list.args.drain(..).enumerate() {
         let (at, value) = match argument {
             FunctionArg::Named { name, arg, .. }
             | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
-                (OF_INTERVAL.iter().position(|known| *known == fold_ident(&name)), arg)
+                (MAKE_INTERVAL_PARAMETERS.iter().position(|known| *known == fold_ident(&name)), arg)
             }
             FunctionArg::Unnamed(arg) => (Some(at), arg),
             FunctionArg::ExprNamed { arg, .. } => (None, arg),
         };
         let unknown = || {
-            pg_error(UNDEFINED_FUNCTION, format!("make_interval takes {}", OF_INTERVAL.join(", ")))
+            pg_error(
+                UNDEFINED_FUNCTION,
+                format!("make_interval takes {}", MAKE_INTERVAL_PARAMETERS.join(", ")),
+            )
         };
         *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
     }

@@ -15,7 +15,7 @@ use super::{
     quoted_ident, read_only_error,
 };
 use crate::error::{pg_error, unsupported};
-use crate::{MARK, catalog, tokens};
+use crate::{SUFFIX_MARKER, catalog, tokens};
 
 pub(crate) fn query_from_body(body: SetExpr) -> Query {
     let (with, order_by, limit_clause, fetch, for_clause, settings, format_clause) =
@@ -161,7 +161,7 @@ pub(super) fn expand_table_factor(table: &mut TableFactor) -> Result<()> {
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
         TableFactor::Table { args: None, .. } => return resolve_catalog_table(table),
         TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
-        TableFactor::Table { alias: Some(own), .. } if own.name == quoted_ident(MARK) => {
+        TableFactor::Table { alias: Some(own), .. } if own.name == quoted_ident(SUFFIX_MARKER) => {
             return Ok(());
         }
         TableFactor::Table { name, args: Some(args), with_ordinality, alias, .. } => {
@@ -270,8 +270,9 @@ fn table_function_query(
         return Ok((tokens::parse_query(&text)?, vec![String::new()]));
     }
     let call = |name: &str| Expr::Function(function_node(name, arguments.to_vec()));
-    let list =
-        |name: &str| Expr::Function(function_node(&format!("{MARK}{name}"), arguments.to_vec()));
+    let list = |name: &str| {
+        Expr::Function(function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
+    };
     let (mut columns, lists): (Vec<&str>, Vec<Expr>) = match name {
         "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.to_owned()),
         "unnest" => (vec![""], arguments.to_owned()),
@@ -317,7 +318,10 @@ fn constant_series_sql(bounds: &[i64]) -> String {
     let kind =
         if bounds.iter().all(|bound| i32::try_from(*bound).is_ok()) { "int4" } else { "int8" };
     let bounds: Vec<String> = bounds.iter().map(i64::to_string).collect();
-    format!("SELECT value::{kind} FROM generate_series({}) AS \"{MARK}\"", bounds.join(", "))
+    format!(
+        "SELECT value::{kind} FROM generate_series({}) AS \"{SUFFIX_MARKER}\"",
+        bounds.join(", ")
+    )
 }
 
 pub(super) fn is_array_subquery(expr: &Expr) -> bool {
@@ -326,7 +330,7 @@ pub(super) fn is_array_subquery(expr: &Expr) -> bool {
 
 /// Returns the alias for the rows of `ARRAY(SELECT …)`.
 pub(super) fn array_subquery_alias() -> TableAlias {
-    table_alias(&format!("array{MARK}"), &["item"])
+    table_alias(&format!("array{SUFFIX_MARKER}"), &["item"])
 }
 
 /// Rewrites `ARRAY(SELECT …)` as an aggregate that preserves row order.

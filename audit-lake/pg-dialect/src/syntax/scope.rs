@@ -12,12 +12,12 @@ use datafusion::sql::sqlparser::ast::{Expr, Ident, TableAlias, TableAliasColumnD
 use writ_model::sqlstate::{SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
 
 use super::{call, fold_ident, null, number_lit, quoted_ident, string_lit};
-use crate::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, pg_error, quote_value};
-use crate::typing::WHOLE_ROW;
-use crate::{MARK, display_name};
+use crate::error::{AMBIGUOUS_COLUMN, INVALID_COLUMN_REFERENCE, pg_error, quote_value};
+use crate::typing::WHOLE_ROW_PLACEHOLDER;
+use crate::{SUFFIX_MARKER, display_name};
 
 /// The maximum edit distance at which an unknown column name is treated as a typo.
-const SLIP_LETTERS_MAX: usize = 2;
+const TYPO_EDIT_DISTANCE_MAX: usize = 2;
 
 /// A column of a table, or a column merged by `USING`.
 pub(super) struct ScopeColumn {
@@ -77,7 +77,7 @@ pub(super) fn apply_column_aliases(
         let table = quote_value(&normalize_ident(&alias.name));
         let text =
             format!("table {table} has {has} columns available but {said} columns specified");
-        return Err(pg_error(INVALID_REFERENCE, text));
+        return Err(pg_error(INVALID_COLUMN_REFERENCE, text));
     }
     let names = alias.columns.iter().map(|column| normalize_ident(&column.name));
     let names = names.chain(columns[said..].iter().map(|own| display_name(own).to_owned()));
@@ -91,7 +91,7 @@ pub(super) fn apply_column_aliases(
 /// Returns a name for the column at index `at` that differs from its siblings' names and from the
 /// input columns in `taken`.
 pub(super) fn unique_column_name(name: &str, at: usize, taken: &[String]) -> String {
-    let mut name = format!("{name}{MARK}{at}");
+    let mut name = format!("{name}{SUFFIX_MARKER}{at}");
     while taken.contains(&name) {
         name.push('a');
     }
@@ -124,7 +124,7 @@ fn unknown_column_error<'c>(
 ) -> DataFusionError {
     let nearest = among.map(|column| (levenshtein(name, &column.name), &column.name)).min();
     let hint = nearest
-        .filter(|(letters, _)| *letters <= SLIP_LETTERS_MAX.min(name.len() / 2))
+        .filter(|(letters, _)| *letters <= TYPO_EDIT_DISTANCE_MAX.min(name.len() / 2))
         .map_or_else(
             || "\\d TABLE lists a table's columns".to_owned(),
             |(_, meant)| format!("perhaps you meant {}", quote_value(meant)),
@@ -144,7 +144,7 @@ impl ScopeTable {
             let known = call("num_nonnulls", self.columns.iter().map(|it| it.value.clone()));
             json = call("case when", [call(">", [known, number_lit(0)]), json, null()]);
         }
-        call(WHOLE_ROW, [json])
+        call(WHOLE_ROW_PLACEHOLDER, [json])
     }
 }
 
@@ -158,7 +158,7 @@ impl NameScope {
         depth: usize,
     ) -> Result<Self> {
         let (columns, name) = (apply_column_aliases(alias, columns)?, fold_ident(&alias.name));
-        alias.name = quoted_ident(format!("{name}{MARK}t{depth}"));
+        alias.name = quoted_ident(format!("{name}{SUFFIX_MARKER}t{depth}"));
         let column = |own: String| {
             let value = Expr::CompoundIdentifier(vec![alias.name.clone(), quoted_ident(&own)]);
             Rc::new(ScopeColumn { name: display_name(&own).to_owned(), value })

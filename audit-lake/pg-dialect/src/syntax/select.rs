@@ -11,13 +11,15 @@ use datafusion::sql::sqlparser::ast::{
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::scope::{self, NameScope, ScopeColumn};
-use super::size_limits::{ITEMS_MAX, check_limit};
+use super::size_limits::{TARGET_LIST_ITEMS_MAX, check_limit};
 use super::{
     SyntaxRewriter, and, call, column_names, function_node, name_parts, number_lit, quoted_ident,
     read_only_error, size_limits, take_expr, windows,
 };
 use crate::display_name;
-use crate::error::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, pg_error, quote_value, unsupported};
+use crate::error::{
+    AMBIGUOUS_COLUMN, INVALID_COLUMN_REFERENCE, pg_error, quote_value, unsupported,
+};
 
 /// A select list.
 pub(super) struct SelectList {
@@ -73,7 +75,7 @@ impl SelectList {
                 .columns
                 .get(at)
                 .map(|_| Some(at))
-                .ok_or_else(|| pg_error(INVALID_REFERENCE, text()));
+                .ok_or_else(|| pg_error(INVALID_COLUMN_REFERENCE, text()));
         }
         let Expr::Identifier(said) = key else { return Ok(None) };
         let name = scope::normalize_ident(said);
@@ -129,7 +131,7 @@ impl SyntaxRewriter {
         let mut columns = Vec::new();
         for item in std::mem::take(&mut select.projection) {
             columns.extend(self.expand_select_item(item, from)?);
-            check_limit(columns.len(), ITEMS_MAX, "columns in a select list")?;
+            check_limit(columns.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
         }
         let (items, mut distinct) = (SelectList::new(columns, from), select.distinct.take());
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
@@ -146,7 +148,7 @@ impl SyntaxRewriter {
         self.rewrite_exprs(select)?;
         let ordered_by = self.rewrite_order_by(order, &items, from)?;
         if let Some(Distinct::On(keys)) = &mut distinct {
-            check_limit(keys.len(), ITEMS_MAX, "keys in DISTINCT ON")?;
+            check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in DISTINCT ON")?;
             for key in keys.iter_mut() {
                 if let Some(at) = self.resolve_key_item(key, &items, "DISTINCT ON")? {
                     *key = self.budget.clone_counted(&items.columns[at].value)?;
@@ -173,7 +175,7 @@ impl SyntaxRewriter {
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {
             return Ok(Vec::new());
         };
-        check_limit(keys.len(), ITEMS_MAX, "keys in ORDER BY")?;
+        check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in ORDER BY")?;
         let value = |key: &mut Expr| {
             let Some(at) = self.resolve_key_item(key, items, "ORDER BY")? else {
                 return Ok(key.clone());

@@ -17,13 +17,13 @@ use crate::error::pg_error;
 /// The maximum nesting depth of expressions, not counting `AND` and `OR`.
 const DEPTH_MAX: usize = 128;
 /// The maximum number of expression nodes.
-const PARTS_MAX: usize = 400_000;
+const EXPR_NODES_MAX: usize = 400_000;
 /// The maximum number of items in a select list or `GROUP BY`, as in PostgreSQL.
-pub(super) const ITEMS_MAX: usize = 1_664;
+pub(super) const TARGET_LIST_ITEMS_MAX: usize = 1_664;
 /// The maximum number of grouping sets, as in PostgreSQL.
 const GROUPING_SETS_MAX: usize = 4_096;
 /// The maximum number of keys across all grouping sets.
-const KEYS_OF_SETS_MAX: usize = 256;
+const GROUPING_SET_KEYS_MAX: usize = 256;
 /// The maximum number of tables in one `FROM` clause.
 const TABLES_MAX: usize = 64;
 
@@ -53,7 +53,7 @@ impl TreeBudget {
         self.nodes += parts;
         check_limit(
             self.nodes,
-            PARTS_MAX,
+            EXPR_NODES_MAX,
             "expression nodes after expansion; split it into smaller statements",
         )
     }
@@ -99,7 +99,7 @@ fn count_tables(from: &TableWithJoins) -> usize {
 }
 
 pub(super) fn check_select(select: &Select) -> Result<()> {
-    check_limit(select.projection.len(), ITEMS_MAX, "columns in a select list")?;
+    check_limit(select.projection.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
     check_limit(select.from.iter().map(count_tables).sum(), TABLES_MAX, "tables in one FROM")?;
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
     // Returns (number of keys, number of grouping sets).
@@ -117,7 +117,7 @@ pub(super) fn check_select(select: &Select) -> Result<()> {
     check_limit(sets, GROUPING_SETS_MAX, "grouping sets")?;
     check_limit(
         keys,
-        if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX },
+        if sets > 1 { GROUPING_SET_KEYS_MAX } else { TARGET_LIST_ITEMS_MAX },
         "keys in this kind of GROUP BY",
     )
 }

@@ -15,7 +15,7 @@ use super::{fold_ident, to_control_flow};
 use crate::error::{UNDEFINED_OBJECT, pg_error, quote_value};
 
 /// The maximum number of windows in one `WINDOW` clause.
-const NAMED_MAX: usize = 64;
+const NAMED_WINDOWS_MAX: usize = 64;
 
 /// Inlines the `named` windows in `part`, but not in its subqueries.
 pub(super) fn inline_named_windows(
@@ -23,7 +23,7 @@ pub(super) fn inline_named_windows(
     part: &mut impl VisitMut,
     budget: &mut TreeBudget,
 ) -> Result<()> {
-    check_limit(named.len(), NAMED_MAX, "windows in one WINDOW clause")?;
+    check_limit(named.len(), NAMED_WINDOWS_MAX, "windows in one WINDOW clause")?;
     part.visit(&mut WindowInliner { named, budget, subquery_depth: 0 })
         .break_value()
         .map_or(Ok(()), Err)

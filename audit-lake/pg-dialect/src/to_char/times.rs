@@ -139,7 +139,7 @@ fn parse_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str
         fills &= prefix.eq_ignore_ascii_case("fx");
         rest = &rest[prefix.len()..];
     }
-    let found = FIELDS.iter().filter(|(word, _)| rest.starts_with(word));
+    let found = TEMPLATE_PATTERNS.iter().filter(|(word, _)| rest.starts_with(word));
     if let Some((word, field)) = found.max_by_key(|(word, _)| word.len()) {
         let rest = &rest[word.len()..];
         let ending = ["TH", "th", "SP", "sp"].iter().find(|ending| rest.starts_with(**ending));
@@ -243,7 +243,7 @@ fn format_utc_offset(l: &LocalDateTime) -> String {
 use PatternField::{Digits, Name, Number, Zone};
 
 /// The template patterns, in upper and lower case where PostgreSQL accepts both.
-const FIELDS: &[(&str, PatternField)] = &[
+const TEMPLATE_PATTERNS: &[(&str, PatternField)] = &[
     ("HH24", Number(2, |l| l.seconds / 3_600)),
     ("hh24", Number(2, |l| l.seconds / 3_600)),
     ("HH12", Number(2, hour12)),

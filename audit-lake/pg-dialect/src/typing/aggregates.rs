@@ -10,12 +10,12 @@ use datafusion::logical_expr::{
 
 use super::ExprContext;
 use super::conditions::may_fail;
-use crate::error::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, pg_error, unsupported};
-use crate::functions::GROWING;
+use crate::error::{INVALID_STATEMENT, INVALID_VALUE, OUT_OF_RANGE, pg_error, unsupported};
+use crate::functions::GROWING_UDF_NAME;
 use crate::values::PgType;
 
 /// Aggregates of two numbers, for which DataFusion's implementation is used directly.
-const OF_PAIRS: [&str; 12] = [
+const BIVARIATE_AGGREGATES: [&str; 12] = [
     "corr",
     "covar_pop",
     "covar_samp",
@@ -29,11 +29,11 @@ const OF_PAIRS: [&str; 12] = [
     "regr_sxy",
     "regr_syy",
 ];
-const SPREADS: [&str; 6] =
+const VARIANCE_AGGREGATES: [&str; 6] =
     ["stddev", "stddev_pop", "stddev_samp", "var_pop", "var_samp", "variance"];
 /// The remaining aggregates. PostgreSQL has `first_value` and `last_value` only as window
 /// functions.
-const OTHERS: [&str; 23] = [
+const OTHER_AGGREGATES: [&str; 23] = [
     "array_agg",
     "avg",
     "bit_and",
@@ -58,7 +58,7 @@ const OTHERS: [&str; 23] = [
     "string_agg",
     "sum",
 ];
-const OF_WINDOWS: [&str; 9] = [
+const WINDOW_FUNCTIONS: [&str; 9] = [
     "row_number",
     "rank",
     "dense_rank",
@@ -71,7 +71,12 @@ const OF_WINDOWS: [&str; 9] = [
 ];
 
 pub(crate) fn is_aggregate(name: &str) -> bool {
-    OF_PAIRS.iter().chain(&SPREADS).chain(&OTHERS).chain(&OF_WINDOWS).any(|known| *known == name)
+    BIVARIATE_AGGREGATES
+        .iter()
+        .chain(&VARIANCE_AGGREGATES)
+        .chain(&OTHER_AGGREGATES)
+        .chain(&WINDOW_FUNCTIONS)
+        .any(|known| *known == name)
 }
 
 /// The input rows of an aggregate or window call, as its `DISTINCT`, `FILTER`, `ORDER BY` and
@@ -144,9 +149,9 @@ impl ExprContext<'_> {
         };
         let arguments = arguments.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
         let rows = AggregateInput { context: self, is_distinct, filter, order, window };
-        match (OF_WINDOWS.contains(&name), &rows.window) {
+        match (WINDOW_FUNCTIONS.contains(&name), &rows.window) {
             (true, None) => Err(pg_error(
-                WRONG_STATEMENT,
+                INVALID_STATEMENT,
                 format!("window function {name} requires an OVER clause"),
             )),
             (true, _) => rows.build_window_call(name, arguments),
@@ -309,12 +314,12 @@ impl AggregateInput<'_> {
                 self.native_call(name, &arguments)
             }
             _ if name.ends_with("_agg") => self.build_collecting_agg(name, &arguments, &kinds),
-            (_, [_, _], _) if OF_PAIRS.contains(&name) && are_numbers => {
+            (_, [_, _], _) if BIVARIATE_AGGREGATES.contains(&name) && are_numbers => {
                 let answer = self.native_call(name, &floats()?)?;
                 let is_count = name == "regr_count";
                 Ok(if is_count { cast(answer, PgType::Int8.to_arrow()) } else { answer })
             }
-            (_, [_], [kind]) if SPREADS.contains(&name) && are_numbers => {
+            (_, [_], [kind]) if VARIANCE_AGGREGATES.contains(&name) && are_numbers => {
                 let answer = self.native_call(&name.replace("variance", "var_samp"), &floats()?)?;
                 if kind.widens_to(&PgType::NUMERIC) {
                     place.coerce(answer, &PgType::NUMERIC)
@@ -420,7 +425,7 @@ impl AggregateInput<'_> {
             super::coercion::as_dispatch_call(&fractions),
         ) {
             (Some(all), _) => all.items().iter().map(|fraction| lit(fraction.float())).collect(),
-            (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING => {
+            (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING_UDF_NAME => {
                 array.args[1..].to_vec()
             }
             _ => {

@@ -8,7 +8,7 @@ use writ_model::sqlstate::SqlState;
 
 use super::ExprContext;
 use crate::error::{
-    INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, pg_error, quote_value, unsupported,
+    DATATYPE_MISMATCH, INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported,
 };
 use crate::functions;
 use crate::functions::CallDescriptor;
@@ -37,7 +37,7 @@ pub(super) fn common_type(all: impl IntoIterator<Item = PgType>) -> Result<PgTyp
         (true, _) => Ok(other),
         (_, true) => Ok(one),
         _ => Err(pg_error(
-            WRONG_TYPE,
+            DATATYPE_MISMATCH,
             format!("types {one} and {other} cannot be matched; write a cast"),
         )),
     };
@@ -57,9 +57,9 @@ pub(super) fn common_operand_type(all: &[PgType]) -> Result<PgType> {
 /// its other arguments.
 pub(super) fn as_dispatch_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
-    let (said, arguments) = args
-        .split_first()
-        .filter(|_| [functions::PLAIN, functions::GROWING].contains(&func.name()))?;
+    let (said, arguments) = args.split_first().filter(|_| {
+        [functions::PLAIN_UDF_NAME, functions::GROWING_UDF_NAME].contains(&func.name())
+    })?;
     Some((said.as_literal()?, arguments))
 }
 
@@ -230,7 +230,7 @@ impl ExprContext<'_> {
         match self.type_of(&expr)? {
             PgType::Bool | PgType::Unknown => self.coerce(expr, &PgType::Bool),
             other => Err(pg_error(
-                WRONG_TYPE,
+                DATATYPE_MISMATCH,
                 format!("a condition must be type boolean, not type {other}"),
             )),
         }

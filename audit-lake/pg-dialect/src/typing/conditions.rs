@@ -17,11 +17,11 @@ use super::{ExprContext, literal_text};
 use crate::error::{pg_error, unsupported};
 use crate::functions::patterns;
 use crate::values::{PgType, PgValue};
-use crate::{MARK, any_subexpr, subqueries};
+use crate::{SUFFIX_MARKER, any_subexpr, subqueries};
 
 /// The maximum number of preceding conditions that are considered as guards for a condition that
 /// can fail.
-const GUARDS_MAX: usize = 8;
+const GUARD_CONDITIONS_MAX: usize = 8;
 
 fn comparison_operator(name: &str) -> Option<Operator> {
     Some(match name {
@@ -201,7 +201,7 @@ impl ExprContext<'_> {
                 name != "=",
             ));
         }
-        if !(1..=GUARDS_MAX).contains(&left.len()) {
+        if !(1..=GUARD_CONDITIONS_MAX).contains(&left.len()) {
             return Err(unsupported(format!("{name} between rows of this length")));
         }
         (0..left.len() - 1).rev().try_fold(one(name, left.len() - 1)?, |later, at| {
@@ -327,7 +327,7 @@ impl ExprContext<'_> {
             if all.len() == 1 { Ok(all.remove(0)) } else { self.native_call("struct", all) }
         };
         let subquery = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
-            .project([one(theirs)?.alias(format!("row{MARK}"))])?
+            .project([one(theirs)?.alias(format!("row{SUFFIX_MARKER}"))])?
             .build()?;
         let subquery = Subquery { subquery: subquery.into(), ..rows.clone() };
         let value = Box::new(one(ours)?);
@@ -417,7 +417,7 @@ impl ExprContext<'_> {
         if may_fail(&right) && !has_subquery(&right) {
             let (columns, mut before, mut guards): (HashSet<_>, _, _) =
                 (right.column_refs(), Some(&left), Vec::new());
-            for _ in 0..GUARDS_MAX {
+            for _ in 0..GUARD_CONDITIONS_MAX {
                 let Some(all) = before.take() else { break };
                 let last = match all {
                     Expr::BinaryExpr(BinaryExpr { left, op: its, right }) if *its == op => {

@@ -34,19 +34,26 @@ use super::values::{PgTimeZone, PgType};
 use super::{CancelFlag, PlannedQuery, QueryParameter, SettingChange, StatementContext};
 
 /// The placeholder function that holds a call's arguments until the call is resolved.
-pub(super) const ARGUMENTS: &str = "arguments";
+pub(super) const ARGUMENTS_PLACEHOLDER: &str = "arguments";
 /// The placeholder call that holds a table's whole row as JSON, until a JSON function unwraps it.
-pub(super) const WHOLE_ROW: &str = "whole row";
+pub(super) const WHOLE_ROW_PLACEHOLDER: &str = "whole row";
 /// The maximum number of expression and plan nodes that one statement may duplicate. Copies can be
 /// copied again, so they multiply.
-const COPIES_MAX: usize = 200_000;
+const COPIED_NODES_MAX: usize = 200_000;
 /// Catalog columns whose arrays start at index 0 and are printed with spaces between the elements.
-const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
+const CATALOG_VECTOR_COLUMNS: [&str; 5] =
+    ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
 
 pub(super) fn placeholder_udf() -> Arc<ScalarUDF> {
     static IT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let never = Arc::new(|_: &[_]| internal_err!("a call was not resolved during planning"));
-        Arc::new(create_udf(ARGUMENTS, Vec::new(), DataType::Null, Volatility::Volatile, never))
+        Arc::new(create_udf(
+            ARGUMENTS_PLACEHOLDER,
+            Vec::new(),
+            DataType::Null,
+            Volatility::Volatile,
+            never,
+        ))
     });
     Arc::clone(&IT)
 }
@@ -105,7 +112,7 @@ impl TypeResolver {
     }
 
     fn charge_copied_node(&self) -> Result<TreeNodeRecursion> {
-        if self.copied_nodes.fetch_add(1, Ordering::Relaxed) > COPIES_MAX {
+        if self.copied_nodes.fetch_add(1, Ordering::Relaxed) > COPIED_NODES_MAX {
             return Err(pg_error(
                 TOO_LARGE,
                 "the statement is too complex to plan; split it into smaller statements",
@@ -114,7 +121,7 @@ impl TypeResolver {
         Ok(TreeNodeRecursion::Continue)
     }
 
-    /// Clones an expression, counting its nodes against [`COPIES_MAX`].
+    /// Clones an expression, counting its nodes against [`COPIED_NODES_MAX`].
     fn clone_expr(&self, expr: &Expr) -> Result<Expr> {
         expr.apply(|part| {
             if let Some(subquery) = super::subqueries::as_subquery(part) {
@@ -125,7 +132,7 @@ impl TypeResolver {
         Ok(expr.clone())
     }
 
-    /// Clones a plan, counting its nodes against [`COPIES_MAX`].
+    /// Clones a plan, counting its nodes against [`COPIED_NODES_MAX`].
     pub(super) fn clone_plan(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         plan.apply_with_subqueries(|node| {
             self.charge_copied_node().and_then(|_| {
@@ -180,7 +187,7 @@ fn literal_text(expr: &Expr) -> &str {
 }
 
 fn is_vector_column(expr: &Expr) -> bool {
-    matches!(expr, Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if VECTORS.contains(&column.name.as_str()))
+    matches!(expr, Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if CATALOG_VECTOR_COLUMNS.contains(&column.name.as_str()))
 }
 
 impl ExprContext<'_> {
@@ -221,7 +228,7 @@ impl ExprContext<'_> {
             ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
                 self.explicit_cast(std::mem::take(value), name)
             }
-            (WHOLE_ROW, _) => {
+            (WHOLE_ROW_PLACEHOLDER, _) => {
                 Err(unsupported("a whole row here; name its columns, or write to_json(t)"))
             }
             ("left of" | "right of" | "either of", [_, _]) => {

@@ -19,7 +19,7 @@ use writ_model::sqlstate::SYNTAX_ERROR;
 use super::{TypeResolver, coercion};
 use crate::error::{pg_error, unsupported};
 use crate::values::PgType;
-use crate::{MARK, any_subexpr, optimizer, subqueries, syntax};
+use crate::{SUFFIX_MARKER, any_subexpr, optimizer, subqueries, syntax};
 
 impl RelationPlanner for TypeResolver {
     fn plan_relation(
@@ -125,7 +125,7 @@ impl TypeResolver {
         // DataFusion allows only constants in `VALUES`, so each row becomes a query.
         let names: Vec<String> =
             (1..=columns.len()).map(|place| format!("column{place}")).collect();
-        let number = format!("row{MARK}");
+        let number = format!("row{SUFFIX_MARKER}");
         let query = |(row, at): (Vec<Expr>, i64)| {
             let values = row.into_iter().zip(&names).map(|(value, name)| value.alias(name));
             LogicalPlanBuilder::empty(true).project(values.chain([lit(at).alias(&number)]))?.build()
@@ -214,9 +214,13 @@ fn apply_set_operator(
     // With ALL, duplicates are numbered so that each row matches at most one row on the other side.
     let side = |plan: LogicalPlan, name: &str| {
         let rows = LogicalPlanBuilder::from(plan);
-        let number =
-            row_number().partition_by(columns.clone()).build()?.alias(format!("row{MARK}"));
-        if is_all { rows.window([number])? } else { rows }.alias(format!("{name}{MARK}"))?.build()
+        let number = row_number()
+            .partition_by(columns.clone())
+            .build()?
+            .alias(format!("row{SUFFIX_MARKER}"));
+        if is_all { rows.window([number])? } else { rows }
+            .alias(format!("{name}{SUFFIX_MARKER}"))?
+            .build()
     };
     let keep = if operator == SetOperator::Intersect {
         LogicalPlanBuilder::intersect

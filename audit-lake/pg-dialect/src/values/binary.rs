@@ -8,13 +8,13 @@ use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text};
 use crate::error::{INVALID_BINARY, pg_error, unsupported};
 
 /// PostgreSQL's epoch, 2000-01-01, in days since the Unix epoch.
-const EPOCH_DAYS: i64 = 10_957;
+const POSTGRES_EPOCH_DAYS: i64 = 10_957;
 /// The sign field of a negative `numeric`.
-const NEGATIVE: u16 = 0x4000;
+const NUMERIC_SIGN_NEGATIVE: u16 = 0x4000;
 /// The version byte that starts a `jsonb` value.
 const JSONB_VERSION: u8 = 1;
 /// The length field that denotes NULL.
-const NULL: i32 = -1;
+const NULL_LENGTH: i32 = -1;
 
 /// Appends a length-prefixed value, as used in rows and arrays. `body` writes the value itself.
 pub fn write_length_prefixed(
@@ -23,7 +23,7 @@ pub fn write_length_prefixed(
     body: impl FnOnce(&mut BytesMut) -> Result<()>,
 ) -> Result<()> {
     let at = out.len();
-    out.put_i32(NULL);
+    out.put_i32(NULL_LENGTH);
     if !value.is_null() {
         body(out)?;
         let length = i32::try_from(out.len() - at - size_of::<i32>()).unwrap_or(i32::MAX);
@@ -46,9 +46,9 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
             out.put_slice(value.bytes())
         }
         PgType::Jsonb => out.extend([&[JSONB_VERSION], value.bytes()].concat()),
-        PgType::Date => out.put_i32((value.int() - EPOCH_DAYS) as i32),
+        PgType::Date => out.put_i32((value.int() - POSTGRES_EPOCH_DAYS) as i32),
         PgType::Timestamp | PgType::Timestamptz => {
-            out.put_i64(value.int().saturating_sub(EPOCH_DAYS * DAY))
+            out.put_i64(value.int().saturating_sub(POSTGRES_EPOCH_DAYS * DAY))
         }
         PgType::Interval => {
             let PgInterval { months, days, micros } = value.interval();
@@ -92,7 +92,7 @@ fn write_numeric(number: Decimal, out: &mut BytesMut) {
     while groups.pop_if(|last| *last == 0).is_some() {}
     out.put_i16(groups.len() as i16);
     out.put_i16(if groups.is_empty() { 0 } else { weight });
-    out.put_u16(if number.digits < 0 { NEGATIVE } else { 0 });
+    out.put_u16(if number.digits < 0 { NUMERIC_SIGN_NEGATIVE } else { 0 });
     out.put_i16(number.scale.into());
     groups.into_iter().for_each(|group| out.put_i16(group));
 }
@@ -139,9 +139,9 @@ fn read_fixed_width(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>
         }
         PgType::Float4 => f64::from(bytes.try_get_f32().ok()?).into(),
         PgType::Float8 => bytes.try_get_f64().ok()?.into(),
-        PgType::Date => (i64::from(bytes.try_get_i32().ok()?) + EPOCH_DAYS).into(),
+        PgType::Date => (i64::from(bytes.try_get_i32().ok()?) + POSTGRES_EPOCH_DAYS).into(),
         PgType::Timestamp | PgType::Timestamptz => {
-            bytes.try_get_i64().ok()?.saturating_add(EPOCH_DAYS * DAY).into()
+            bytes.try_get_i64().ok()?.saturating_add(POSTGRES_EPOCH_DAYS * DAY).into()
         }
         PgType::Interval => PgInterval {
             micros: bytes.try_get_i64().ok()?,
@@ -156,15 +156,17 @@ fn read_fixed_width(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>
 fn read_numeric(bytes: &mut &[u8]) -> Option<Result<Decimal>> {
     let (count, weight) = (bytes.try_get_u16().ok()?, bytes.try_get_i16().ok()?);
     let (sign, scale) = (bytes.try_get_u16().ok()?, bytes.try_get_u16().ok()?);
-    if ![0, NEGATIVE].contains(&sign) {
+    if ![0, NUMERIC_SIGN_NEGATIVE].contains(&sign) {
         return Some(Decimal::parse("NaN"));
     }
     let group =
         |_| Some(format!("{:04}", bytes.try_get_u16().ok().filter(|group| *group < 10_000)?));
     let digits: String = (0..count).map(group).collect::<Option<_>>()?;
     let exponent = 4 * (i32::from(weight) + 1 - i32::from(count));
-    let read =
-        Decimal::parse(&format!("{}0{digits}e{exponent}", if sign == NEGATIVE { "-" } else { "" }));
+    let read = Decimal::parse(&format!(
+        "{}0{digits}e{exponent}",
+        if sign == NUMERIC_SIGN_NEGATIVE { "-" } else { "" }
+    ));
     let scale = u8::try_from(scale).ok().filter(|scale| *scale <= super::decimal::DIGITS_MAX)?;
     Some(read.and_then(|number| number.rescale(scale)))
 }
@@ -178,7 +180,7 @@ fn read_array<'b>(bytes: &mut &'b [u8], of: &PgType) -> Option<Result<PgValue<'b
         _ => return Some(Err(unsupported("arrays of several dimensions"))),
     };
     let item = |_| match bytes.try_get_i32().ok()? {
-        NULL => Some(Ok(PgValue::Null)),
+        NULL_LENGTH => Some(Ok(PgValue::Null)),
         length => Some(read(bytes.split_off(..usize::try_from(length).ok()?)?, of)),
     };
     (0..count).map(item).collect()

@@ -17,7 +17,7 @@ use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text, time};
 use crate::error::{OUT_OF_MEMORY, OUT_OF_RANGE, pg_error};
 
 /// The maximum number of elements in an array value that is read.
-const ITEMS_MAX: usize = 1_000_000;
+const ARRAY_ELEMENTS_MAX: usize = 1_000_000;
 const NANOS_PER_MICRO: i64 = 1_000;
 
 /// Casts an Arrow array. A value that does not fit is an error.
@@ -107,9 +107,9 @@ impl ValueReader {
             }
             TypedColumn::List(offsets, items) => {
                 let rows = offsets[row] as usize..offsets[row + 1] as usize;
-                if rows.len() > ITEMS_MAX {
+                if rows.len() > ARRAY_ELEMENTS_MAX {
                     let text = format!(
-                        "an array has {} elements, but the maximum is {ITEMS_MAX}; return them as rows instead",
+                        "an array has {} elements, but the maximum is {ARRAY_ELEMENTS_MAX}; return them as rows instead",
                         rows.len()
                     );
                     return Err(pg_error(OUT_OF_MEMORY, text));

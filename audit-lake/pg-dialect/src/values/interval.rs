@@ -8,7 +8,7 @@ use datafusion::error::{DataFusionError, Result};
 
 use super::PgTimeZone;
 use super::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, pg_error, quote_value};
+use crate::error::{INVALID_DATETIME_FORMAT, TIME_OUT_OF_RANGE, pg_error, quote_value};
 
 /// The length of a month when it must be converted to days.
 pub(crate) const DAYS_PER_MONTH: i32 = 30;
@@ -179,7 +179,7 @@ impl PgInterval {
         };
         let invalid = || {
             pg_error(
-                INVALID_TIME,
+                INVALID_DATETIME_FORMAT,
                 format!("invalid input syntax for type interval: {}", quote_value(text)),
             )
         };

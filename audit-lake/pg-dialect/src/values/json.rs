@@ -16,7 +16,7 @@ use crate::error::{pg_error, unsupported};
 /// The maximum nesting depth when a whole document is processed.
 const DEPTH_MAX: usize = 64;
 /// The maximum number of members in an object or elements in an array.
-const PARTS_MAX: usize = 1_000_000;
+const CONTAINER_ENTRIES_MAX: usize = 1_000_000;
 
 /// The outermost level of a JSON document. Nested values remain unparsed text.
 pub(crate) enum ShallowJson<'j> {
@@ -37,7 +37,7 @@ impl<'j> Visitor<'j> for ShallowJsonVisitor {
 
     fn visit_map<A: MapAccess<'j>>(self, mut object: A) -> Result<ShallowJson<'j>, A::Error> {
         let members = std::iter::from_fn(|| object.next_entry::<String, &RawValue>().transpose())
-            .take(PARTS_MAX);
+            .take(CONTAINER_ENTRIES_MAX);
         members
             .map(|member| member.map(|(name, value)| (name, value.get())))
             .collect::<Result<_, _>>()
@@ -48,8 +48,8 @@ impl<'j> Visitor<'j> for ShallowJsonVisitor {
         self,
         mut array: A,
     ) -> Result<ShallowJson<'j>, A::Error> {
-        let elements =
-            std::iter::from_fn(|| array.next_element::<&RawValue>().transpose()).take(PARTS_MAX);
+        let elements = std::iter::from_fn(|| array.next_element::<&RawValue>().transpose())
+            .take(CONTAINER_ENTRIES_MAX);
         elements
             .map(|element| element.map(RawValue::get))
             .collect::<Result<_, _>>()

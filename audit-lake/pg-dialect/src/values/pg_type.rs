@@ -58,7 +58,7 @@ pub enum PgType {
 }
 
 /// Each type with its catalog name, its SQL name, its wire type and the wire type of its arrays.
-const NAMED: [(PgType, &str, &str, Type, Type); 19] = [
+const TYPE_TABLE: [(PgType, &str, &str, Type, Type); 19] = [
     (PgType::Text, "text", "text", Type::TEXT, Type::TEXT_ARRAY),
     (PgType::Unknown, "unknown", "unknown", Type::TEXT, Type::TEXT_ARRAY),
     (PgType::Bool, "bool", "boolean", Type::BOOL, Type::BOOL_ARRAY),
@@ -92,7 +92,7 @@ const NAMED: [(PgType, &str, &str, Type, Type); 19] = [
     (PgType::Record, "record", "record", Type::RECORD, Type::TEXT_ARRAY),
 ];
 /// Aliases, and types that are treated as one of the supported types.
-const OTHERS: [(&str, PgType); 17] = [
+const TYPE_ALIASES: [(&str, PgType); 17] = [
     ("int", PgType::Int4),
     ("regclass", PgType::Oid),
     ("regtype", PgType::Oid),
@@ -130,8 +130,10 @@ impl PgType {
         if let Some(scale) = name.strip_prefix("numeric.") {
             return scale.parse().ok().filter(|scale| *scale <= DIGITS_MAX).map(Self::Numeric);
         }
-        let own = NAMED.into_iter().find(|(_, short, long, ..)| [*short, *long].contains(&name));
-        let other = || OTHERS.into_iter().find(|(other, _)| *other == name).map(|(_, kind)| kind);
+        let own =
+            TYPE_TABLE.into_iter().find(|(_, short, long, ..)| [*short, *long].contains(&name));
+        let other =
+            || TYPE_ALIASES.into_iter().find(|(other, _)| *other == name).map(|(_, kind)| kind);
         own.map(|(kind, ..)| kind).or_else(other)
     }
 
@@ -151,8 +153,8 @@ impl PgType {
 
     fn type_table_entry(&self) -> (Self, &'static str, &'static str, Type, Type) {
         let own = self.element_type().unwrap_or(self);
-        let [first, ..] = NAMED;
-        NAMED.into_iter().find(|(kind, ..)| kind.eq_ignoring_scale(own)).unwrap_or(first)
+        let [first, ..] = TYPE_TABLE;
+        TYPE_TABLE.into_iter().find(|(kind, ..)| kind.eq_ignoring_scale(own)).unwrap_or(first)
     }
 
     /// Returns true if both are the same type in PostgreSQL, that is, ignoring scale.

@@ -5,7 +5,9 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 use datafusion::error::{DataFusionError, Result};
 
 use super::{PgTimeZone, PgType, zone};
-use crate::error::{INVALID_TIME, TIME_OUT_OF_RANGE, pg_error, quote_value, unsupported};
+use crate::error::{
+    INVALID_DATETIME_FORMAT, TIME_OUT_OF_RANGE, pg_error, quote_value, unsupported,
+};
 
 /// One second in microseconds. The following constants use the same unit.
 pub(crate) const SECOND: i64 = 1_000_000;
@@ -14,7 +16,7 @@ pub(crate) const MINUTE: i64 = 60 * SECOND;
 pub const HOUR: i64 = 60 * MINUTE;
 pub(crate) const DAY: i64 = 24 * HOUR;
 /// The supported range, in microseconds since the Unix epoch.
-const YEARS: std::ops::Range<i64> = -719_162 * DAY..2_932_897 * DAY;
+const SUPPORTED_RANGE_MICROS: std::ops::Range<i64> = -719_162 * DAY..2_932_897 * DAY;
 
 pub(crate) const MONTHS: [&str; 12] = [
     "january",
@@ -41,7 +43,7 @@ pub(crate) fn out_of_range() -> DataFusionError {
 }
 
 pub(crate) fn check_range(micros: i64) -> Result<i64> {
-    if YEARS.contains(&micros) { Ok(micros) } else { Err(out_of_range()) }
+    if SUPPORTED_RANGE_MICROS.contains(&micros) { Ok(micros) } else { Err(out_of_range()) }
 }
 
 /// Converts microseconds since the Unix epoch to a calendar date and time.
@@ -129,7 +131,7 @@ struct DateTimeParts {
 pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64>) -> Result<i64> {
     let invalid = || {
         pg_error(
-            INVALID_TIME,
+            INVALID_DATETIME_FORMAT,
             format!("invalid input syntax for type {kind}: {}", quote_value(text)),
         )
     };

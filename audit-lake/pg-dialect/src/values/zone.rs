@@ -35,7 +35,7 @@ const ABBREVIATIONS: [(&str, i64); 23] = [
     ("hst", -10),
 ];
 /// The exclusive upper bound on a UTC offset, in microseconds.
-const OFFSET_MAX: i64 = 16 * HOUR;
+const UTC_OFFSET_MICROS_MAX: i64 = 16 * HOUR;
 
 /// A time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,7 +164,7 @@ pub(super) fn parse_utc_offset(text: &str) -> Option<i64> {
         Some(i64::from(number) * unit)
     };
     let micros: i64 = parts.iter().zip([HOUR, MINUTE, SECOND]).map(part).sum::<Option<_>>()?;
-    (parts.len() <= 3 && micros < OFFSET_MAX).then_some(if text.starts_with('-') {
+    (parts.len() <= 3 && micros < UTC_OFFSET_MICROS_MAX).then_some(if text.starts_with('-') {
         -micros
     } else {
         micros

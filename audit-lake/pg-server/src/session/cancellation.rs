@@ -9,13 +9,13 @@ use datafusion::error::{DataFusionError, Result};
 use futures::FutureExt;
 use pgwire::api::ConnectionHandle;
 use tokio_util::sync::CancellationToken;
-use writ_lake_pg_dialect::error::{ENDED, INTERNAL, pg_error};
-use writ_lake_store::delta::table::MERGED_KEPT;
+use writ_lake_pg_dialect::error::{INTERNAL_ERROR, QUERY_CANCELED, pg_error};
+use writ_lake_store::delta::table::REPLACED_FILE_TTL;
 
 /// The time limit for one statement, including the time that the client takes to read the result.
-pub const STATEMENT_MAX: Duration = Duration::from_secs(480);
+pub const STATEMENT_TIME_MAX: Duration = Duration::from_secs(480);
 // The files that a statement reads must outlive it, even if they are compacted in the meantime.
-const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
+const _: () = assert!(STATEMENT_TIME_MAX.as_millis() < REPLACED_FILE_TTL.0 as u128);
 
 /// Starts a statement with the client's timeout `given`. The returned future completes with the
 /// error for the client when the statement must end.
@@ -25,7 +25,7 @@ pub(super) async fn statement_interrupt(
     gone: CancellationToken,
 ) -> impl Future<Output = DataFusionError> + Send + use<> {
     let (given, cancelled) =
-        (given.filter(|given| *given < STATEMENT_MAX), cancel.start_query().await);
+        (given.filter(|given| *given < STATEMENT_TIME_MAX), cancel.start_query().await);
     async move {
         let cancelled = async {
             // An error only means that no cancel request can arrive any more.
@@ -36,11 +36,11 @@ pub(super) async fn statement_interrupt(
         tokio::select! {
             () = gone.cancelled() => cancelled_error("canceling statement: the client has disconnected".to_owned()),
             () = cancelled => cancelled_error("canceling statement due to user request".to_owned()),
-            () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => cancelled_error(match given {
+            () = tokio::time::sleep(given.unwrap_or(STATEMENT_TIME_MAX)) => cancelled_error(match given {
                 Some(_) => "canceling statement due to statement timeout".to_owned(),
                 None => format!(
                     "canceling statement: it reached the lake's time limit of {} seconds; query a shorter period, or split it into smaller statements",
-                    STATEMENT_MAX.as_secs()
+                    STATEMENT_TIME_MAX.as_secs()
                 ),
             }),
         }
@@ -52,10 +52,10 @@ pub(super) async fn statement_interrupt(
 pub(super) async fn catch_panic<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
     AssertUnwindSafe(run).catch_unwind().await.unwrap_or_else(|_| {
         let text = "the query engine aborted this statement, possibly because it ran out of memory; query less data at a time";
-        Err(pg_error(INTERNAL, text))
+        Err(pg_error(INTERNAL_ERROR, text))
     })
 }
 
 fn cancelled_error(text: String) -> DataFusionError {
-    pg_error(ENDED, text)
+    pg_error(QUERY_CANCELED, text)
 }

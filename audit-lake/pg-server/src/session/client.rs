@@ -14,16 +14,16 @@ use pgwire::messages::{
 use writ_lake_pg_dialect::error::PgError;
 use writ_model::sqlstate::PROTOCOL_VIOLATION;
 
-use super::message_stream::{LONG_BYTES, MessageStream};
+use super::message_stream::{LONG_MESSAGE_BYTES, MessageStream};
 use super::quotas::{PersonQuota, TransitPermit};
 use super::rows::{FormatCodes, ResultColumn};
 use crate::query_report::QueryReporter;
 
 /// The factor by which a message's size is multiplied in memory until it is answered: it is held as
 /// received, for the record, for the runner, and hex-encoded.
-const COPIES: usize = 8;
+const MESSAGE_MEMORY_FACTOR: usize = 8;
 /// The type bytes of Sync, Flush and Terminate.
-const WITHOUT_BODY: &[u8] = b"SHX";
+const BODYLESS_MESSAGE_TYPES: &[u8] = b"SHX";
 
 /// The result of reading the next client message.
 pub(super) enum ClientInput {
@@ -82,7 +82,10 @@ impl ClientConnection {
         self.permit = None;
         self.stream.flush_if_full().await?;
         let Ok((kind, bytes)) = self.stream.peek_header().await else { return Ok(None) };
-        let mut message = match (WITHOUT_BODY.contains(&kind), COPIES * bytes > LONG_BYTES) {
+        let mut message = match (
+            BODYLESS_MESSAGE_TYPES.contains(&kind),
+            MESSAGE_MEMORY_FACTOR * bytes > LONG_MESSAGE_BYTES,
+        ) {
             (true, true) => return self.reject_malformed_message().await,
             (false, _) if is_skipping => {
                 return self.stream.skip_message().await.map(|_| Some(ClientInput::Skipped));
@@ -92,7 +95,7 @@ impl ClientConnection {
                 self.flush().await?;
                 let whole = async {
                     (
-                        turns.received.reserve(COPIES * bytes).await,
+                        turns.received.reserve(MESSAGE_MEMORY_FACTOR * bytes).await,
                         self.stream.read_raw_message().await,
                     )
                 };

@@ -17,7 +17,7 @@ use super::copy_out::CopyOutOptions;
 use super::settings;
 
 /// The leading keywords of the supported statements, other than queries.
-const COMMANDS: [&str; 21] = [
+const COMMAND_KEYWORDS: [&str; 21] = [
     "explain",
     "copy",
     "declare",
@@ -42,10 +42,10 @@ const COMMANDS: [&str; 21] = [
 ];
 
 /// The commands that contain a query or are rewritten as one.
-const WITH_QUERY: [&str; 4] = ["explain", "copy", "declare", "show"];
+const QUERY_COMMAND_KEYWORDS: [&str; 4] = ["explain", "copy", "declare", "show"];
 
 /// The leading keywords of PostgreSQL's other statements, which are refused as writes.
-const WRITING: [&str; 27] = [
+const WRITE_COMMAND_KEYWORDS: [&str; 27] = [
     "alter",
     "analyze",
     "call",
@@ -137,7 +137,10 @@ impl SessionCommand {
         let is_it = |words: &&str| {
             words.split(' ').next().is_some_and(|word| first.value.eq_ignore_ascii_case(word))
         };
-        COMMANDS.iter().find(|words| is_it(words)).is_some_and(|words| !WITH_QUERY.contains(words))
+        COMMAND_KEYWORDS
+            .iter()
+            .find(|words| is_it(words))
+            .is_some_and(|words| !QUERY_COMMAND_KEYWORDS.contains(words))
     }
 
     /// Returns true if the command is allowed in a failed transaction.
@@ -243,7 +246,7 @@ impl CommandParser<'_> {
     }
 
     fn parse_query(&mut self) -> Result<Box<Query>> {
-        if WRITING.iter().any(|word| self.is_keyword_at(0, word)) {
+        if WRITE_COMMAND_KEYWORDS.iter().any(|word| self.is_keyword_at(0, word)) {
             return Err(read_only_error());
         }
         let begins = ["select", "with", "values"].iter().any(|word| self.is_keyword_at(0, word))
@@ -265,7 +268,7 @@ impl CommandParser<'_> {
         let name_or_all = |words: &mut Self| {
             if words.eat_words("all") { Ok(None) } else { words.parse_name().map(Some) }
         };
-        Ok(match self.eat_one_of(&COMMANDS) {
+        Ok(match self.eat_one_of(&COMMAND_KEYWORDS) {
             None => self.parse_query_for(QueryPurpose::Answer)?,
             Some("explain") => self.parse_explain()?,
             Some("copy") => self.parse_copy()?,
@@ -484,8 +487,9 @@ impl CommandParser<'_> {
         let mut changes = Vec::new();
         while !self.is_at_end() {
             if self.eat_words("isolation level") {
-                let level =
-                    self.eat_one_of(&settings::LEVELS).ok_or_else(|| self.unexpected_token())?;
+                let level = self
+                    .eat_one_of(&settings::ISOLATION_LEVELS)
+                    .ok_or_else(|| self.unexpected_token())?;
                 changes.push(SettingChange {
                     name: format!("{prefix}transaction_isolation"),
                     value: Some(level.to_owned()),

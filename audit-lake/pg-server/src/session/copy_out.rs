@@ -17,9 +17,10 @@ use super::rows::{FormatCodes, ResultRows};
 use super::runner::SessionConnection;
 
 /// The type byte of `CopyData`.
-const DATA: u8 = b'd';
+const COPY_DATA_TYPE: u8 = b'd';
 /// The header of the binary format (signature, no flags, no extension) and its trailer.
-const BINARY: (&[u8], &[u8]) = (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
+const BINARY_HEADER_AND_TRAILER: (&[u8], &[u8]) =
+    (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 enum CopyOutFormat {
@@ -241,24 +242,31 @@ pub(super) async fn send_rows(
     );
     caller.stream_after_report().queue_message(&PgWireBackendMessage::CopyOutResponse(begin));
     if style.header {
-        caller.stream_after_report().queue_raw(DATA, style.format_line(&names, &[]).as_bytes());
+        caller
+            .stream_after_report()
+            .queue_raw(COPY_DATA_TYPE, style.format_line(&names, &[]).as_bytes());
     }
     // Drivers expect the binary header in the same message as the first row.
-    let (mut count, mut body, binary) =
-        (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), FormatCodes(vec![1]));
+    let (mut count, mut body, binary) = (
+        0,
+        BytesMut::from(if is_binary { BINARY_HEADER_AND_TRAILER.0 } else { &[] }),
+        FormatCodes(vec![1]),
+    );
     while let Some(row) = rows.next_row(zone, caller).await? {
         match is_binary {
             true => rows.write_data_row(row, &binary, &mut body)?,
             false => body
                 .extend_from_slice(style.format_line(&rows.row_as_text(row)?, &forced).as_bytes()),
         }
-        caller.stream_after_report().queue_raw(DATA, &body);
+        caller.stream_after_report().queue_raw(COPY_DATA_TYPE, &body);
         caller.stream_after_report().flush_if_full().await?;
         body.clear();
         count += 1;
     }
     if is_binary {
-        caller.stream_after_report().queue_raw(DATA, &[&body, BINARY.1].concat());
+        caller
+            .stream_after_report()
+            .queue_raw(COPY_DATA_TYPE, &[&body, BINARY_HEADER_AND_TRAILER.1].concat());
     }
     caller.stream_after_report().queue_message(&PgWireBackendMessage::CopyDone(CopyDone::new()));
     Ok(count)

@@ -11,15 +11,15 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use writ_lake_pg_dialect::MARK;
+use writ_lake_pg_dialect::SUFFIX_MARKER;
 use writ_lake_pg_dialect::error::{pg_error, unsupported};
 use writ_model::sqlstate::TOO_LARGE;
 
 /// The maximum length of a query string, in bytes.
-const TEXT_BYTES_MAX: usize = 1024 * 1024;
+const QUERY_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of tokens in a run without a comma, including the runs of the enclosing
 /// parentheses. Lists are not limited, because they make a tree wide, not deep.
-const RUN_TOKENS_MAX: usize = 4_000;
+const TOKENS_WITHOUT_COMMA_MAX: usize = 4_000;
 
 const SET_OPERATIONS_MAX: usize = 1_000;
 
@@ -27,16 +27,16 @@ const SET_OPERATIONS_MAX: usize = 1_000;
 const EXPANDED_TOKENS_MAX: u64 = 200_000;
 
 /// The maximum number of prepared statements in a session. The same limit applies to cursors.
-const KEPT_MAX: usize = 1_024;
+const PREPARED_OR_CURSOR_COUNT_MAX: usize = 1_024;
 /// The maximum total size of a session's prepared statements, in bytes. The same limit applies to
 /// cursors.
-const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
+const PREPARED_OR_CURSOR_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 pub(super) fn check_length(text: &str) -> Result<()> {
     match text.len() {
-        ..=TEXT_BYTES_MAX => Ok(()),
+        ..=QUERY_BYTES_MAX => Ok(()),
         length => Err(too_large_error(format!(
-            "the query has {length} bytes, but the maximum is {TEXT_BYTES_MAX}; split it into smaller statements"
+            "the query has {length} bytes, but the maximum is {QUERY_BYTES_MAX}; split it into smaller statements"
         ))),
     }
 }
@@ -58,7 +58,7 @@ pub(super) fn check_query_size(text: &str) -> Result<()> {
             .iter()
             .filter_map(|token| if let Token::Word(word) = token { Some(word) } else { None })
     };
-    if words().any(|word| word.value.contains(MARK)) {
+    if words().any(|word| word.value.contains(SUFFIX_MARKER)) {
         return Err(unsupported("the control character U+001F in a name"));
     }
     // Each set operation deepens the tree, even if commas come between them.
@@ -69,9 +69,9 @@ pub(super) fn check_query_size(text: &str) -> Result<()> {
         )));
     }
     let run = longest_token_run(&tokens);
-    if run > RUN_TOKENS_MAX {
+    if run > TOKENS_WITHOUT_COMMA_MAX {
         return Err(too_large_error(format!(
-            "an expression has {run} consecutive tokens, but the maximum is {RUN_TOKENS_MAX}; write a list, as in `x IN (1, 2)`, \
+            "an expression has {run} consecutive tokens, but the maximum is {TOKENS_WITHOUT_COMMA_MAX}; write a list, as in `x IN (1, 2)`, \
              instead of many OR"
         )));
     }
@@ -82,9 +82,9 @@ pub(super) fn check_query_size(text: &str) -> Result<()> {
 /// recorded, and is repeated for each row.
 pub(super) fn check_parameter_sizes(values: &[Option<Bytes>]) -> Result<usize> {
     let bytes = values.iter().flatten().map(Bytes::len).sum();
-    if bytes > TEXT_BYTES_MAX {
+    if bytes > QUERY_BYTES_MAX {
         return Err(too_large_error(format!(
-            "the parameter values have {bytes} bytes, but the maximum is {TEXT_BYTES_MAX}; split them across several statements"
+            "the parameter values have {bytes} bytes, but the maximum is {QUERY_BYTES_MAX}; split them across several statements"
         )));
     }
     Ok(bytes)
@@ -94,9 +94,9 @@ pub(super) fn check_parameter_sizes(values: &[Option<Bytes>]) -> Result<usize> {
 /// are in bytes.
 pub(super) fn check_retained_limits(what: &str, sizes: impl Iterator<Item = usize>) -> Result<()> {
     let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
-    if count > KEPT_MAX || bytes > KEPT_BYTES_MAX {
+    if count > PREPARED_OR_CURSOR_COUNT_MAX || bytes > PREPARED_OR_CURSOR_BYTES_MAX {
         return Err(too_large_error(format!(
-            "a session may keep at most {KEPT_MAX} {what}, with {KEPT_BYTES_MAX} bytes in total; close some"
+            "a session may keep at most {PREPARED_OR_CURSOR_COUNT_MAX} {what}, with {PREPARED_OR_CURSOR_BYTES_MAX} bytes in total; close some"
         )));
     }
     Ok(())
@@ -242,7 +242,7 @@ mod tests {
     fn large_statements_are_refused_and_ordinary_ones_are_not() {
         let refused = |text: &str| check_query_size(text).is_err();
         assert!(refused(&format!("SELECT 1{}", "+1".repeat(2_999))));
-        assert!(refused(&format!("SELECT '{}'", "x".repeat(TEXT_BYTES_MAX))));
+        assert!(refused(&format!("SELECT '{}'", "x".repeat(QUERY_BYTES_MAX))));
         // What tools generate: a thousand alternatives, and a list of many keys.
         let keys = vec!["'01JFK7Z0000000000000000000'"; 20_000].join(", ");
         assert!(!refused(&format!("SELECT * FROM statements WHERE statement_id IN ({keys})")));

@@ -16,9 +16,9 @@ use super::quotas::TransitPermit;
 const BUFFER_BYTES: usize = 32 * 1024;
 /// The size in bytes above which a message is long. There is not enough memory for a long message
 /// in every session.
-pub(super) const LONG_BYTES: usize = 512 * 1024;
+pub(super) const LONG_MESSAGE_BYTES: usize = 512 * 1024;
 /// The size of a message's type and length fields.
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 pub(super) struct MessageStream {
     stream: UnixStream,
@@ -58,9 +58,12 @@ impl MessageStream {
     /// Returns the type and the length in bytes of the next message, without consuming it.
     pub(super) async fn peek_header(&mut self) -> io::Result<(u8, usize)> {
         loop {
-            match self.received.first_chunk::<HEAD_BYTES>() {
+            match self.received.first_chunk::<HEADER_BYTES>() {
                 Some(&[kind, ref length @ ..]) => {
-                    return Ok((kind, (1 + u32::from_be_bytes(*length) as usize).max(HEAD_BYTES)));
+                    return Ok((
+                        kind,
+                        (1 + u32::from_be_bytes(*length) as usize).max(HEADER_BYTES),
+                    ));
                 }
                 None => self.read_more().await?,
             }
@@ -75,7 +78,7 @@ impl MessageStream {
             self.read_more().await?;
         }
         let message = self.received.split_to(bytes);
-        if bytes > LONG_BYTES {
+        if bytes > LONG_MESSAGE_BYTES {
             // Copy the remaining bytes, which would otherwise keep the long message's allocation
             // alive.
             self.received = BytesMut::from(&self.received[..]);
@@ -87,10 +90,10 @@ impl MessageStream {
     /// read again after dropping this future.
     pub(super) async fn skip_message(&mut self) -> io::Result<Option<u8>> {
         let (_, mut left) = self.peek_header().await?;
-        while self.received.len() < left.min(HEAD_BYTES + 1) {
+        while self.received.len() < left.min(HEADER_BYTES + 1) {
             self.read_more().await?;
         }
-        let first = (left > HEAD_BYTES).then(|| self.received[HEAD_BYTES]);
+        let first = (left > HEADER_BYTES).then(|| self.received[HEADER_BYTES]);
         while left > self.received.len() {
             left -= std::mem::take(&mut self.received).len();
             self.read_more().await?;
@@ -103,7 +106,7 @@ impl MessageStream {
     pub(super) async fn next_message(&mut self) -> io::Result<(u8, Bytes)> {
         let mut message = self.read_raw_message().await?;
         let kind = message[0];
-        message.advance(HEAD_BYTES);
+        message.advance(HEADER_BYTES);
         Ok((kind, message.freeze()))
     }
 

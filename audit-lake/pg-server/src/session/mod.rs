@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use bytes::Bytes;
-pub use cancellation::STATEMENT_MAX;
+pub use cancellation::STATEMENT_TIME_MAX;
 use client::ClientConnection;
 use message_stream::MessageStream;
 use pgwire::api::{ConnectionHandle, ConnectionManager};
@@ -58,7 +58,7 @@ use crate::listen::DisconnectDetector;
 /// The maximum size of a cancel request, in bytes.
 const CANCEL_BYTES_MAX: usize = 512;
 /// The size of the cancel key in bytes, as (protocol 3.0, later versions).
-const KEY_BYTES: (usize, usize) = (4, 32);
+const CANCEL_KEY_BYTES: (usize, usize) = (4, 32);
 
 /// Serves sessions that share their runners.
 #[derive(Debug, Clone)]
@@ -130,8 +130,14 @@ impl SqlSessions {
                 return client.flush().await;
             }
         };
-        let mut key =
-            vec![0; if startup.protocol_number_minor == 0 { KEY_BYTES.0 } else { KEY_BYTES.1 }];
+        let mut key = vec![
+            0;
+            if startup.protocol_number_minor == 0 {
+                CANCEL_KEY_BYTES.0
+            } else {
+                CANCEL_KEY_BYTES.1
+            }
+        ];
         rand::fill(&mut key[..]);
         let (number, key) =
             (self.next_number.fetch_add(1, Ordering::Relaxed), SecretKey::Bytes(key.into()));

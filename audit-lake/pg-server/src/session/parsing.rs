@@ -16,7 +16,7 @@ use super::commands::SessionCommand;
 use super::limits;
 
 /// The maximum length of a query string that a session parses itself, in bytes.
-const SHORT_BYTES_MAX: usize = 4 * 1024;
+const LOCAL_PARSE_BYTES_MAX: usize = 4 * 1024;
 /// The maximum number of statements in a query string.
 const STATEMENTS_MAX: usize = 4_096;
 
@@ -55,7 +55,7 @@ fn check_and_split(text: &str) -> Result<Vec<StatementTokens<'_>>> {
 /// Parses a query string in the session process. Returns `None` if a runner must parse it.
 pub(super) fn parse_if_queryless(text: &str) -> Result<Option<Vec<ParsedCommand>>> {
     limits::check_length(text)?;
-    if text.len() > SHORT_BYTES_MAX {
+    if text.len() > LOCAL_PARSE_BYTES_MAX {
         return Ok(None);
     }
     let pieces = check_and_split(text)?;

@@ -15,11 +15,11 @@ use writ_lake_query::plan::result_limits::batch_size_for;
 use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
 use super::commands::{QueryPurpose, SessionCommand};
-use super::message_stream::LONG_BYTES;
+use super::message_stream::LONG_MESSAGE_BYTES;
 use super::parsing::ParsedCommand;
 use super::quotas::RetainedMemory;
 use super::remote_query::RemoteQuery;
-use super::rows::{COLUMN_BYTES, FormatCodes, ResultColumn};
+use super::rows::{COLUMN_METADATA_BYTES, FormatCodes, ResultColumn};
 use super::runner_protocol::{
     FetchRequest, PlanRequest, PlanSummary, RawParameter, RowEncoding, SnapshotChoice,
 };
@@ -27,7 +27,7 @@ use super::{Session, limits};
 use crate::query_report::QueryReport;
 
 /// The memory that a parsed list of short names takes per byte of its SQL.
-const LIST_BYTES_EACH: usize = 16;
+const PARSED_BYTES_PER_SQL_BYTE: usize = 16;
 
 /// A parsed statement.
 #[derive(Debug)]
@@ -65,8 +65,8 @@ impl PreparedStatement {
         );
         let columns = self.parameters.len() + self.columns.as_ref().map_or(0, Vec::len);
         size_of::<Self>()
-            + self.text.len() * if has_lists { LIST_BYTES_EACH } else { 2 }
-            + COLUMN_BYTES * columns
+            + self.text.len() * if has_lists { PARSED_BYTES_PER_SQL_BYTE } else { 2 }
+            + COLUMN_METADATA_BYTES * columns
     }
 }
 
@@ -236,7 +236,7 @@ impl Session {
     /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is
     /// free: there is only one of each, and drivers need them to send `CLOSE ALL`.
     pub(super) fn charge_memory(&self, name: &str, bytes: usize) -> Result<RetainedMemory> {
-        let free = if name.is_empty() { LONG_BYTES } else { 0 };
+        let free = if name.is_empty() { LONG_MESSAGE_BYTES } else { 0 };
         self.dispatcher.quota.reserve_retained((name.len() + bytes).saturating_sub(free))
     }
 

@@ -27,14 +27,14 @@ use writ_model::sqlstate::{
 use super::cancellation::{catch_panic, statement_interrupt};
 use super::client::ClientInput;
 use super::commands::SessionCommand;
-use super::message_stream::LONG_BYTES;
+use super::message_stream::LONG_MESSAGE_BYTES;
 use super::portals::{PreparedStatement, unknown_portal_error};
 use super::rows::FormatCodes;
 use super::transaction::Transaction;
 use super::{Session, limits};
 
 /// How long the error for a cancelled statement is delayed while its work stops.
-const ENDING_MAX: Duration = Duration::from_millis(800);
+const CANCEL_WAIT_MAX: Duration = Duration::from_millis(800);
 
 impl Session {
     pub(super) async fn serve(mut self) -> io::Result<()> {
@@ -166,7 +166,8 @@ impl Session {
         // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
         // would be lost if the runner has to be killed.
         self.dispatcher.ending.close();
-        let _slow_machine = tokio::time::timeout(ENDING_MAX, self.dispatcher.ending.wait()).await;
+        let _slow_machine =
+            tokio::time::timeout(CANCEL_WAIT_MAX, self.dispatcher.ending.wait()).await;
         self.dispatcher.ending.reopen();
         Err(ended)
     }
@@ -181,7 +182,8 @@ impl Session {
         let statements: Vec<_> = read.await?.into_iter().map(PreparedStatement::new).collect();
         // Short statements are free, so that a person over their quota can still send `CLOSE ALL`.
         let bytes = statements.iter().map(PreparedStatement::size_bytes).sum::<usize>();
-        let _kept = self.dispatcher.quota.reserve_retained(bytes.saturating_sub(LONG_BYTES))?;
+        let _kept =
+            self.dispatcher.quota.reserve_retained(bytes.saturating_sub(LONG_MESSAGE_BYTES))?;
         if statements.len() > 1 {
             self.ensure_transaction().is_multi_statement = true;
         }

@@ -15,14 +15,14 @@ use writ_model::sqlstate::TOO_LARGE;
 const STATEMENTS_PER_PERSON_MAX: usize = 8;
 /// The total memory for all sessions' prepared statements, cursors and savepoints, in bytes. One
 /// person may use half of what the others leave free.
-const KEPT_BYTES_MAX: usize = 128 * MIB;
+const RETAINED_BYTES_MAX: usize = 128 * MIB;
 /// The memory that a person may use regardless of others, in bytes. It is enough to run a query.
-const KEPT_BYTES_MIN: usize = MIB / 2;
+const RETAINED_BYTES_PER_PERSON_MIN: usize = MIB / 2;
 /// The memory for long client messages that are being processed, in bytes, as (per person, total).
 /// Further messages wait.
-const HEARD_BYTES_MAX: (usize, usize) = (32 * MIB, 128 * MIB);
+const INBOUND_BYTES_MAX: (usize, usize) = (32 * MIB, 128 * MIB);
 /// The memory for long rows that are waiting for a client, in bytes, as (per person, total).
-const SENT_BYTES_MAX: (usize, usize) = (64 * MIB, 256 * MIB);
+const OUTBOUND_BYTES_MAX: (usize, usize) = (64 * MIB, 256 * MIB);
 const MIB: usize = 1024 * 1024;
 
 /// A reservation against a person's memory quota, released on drop.
@@ -89,7 +89,7 @@ impl Default for QuotaRegistry {
     fn default() -> Self {
         let (by_person, retained_bytes) = Default::default();
         let [received, sent] =
-            [HEARD_BYTES_MAX.1, SENT_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
+            [INBOUND_BYTES_MAX.1, OUTBOUND_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
         Self { by_person, retained_bytes, received, sent }
     }
 }
@@ -104,8 +104,8 @@ impl QuotaRegistry {
                 person: person.to_owned(),
                 statements: Semaphore::new(STATEMENTS_PER_PERSON_MAX),
                 retained_bytes: AtomicUsize::default(),
-                received: TransitBudget::new(&self.received, HEARD_BYTES_MAX.0),
-                sent: TransitBudget::new(&self.sent, SENT_BYTES_MAX.0),
+                received: TransitBudget::new(&self.received, INBOUND_BYTES_MAX.0),
+                sent: TransitBudget::new(&self.sent, OUTBOUND_BYTES_MAX.0),
             });
             each.insert(person.to_owned(), Arc::downgrade(&turns));
             turns
@@ -129,7 +129,8 @@ impl PersonQuota {
     pub(super) fn reserve_retained(self: &Arc<Self>, bytes: usize) -> Result<RetainedMemory> {
         let mut all = self.registry.retained_bytes.lock();
         let theirs = self.retained_bytes.load(Ordering::Relaxed);
-        let most = (KEPT_BYTES_MAX.saturating_sub(*all - theirs) / 2).max(KEPT_BYTES_MIN);
+        let most = (RETAINED_BYTES_MAX.saturating_sub(*all - theirs) / 2)
+            .max(RETAINED_BYTES_PER_PERSON_MIN);
         if bytes > most.saturating_sub(theirs) {
             let text = format!(
                 "your sessions may keep {:.1} MiB of prepared statements, cursors and savepoints in total (half of the memory that other users leave free); close some",
@@ -174,7 +175,7 @@ mod tests {
             people.quota_for("user:lee"),
         );
         let all = (
-            one.reserve_retained(KEPT_BYTES_MAX / 2).expect("her part"),
+            one.reserve_retained(RETAINED_BYTES_MAX / 2).expect("her part"),
             one.sent.reserve(usize::MAX).await,
         );
         let mut row = std::pin::pin!(two.sent.reserve(1));
@@ -196,7 +197,8 @@ mod tests {
         assert_eq!((kept.len(), sent.len()), (127, 8));
         let erin = people.quota_for("user:erin");
         assert!(
-            erin.reserve_retained(KEPT_BYTES_MIN).is_ok() && erin.reserve_retained(MIB).is_err()
+            erin.reserve_retained(RETAINED_BYTES_PER_PERSON_MIN).is_ok()
+                && erin.reserve_retained(MIB).is_err()
         );
         drop(kept);
         assert!(erin.reserve_retained(64 * MIB).is_ok());

@@ -10,7 +10,7 @@ use datafusion::error::{DataFusionError, Result};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use writ_lake_pg_dialect::error::{DISK_FULL, NEARLY_FULL, OUT_OF_MEMORY, pg_error};
+use writ_lake_pg_dialect::error::{DISK_FULL, DISK_NEARLY_FULL_MESSAGE, OUT_OF_MEMORY, pg_error};
 use writ_lake_query::memory::resident_memory::{
     RESIDENT_BYTES_MAX, ResidentSizes, wait_until_over_limit,
 };
@@ -18,22 +18,23 @@ use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_model::sqlstate::SqlState;
 
 use super::client::ClientConnection;
-use super::message_stream::{LONG_BYTES, MessageStream};
+use super::message_stream::{LONG_MESSAGE_BYTES, MessageStream};
 use super::parsing::ParsedCommand;
 use super::quotas::{PersonQuota, RetainedMemory};
 use super::rows::ResultColumn;
 use super::runner::QueryExecutor;
 use super::runner_protocol::{
-    FetchRequest, OURS, PlanRequest, PlanSummary, RunnerReply, RunnerRequest, SnapshotChoice,
+    FetchRequest, PlanRequest, PlanSummary, RUNNER_MESSAGE_TYPE, RunnerReply, RunnerRequest,
+    SnapshotChoice,
 };
 use super::{parsing, runner_protocol};
 use crate::runners::{KillReason, RunnerLease, RunnerPool};
 
 /// The number of times a query is retried if its runner dies before the first row.
-const LOSSES_MAX: usize = 2;
+const LOST_RUNNER_RETRIES_MAX: usize = 2;
 /// The memory charged for an open query in addition to its request, in bytes. This limits a person
 /// to a few thousand runner connections.
-const OPEN_BYTES: usize = 24 * 1024;
+const OPEN_QUERY_OVERHEAD_BYTES: usize = 24 * 1024;
 /// PostgreSQL's SQLSTATE `system_error`, for failures that are not caused by the statement.
 const SYSTEM_ERROR: SqlState = SqlState("58000");
 
@@ -129,7 +130,9 @@ fn unreachable_failure(error: impl std::fmt::Display) -> RunnerFailure {
 async fn diagnose_lost_runner(lease: Option<&RunnerLease>) -> RunnerFailure {
     let Some(lease) = lease else { return RunnerFailure::Lost };
     match lease.reap_lost_runner().await {
-        Some(KillReason::DiskFull) => RunnerFailure::Failed(pg_error(DISK_FULL, NEARLY_FULL)),
+        Some(KillReason::DiskFull) => {
+            RunnerFailure::Failed(pg_error(DISK_FULL, DISK_NEARLY_FULL_MESSAGE))
+        }
         Some(KillReason::Stubborn) => RunnerFailure::Bystander,
         Some(KillReason::TooLarge) => out_of_memory_failure(),
         None => RunnerFailure::Lost,
@@ -186,7 +189,7 @@ impl RunnerConnection {
         let reply = async {
             loop {
                 let long = match link.peek_header().await {
-                    Ok((_, bytes)) if bytes > LONG_BYTES && to.is_some() => {
+                    Ok((_, bytes)) if bytes > LONG_MESSAGE_BYTES && to.is_some() => {
                         self.dispatcher.quota.sent.reserve(bytes).await
                     }
                     _ => None,
@@ -194,7 +197,9 @@ impl RunnerConnection {
                 let Ok((kind, body)) = link.next_message().await else {
                     return Err(diagnose_lost_runner(lease).await);
                 };
-                let said = (kind == OURS).then(|| serde_json::from_slice(&body)).transpose();
+                let said = (kind == RUNNER_MESSAGE_TYPE)
+                    .then(|| serde_json::from_slice(&body))
+                    .transpose();
                 let sent = match (said.map_err(unreachable_failure)?, &mut to) {
                     (Some(RunnerReply::Reads), Some((client, _))) => {
                         client.report_lake_read().await
@@ -231,7 +236,7 @@ impl RunnerConnection {
             let mut call = Self::new(asker).await?;
             call.send_request(&request, None).await.map(|reply| (call, reply))
         };
-        let mut losses = LOSSES_MAX;
+        let mut losses = LOST_RUNNER_RETRIES_MAX;
         loop {
             match begin().await {
                 Err(why) if why.should_retry(&mut losses) => {}
@@ -312,9 +317,9 @@ impl RemoteQuery {
         if let Some(moment) = &outline.moment {
             request.sees = SnapshotChoice::Pinned(Some(moment.clone()));
         }
-        let _reservation = dispatcher
-            .quota
-            .reserve_retained(OPEN_BYTES + request.size_bytes() + outline.size_bytes())?;
+        let _reservation = dispatcher.quota.reserve_retained(
+            OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + outline.size_bytes(),
+        )?;
         let (columns, dispatcher) = (outline.columns.clone(), dispatcher.clone());
         Ok((
             Self {
@@ -338,7 +343,7 @@ impl RemoteQuery {
     ) -> Result<u64> {
         let Some(mut call) = self.connection.take() else { return Ok(0) };
         let (mut unsaid, mut losses) =
-            (LakeReadGuard(Some(&self.dispatcher.read_flag)), LOSSES_MAX);
+            (LakeReadGuard(Some(&self.dispatcher.read_flag)), LOST_RUNNER_RETRIES_MAX);
         let reply = loop {
             match call.send_request(&fetch, Some((client, &mut self.has_begun))).await {
                 Err(why) if !self.has_begun && why.should_retry(&mut losses) => {

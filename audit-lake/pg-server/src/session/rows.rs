@@ -26,22 +26,22 @@ use writ_model::sqlstate::TOO_LARGE;
 use super::cancellation::catch_panic;
 use super::runner::SessionConnection;
 
-/// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `JOIN_ON_KEYS` a
+/// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `HASH_JOIN_OOM_MARKER` a
 /// hash join, which could be replaced by a sort-merge join.
-const JOIN: &str = "Join";
-const JOIN_ON_KEYS: &str = "HashJoinInput";
+const JOIN_OOM_MARKER: &str = "Join";
+const HASH_JOIN_OOM_MARKER: &str = "HashJoinInput";
 /// The approximate batch size for a sort-merge join, in bytes. That much of each sorted run is in
 /// memory.
-const SORTED_BYTES_AT_ONCE: usize = 256 * 1024;
+const MERGE_JOIN_BATCH_BYTES: usize = 256 * 1024;
 /// The batch size for a sort-merge join if rows are long, in rows.
-const SORTED_ROWS_AT_ONCE: usize = 64;
+const MERGE_JOIN_BATCH_ROWS: usize = 64;
 
 /// The maximum size of a row, in bytes. DataFusion stores a value once even if it appears in many
 /// columns, but a message repeats it for each.
 const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The maximum size of a [`ResultColumn`], in bytes.
-pub(super) const COLUMN_BYTES: usize = 128;
+pub(super) const COLUMN_METADATA_BYTES: usize = 128;
 
 /// The name and type of a result column.
 pub(super) type ResultColumn = (String, PgType);
@@ -237,19 +237,20 @@ async fn start_with_join_retry(
     caller: &mut SessionConnection,
 ) -> Result<StartedResult> {
     let mut answer = run_to_first_batch(&plan, None, &state, caller).await;
-    if !is_out_of_memory(&answer, JOIN) {
+    if !is_out_of_memory(&answer, JOIN_OOM_MARKER) {
         return answer;
     }
-    let can_sort = is_out_of_memory(&answer, JOIN_ON_KEYS);
+    let can_sort = is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     let JoinMeasurement { plan: weighed, row_bytes } =
         catch_panic(join_sides::measure_joins(&plan, &state)).boxed().await?;
     if weighed.is_some() {
         answer = run_to_first_batch(&plan, weighed, &state, caller).await;
     }
-    let can_sort = can_sort || is_out_of_memory(&answer, JOIN_ON_KEYS);
+    let can_sort = can_sort || is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     // Fall back to small batches, because rows that were not measured may be longer.
-    let many = Some(SORTED_BYTES_AT_ONCE / row_bytes).filter(|rows| *rows > SORTED_ROWS_AT_ONCE);
-    for rows in many.into_iter().chain([SORTED_ROWS_AT_ONCE]) {
+    let many =
+        Some(MERGE_JOIN_BATCH_BYTES / row_bytes).filter(|rows| *rows > MERGE_JOIN_BATCH_ROWS);
+    for rows in many.into_iter().chain([MERGE_JOIN_BATCH_ROWS]) {
         if can_sort && is_out_of_memory(&answer, "") {
             let config = state.config_mut();
             *config = config.clone().with_batch_size(config.batch_size().min(rows));

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use writ_lake_pg_dialect::error::{INTERNAL, external, pg_error};
+use writ_lake_pg_dialect::error::{INTERNAL_ERROR, external, pg_error};
 use writ_lake_pg_dialect::values::{PgValue, binary, text};
 use writ_lake_pg_dialect::{CancelFlag, PlannedQuery, QueryParameter, StatementContext};
 use writ_lake_query::plan::pin_snapshot::pin_scans;
@@ -38,13 +38,13 @@ use crate::query_report;
 /// The maximum number of result columns, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1_664;
 /// The type byte of `DataRow`.
-const ROW: u8 = b'D';
+const DATA_ROW_TYPE: u8 = b'D';
 /// How long DataFusion works ahead for an idle cursor before it is paused. No timeout applies to
 /// that work, and it holds no statement slot.
-const AHEAD_MAX: Duration = Duration::from_millis(500);
+const READ_AHEAD_TIME_MAX: Duration = Duration::from_millis(500);
 /// The number of auditors whose catalog is cached. Building one takes longer than most statements,
 /// and several megabytes.
-const KNOWN_MAX: usize = 8;
+const CACHED_CATALOGS_MAX: usize = 8;
 
 /// Executes queries for sessions.
 #[derive(Debug, Clone)]
@@ -126,7 +126,8 @@ impl QueryExecutor {
             catch_panic(first).await.unwrap_or_else(|error| RunnerReply::from_error(&error));
         loop {
             reply.queue_reply(caller.stream_after_report());
-            if tokio::time::timeout(AHEAD_MAX, caller.stream.peek_header()).await.is_err() {
+            if tokio::time::timeout(READ_AHEAD_TIME_MAX, caller.stream.peek_header()).await.is_err()
+            {
                 work.pause();
             }
             let fetch = runner_protocol::read_message(&mut caller.stream).await?;
@@ -150,7 +151,7 @@ impl QueryExecutor {
         let mut known = self.state_cache.lock();
         known.retain(|it| !is_theirs(it));
         known.push_front((auditor, state.clone()));
-        known.truncate(KNOWN_MAX);
+        known.truncate(CACHED_CATALOGS_MAX);
         Ok(state)
     }
 
@@ -162,7 +163,10 @@ impl QueryExecutor {
     ) -> Result<(PlanSummary, ResultRows)> {
         let PlanRequest { auditor, text, scene, parameters, rows_at_once, sees } = question;
         let Some((SessionCommand::Query(purpose), query)) = parsing::reparse_query(&text)? else {
-            return Err(pg_error(INTERNAL, "a runner received a statement that is not a query"));
+            return Err(pg_error(
+                INTERNAL_ERROR,
+                "a runner received a statement that is not a query",
+            ));
         };
         let following = matches!(purpose, QueryPurpose::Answer)
             .then(|| query_report::detect_tail_query(&query))
@@ -243,7 +247,7 @@ async fn send_rows(
         if let RowEncoding::Rows(formats) = &shape {
             body.clear();
             rows.write_data_row(row, formats, &mut body)?;
-            caller.stream_after_report().queue_raw(ROW, &body);
+            caller.stream_after_report().queue_raw(DATA_ROW_TYPE, &body);
             caller.stream_after_report().flush_if_full().await?;
         }
     }

@@ -21,12 +21,12 @@ use writ_model::sqlstate::{SqlState, TOO_LARGE};
 use super::copy_out::CopyOutOptions;
 use super::message_stream::MessageStream;
 use super::parsing::ParsedCommand;
-use super::rows::{COLUMN_BYTES, FormatCodes, ResultColumn};
+use super::rows::{COLUMN_METADATA_BYTES, FormatCodes, ResultColumn};
 use crate::auditor::AuditorHeader;
 use crate::query_report::TailPosition;
 
 /// The type byte of these messages, which no PostgreSQL message uses.
-pub(super) const OURS: u8 = b'!';
+pub(super) const RUNNER_MESSAGE_TYPE: u8 = b'!';
 
 /// The maximum sizes of a [`RunnerReply`] and of an error message, in bytes. Both enter the process that
 /// all sessions share.
@@ -128,7 +128,7 @@ impl RunnerReply {
     /// Queues the reply, or an error if the reply is too long.
     pub(super) fn queue_reply(&self, link: &mut MessageStream) {
         match serde_json::to_vec(self).ok().filter(|said| said.len() <= REPLY_BYTES_MAX) {
-            Some(said) => link.queue_raw(OURS, &said),
+            Some(said) => link.queue_raw(RUNNER_MESSAGE_TYPE, &said),
             None => queue_message(
                 link,
                 &Self::from_error(&pg_error(
@@ -152,7 +152,7 @@ pub(super) fn rebuild_error(state: String, text: String) -> DataFusionError {
 
 pub(super) fn queue_message(link: &mut MessageStream, message: &impl Serialize) {
     // Serialization cannot fail, because all map keys are strings.
-    link.queue_raw(OURS, &serde_json::to_vec(message).unwrap_or_default());
+    link.queue_raw(RUNNER_MESSAGE_TYPE, &serde_json::to_vec(message).unwrap_or_default());
 }
 
 pub(super) async fn read_message<T: DeserializeOwned>(link: &mut MessageStream) -> io::Result<T> {
@@ -183,6 +183,6 @@ impl PlanSummary {
         let change = |it: &SettingChange| {
             size_of_val(it) + it.name.len() + it.value.as_ref().map_or(0, String::len)
         };
-        COLUMN_BYTES * self.columns.len() + self.changes.iter().map(change).sum::<usize>()
+        COLUMN_METADATA_BYTES * self.columns.len() + self.changes.iter().map(change).sum::<usize>()
     }
 }

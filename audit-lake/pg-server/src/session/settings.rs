@@ -16,16 +16,16 @@ use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
 
 /// The isolation levels. With the last two, all statements of a transaction see the snapshot of its
 /// first.
-pub(super) const LEVELS: [&str; 4] =
+pub(super) const ISOLATION_LEVELS: [&str; 4] =
     ["read uncommitted", "read committed", "repeatable read", "serializable"];
 /// The maximum length of a name or value, in bytes.
 const VALUE_BYTES_MAX: usize = 1_024;
 /// The maximum number of custom settings (names with a dot) in a session.
-const OWN_MAX: usize = 64;
+const CUSTOM_SETTINGS_MAX: usize = 64;
 /// The overhead of a map entry in addition to its name and value, in bytes.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// PostgreSQL's units of time, in milliseconds.
-const UNITS: [(&str, f64); 7] =
+const TIME_UNITS_MS: [(&str, f64); 7] =
     [("d", 864e5), ("h", 36e5), ("min", 6e4), ("s", 1e3), ("ms", 1.0), ("", 1.0), ("us", 1e-3)];
 
 /// The values that a setting accepts.
@@ -43,7 +43,7 @@ enum SettingRule {
 }
 
 /// The supported settings, as (name, default, rule, is reported to clients).
-const ALL: [(&str, &str, SettingRule, bool); 34] = [
+const SETTING_DEFINITIONS: [(&str, &str, SettingRule, bool); 34] = [
     ("application_name", "", SettingRule::Any, true),
     ("bytea_output", "hex", SettingRule::Only(&[]), false),
     (
@@ -55,7 +55,12 @@ const ALL: [(&str, &str, SettingRule, bool); 34] = [
     ("client_min_messages", "notice", SettingRule::Any, false),
     ("DateStyle", "ISO, MDY", SettingRule::Only(&["iso", "mdy", "iso,mdy"]), true),
     ("default_table_access_method", "heap", SettingRule::Fixed, false),
-    ("default_transaction_isolation", "read committed", SettingRule::OneOf(&LEVELS), false),
+    (
+        "default_transaction_isolation",
+        "read committed",
+        SettingRule::OneOf(&ISOLATION_LEVELS),
+        false,
+    ),
     ("default_transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), true),
     ("extra_float_digits", "1", SettingRule::OneOf(&["1", "2", "3"]), false),
     ("idle_in_transaction_session_timeout", "0", SettingRule::Time, false),
@@ -81,12 +86,12 @@ const ALL: [(&str, &str, SettingRule, bool); 34] = [
     ("standard_conforming_strings", "on", SettingRule::Only(&["true"]), true),
     ("statement_timeout", "0", SettingRule::Time, false),
     ("TimeZone", "UTC", SettingRule::Zone, true),
-    ("transaction_isolation", "read committed", SettingRule::OneOf(&LEVELS), false),
+    ("transaction_isolation", "read committed", SettingRule::OneOf(&ISOLATION_LEVELS), false),
     ("transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), false),
 ];
 
 fn find_definition(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
-    ALL.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
+    SETTING_DEFINITIONS.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
 }
 
 /// Returns a setting's name in PostgreSQL's canonical spelling.
@@ -148,7 +153,8 @@ impl SessionSettings {
             .keys()
             .chain(self.local.keys().filter(|name| !self.session.contains_key(*name)))
             .filter(|name| name.contains('.'));
-        ALL.iter()
+        SETTING_DEFINITIONS
+            .iter()
             .map(|(name, ..)| *name)
             .chain(own.map(String::as_str))
             .map(|name| (name.to_owned(), self.get(name).to_owned()))
@@ -160,12 +166,15 @@ impl SessionSettings {
         let Self { startup, session, local } = self;
         let all = [startup, session, local].into_iter().flatten();
         size_of::<Self>()
-            + all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>()
+            + all
+                .map(|(name, value)| ENTRY_OVERHEAD_BYTES + name.len() + value.len())
+                .sum::<usize>()
     }
 
     /// Returns the settings that are reported to clients with `ParameterStatus`.
     pub(super) fn reported_settings(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        ALL.into_iter()
+        SETTING_DEFINITIONS
+            .into_iter()
             .filter(|(.., is_reported)| *is_reported)
             .map(|(name, ..)| (name, self.get(name)))
     }
@@ -182,7 +191,7 @@ impl SessionSettings {
 
     /// Returns true if all statements of a transaction see the same snapshot.
     pub(super) fn is_repeatable_read(&self) -> bool {
-        LEVELS[2..].contains(&self.get("transaction_isolation"))
+        ISOLATION_LEVELS[2..].contains(&self.get("transaction_isolation"))
     }
 
     pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
@@ -212,12 +221,13 @@ impl SessionSettings {
             .or(self.startup.get(&name).map(String::as_str))
             .unwrap_or(default);
         let is_one_more = find_definition(&name).is_none()
-            && self.session.len().max(self.local.len()) > ALL.len() + OWN_MAX;
+            && self.session.len().max(self.local.len())
+                > SETTING_DEFINITIONS.len() + CUSTOM_SETTINGS_MAX;
         if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
             return Err(pg_error(
                 TOO_LARGE,
                 format!(
-                    "a session may have at most {OWN_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
+                    "a session may have at most {CUSTOM_SETTINGS_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
                 ),
             ));
         }
@@ -278,8 +288,9 @@ fn validate_value(name: &str, value: &str, default: &str, rule: SettingRule) -> 
         }
         SettingRule::Time => {
             let ms = parse_duration_ms(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
-            let whole =
-                UNITS.iter().find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
+            let whole = TIME_UNITS_MS
+                .iter()
+                .find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
             Ok(whole.map_or_else(
                 || "0".to_owned(),
                 |(unit, length)| format!("{}{unit}", ms / *length as u64),
@@ -316,7 +327,7 @@ fn normalize_time_zone(said: &str) -> Option<String> {
 fn parse_duration_ms(said: &str) -> Option<u64> {
     let number = said.trim().trim_end_matches(char::is_alphabetic);
     let (_, length) =
-        UNITS.iter().find(|(unit, _)| said.trim().strip_prefix(number) == Some(unit))?;
+        TIME_UNITS_MS.iter().find(|(unit, _)| said.trim().strip_prefix(number) == Some(unit))?;
     let ms = Some(number.trim().parse::<f64>().ok()? * length)
         .filter(|ms| (0.0..=f64::from(i32::MAX)).contains(ms))?;
     Some((ms.round() as u64).max(u64::from(ms > 0.0)))

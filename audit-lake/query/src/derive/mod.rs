@@ -20,9 +20,10 @@ use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::{DataFrame, SessionContext};
 use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived::tables::{
-    ACCESS_ORDER, DerivedRows, ENDED, NEWEST, OpenRecords, open_records_sql, storage_schema,
+    ACCESS_ORDER, DerivedRows, ENDED_ROWS_SQL, LATEST_RECEIVE_TIME_SQL, OpenRecords,
+    open_records_sql, storage_schema,
 };
-use writ_lake_store::derived::{DerivedTable, OPEN_BYTES_MAX};
+use writ_lake_store::derived::{DerivedTable, OPEN_RECORD_BYTES_MAX};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::LakeSnapshot;
 use writ_lake_store::records::columns;
@@ -81,7 +82,7 @@ async fn derive_rows(
     let at_once = files.iter().filter(overlaps).map(read_batch_size).min().unwrap_or(1);
     let all = session_over_tables(&runtime, at_once, vec![new(), open])?;
     let new = session_over_tables(&runtime, at_once, vec![new()])?;
-    let ended = |of| ENDED.replace("{all}", of);
+    let ended = |of| ENDED_ROWS_SQL.replace("{all}", of);
     let mut parts = BTreeMap::new();
     for (table, records, sql) in [
         (DerivedTable::Access, &new, format!("{ACCESS}{ACCESS_ORDER}")),
@@ -92,8 +93,8 @@ async fn derive_rows(
         parts.insert(table, collect_into_batch(records.sql(&sql).await?).await?);
     }
     let open = collect_into_batch(all.sql(&left).await?).await?;
-    let is_set_aside = total_record_bytes(&open) > OPEN_BYTES_MAX;
-    let newest = collect_into_batch(new.sql(NEWEST).await?).await?;
+    let is_set_aside = total_record_bytes(&open) > OPEN_RECORD_BYTES_MAX;
+    let newest = collect_into_batch(new.sql(LATEST_RECEIVE_TIME_SQL).await?).await?;
     let newest = as_timestamp_microsecond_array(newest.column(0))?;
     let newest = newest.iter().flatten().next().unwrap_or_default();
     Ok(DerivedRows { parts, open, is_set_aside, newest })

@@ -15,9 +15,9 @@ use writ_audit::keys::{PublicKey, SigningKey};
 use writ_lake_store::delta::log::{CommittedFile, DeltaLog};
 use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived::{
-    DIRECTORY, DerivedFile, DerivedManifest, DerivedTable, LIST, OPEN_BYTES_MAX, STEP_BYTES,
-    SignedDerivedManifest, derive_next_part, manifest_or_empty, merging, verified_manifest,
-    write_batch, write_manifest,
+    DIRECTORY, DerivedFile, DerivedManifest, DerivedTable, MANIFEST_FILE, OPEN_RECORD_BYTES_MAX,
+    STEP_BYTES, SignedDerivedManifest, derive_next_part, manifest_or_empty, merging,
+    verified_manifest, write_batch, write_manifest,
 };
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
@@ -360,7 +360,7 @@ fn tampering_with_a_derived_table_is_detected() {
 async fn damaged_or_forged_manifest_does_not_change_query_results() {
     let (lake, derived) = derived_lake();
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
-    let list = lake.directory().join(DIRECTORY).join(LIST);
+    let list = lake.directory().join(DIRECTORY).join(MANIFEST_FILE);
     let mut disordered = derived.clone();
     disordered.parts.swap(0, 1);
     // Whoever can write the list says that there is nothing, or that something ran.
@@ -424,7 +424,10 @@ async fn old_parts_are_merged_and_still_verified() {
     }
     let derived = manifest_or_empty(lake.directory(), key().public());
     let merged = derived.parts.iter().map(|part| part.steps.len());
-    assert_eq!(merged.collect::<Vec<_>>(), [merging::MERGE_PARTS, steps - merging::MERGE_PARTS]);
+    assert_eq!(
+        merged.collect::<Vec<_>>(),
+        [merging::PARTS_PER_MERGE, steps - merging::PARTS_PER_MERGE]
+    );
     assert_matches_records(&lake, &engine, "after a merge").await;
     // One row of a merged file is in another place: what comes after it is not where its step says.
     let merged = &derived.parts[0].files[&DerivedTable::Access];
@@ -447,7 +450,7 @@ async fn old_parts_are_merged_and_still_verified() {
 async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     const LONG: usize = 1024 * 1024;
     let lake = FakeLakeView::new();
-    let count = OPEN_BYTES_MAX / LONG as u64 + 32;
+    let count = OPEN_RECORD_BYTES_MAX / LONG as u64 + 32;
     let row = |index: u64, kind, id: u64| RecordRow {
         lake_index: to_bigint(index),
         source: "edge-1".to_owned(),

@@ -16,10 +16,10 @@ use crate::memory::resource_ledger::{LedgerSlot, SharedResource};
 
 /// The multiple of the remaining free memory that one person may use. A lone user gets three
 /// quarters of the pool.
-const TIMES_FREE: usize = 3;
+const SHARE_TO_FREE_MEMORY_RATIO: usize = 3;
 const MIB: usize = 1024 * 1024;
 /// The prefixes of DataFusion's consumer names for the buffering and the merging phase of a sort.
-const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
+const SORT_CONSUMER_PREFIXES: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
 
 /// The query memory budget, and each person's use of it.
 #[derive(Debug)]
@@ -76,13 +76,13 @@ impl QueryMemoryPool {
 /// Returns true if a consumer takes all the memory that it gets, but can work with less. A merge
 /// opens as many files as its memory allows.
 fn is_greedy(consumer: &MemoryConsumer) -> bool {
-    consumer.can_spill() || consumer.name().starts_with(SORT.1)
+    consumer.can_spill() || consumer.name().starts_with(SORT_CONSUMER_PREFIXES.1)
 }
 
 /// Returns the number of fair shares that a consumer counts for. A sort's buffering and merging
 /// phases count as one.
 fn fair_share_weight(consumer: &MemoryConsumer) -> usize {
-    usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT.0))
+    usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT_CONSUMER_PREFIXES.0))
 }
 
 impl Drop for MemoryShare {
@@ -150,7 +150,9 @@ impl MemoryPool for MemoryShare {
         let is_unfair = is_greedy(reservation.consumer())
             && reservation.size() > 0
             && reservation.size() + additional > each;
-        if is_unfair || free.is_none_or(|free| theirs > free.saturating_mul(TIMES_FREE)) {
+        if is_unfair
+            || free.is_none_or(|free| theirs > free.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO))
+        {
             let text = format!(
                 "your statements need {} MiB for {}; the shared limit is {} MiB, other users hold {} MiB, and one user gets at most three quarters of the rest; query a shorter period or fewer columns, or run fewer statements at once",
                 theirs.div_ceil(MIB),

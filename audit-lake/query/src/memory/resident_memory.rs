@@ -13,9 +13,9 @@ pub const RESIDENT_BYTES_MAX: u64 = 600 * 1024 * 1024;
 pub const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
 /// The growth of its runner below which a statement is never aborted, in bytes. This protects a
 /// small query that runs next to a large one.
-pub const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
+pub const ABORT_GROWTH_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The interval between checks of resident memory.
-pub const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Resident memory sizes, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,7 +51,7 @@ impl MemoryBaseline {
     /// Returns true if the statement must be aborted.
     fn should_abort(&mut self, now: ResidentSizes) -> bool {
         self.0 = self.0.min(now.runner);
-        now.total > RESIDENT_BYTES_MAX && now.runner - self.0 >= GROWN_BYTES_MIN
+        now.total > RESIDENT_BYTES_MAX && now.runner - self.0 >= ABORT_GROWTH_BYTES_MIN
     }
 }
 
@@ -59,7 +59,7 @@ impl MemoryBaseline {
 pub async fn wait_until_over_limit(sizes: impl Fn() -> ResidentSizes) {
     let mut least = MemoryBaseline(u64::MAX);
     while !least.should_abort(sizes()) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
     }
 }
 

@@ -17,14 +17,14 @@ use rustix::fs::{MemfdFlags, memfd_create};
 pub const RUNNERS_MAX: usize = 12;
 
 /// The environment variable that gives a runner its slot and the ledger's path.
-pub const LEDGER_VARIABLE: &str = "WRIT_LAKE_RUNNER";
+pub const RUNNER_SLOT_ENV_VAR: &str = "WRIT_LAKE_RUNNER";
 /// The environment variable that gives a session process its slot and the ledger's path.
-pub const SESSIONS_VARIABLE: &str = "WRIT_LAKE_SESSIONS";
+pub const SESSION_SLOT_ENV_VAR: &str = "WRIT_LAKE_SESSIONS";
 /// The slot of the session process that serves auditors.
-pub const OF_AUDITORS: usize = 0;
-const NUMBER_BYTES: usize = size_of::<u64>();
+pub const AUDITOR_PROCESS_SLOT: usize = 0;
+const COUNTER_BYTES: usize = size_of::<u64>();
 /// The size of all runners' slots for one resource, in bytes.
-const ROW_BYTES: usize = RUNNERS_MAX * NUMBER_BYTES;
+const BYTES_PER_RESOURCE: usize = RUNNERS_MAX * COUNTER_BYTES;
 
 /// A shared resource, measured in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,7 @@ impl ResourceLedger {
     /// Creates an in-memory ledger with all slots at zero.
     pub fn new() -> io::Result<Self> {
         let file = File::from(memfd_create("ledger", MemfdFlags::empty())?);
-        file.write_all_at(&[0; (SharedResource::Resident as usize + 1) * ROW_BYTES], 0)?;
+        file.write_all_at(&[0; (SharedResource::Resident as usize + 1) * BYTES_PER_RESOURCE], 0)?;
         Ok(Self(file))
     }
 
@@ -75,13 +75,14 @@ impl ResourceLedger {
 }
 
 fn read_usage(file: &File, what: SharedResource) -> [u64; RUNNERS_MAX] {
-    let mut row = [[0; NUMBER_BYTES]; RUNNERS_MAX];
-    let _read = file.read_exact_at(row.as_flattened_mut(), (what as usize * ROW_BYTES) as u64);
+    let mut row = [[0; COUNTER_BYTES]; RUNNERS_MAX];
+    let _read =
+        file.read_exact_at(row.as_flattened_mut(), (what as usize * BYTES_PER_RESOURCE) as u64);
     row.map(u64::from_ne_bytes)
 }
 
 fn write_usage(file: &File, place: usize, what: SharedResource, bytes: u64) {
-    let at = what as usize * ROW_BYTES + place * NUMBER_BYTES;
+    let at = what as usize * BYTES_PER_RESOURCE + place * COUNTER_BYTES;
     // The file is already allocated in memory, so this cannot fail.
     let _written = file.write_all_at(&bytes.to_ne_bytes(), at as u64);
 }

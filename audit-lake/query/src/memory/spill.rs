@@ -18,7 +18,7 @@ use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
 use datafusion::execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
-use writ_lake_pg_dialect::error::NEARLY_FULL;
+use writ_lake_pg_dialect::error::DISK_NEARLY_FULL_MESSAGE;
 use writ_lake_store::disk_space::{RESERVE_BYTES, has_free};
 use writ_lake_store::ingest::run_blocking;
 use writ_lake_store::records::write_throttle::DIRTY_BYTES_MAX;
@@ -28,7 +28,7 @@ use crate::memory::file_remover::FileRemover;
 /// The limit on the spill files of all queries together, in bytes. Ingest may need the same disk.
 pub(crate) const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// The longest that a thread waits for the lock before it hands its other tasks to another thread.
-const QUICK: Duration = Duration::from_millis(1);
+const INLINE_LOCK_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// The spill file factory of one process.
 #[derive(Debug, Clone)]
@@ -113,8 +113,10 @@ impl SpillManager {
             self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size()
                 || is_reserved()
         };
-        if let Some(mut dirty) =
-            self.dirty.try_lock_for(QUICK).filter(|it| it.has_room(bytes) && !is_full())
+        if let Some(mut dirty) = self
+            .dirty
+            .try_lock_for(INLINE_LOCK_WAIT_MAX)
+            .filter(|it| it.has_room(bytes) && !is_full())
         {
             return write(&mut dirty);
         }
@@ -123,7 +125,11 @@ impl SpillManager {
             while self.remover.is_busy() && is_full() {
                 MutexGuard::unlocked(&mut dirty, || self.remover.wait_while(is_full));
             }
-            if is_reserved() { Err(io::Error::other(NEARLY_FULL)) } else { write(&mut dirty) }
+            if is_reserved() {
+                Err(io::Error::other(DISK_NEARLY_FULL_MESSAGE))
+            } else {
+                write(&mut dirty)
+            }
         })
     }
 }

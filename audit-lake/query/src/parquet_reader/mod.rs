@@ -49,9 +49,9 @@ use self::predicate::ScanPredicate;
 use crate::scan::{ScanFile, ScanRequest};
 
 /// The time that a scan may run before it yields, which also allows cancellation.
-const TURN_MAX: Duration = Duration::from_millis(10);
+const TIME_BEFORE_YIELD_MAX: Duration = Duration::from_millis(10);
 /// A filter is assumed to keep one row in this many, as in DataFusion.
-const FILTERED_TIMES: usize = 5;
+const FILTER_REDUCTION_FACTOR: usize = 5;
 
 /// Returns the base configuration of every session that reads the lake's files.
 ///
@@ -76,7 +76,7 @@ impl TimeSlice {
     }
 
     async fn yield_if_due(&mut self) {
-        if self.since.elapsed() > TURN_MAX {
+        if self.since.elapsed() > TIME_BEFORE_YIELD_MAX {
             tokio::task::yield_now().await;
             self.since = Instant::now();
         }
@@ -124,7 +124,7 @@ impl ReadExec {
         let conditions =
             parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
         let schema = Arc::new(table.project(&columns)?);
-        let one_of = if filter.is_some() { FILTERED_TIMES } else { 1 };
+        let one_of = if filter.is_some() { FILTER_REDUCTION_FACTOR } else { 1 };
         let statistics = crate::scan::estimate_statistics(&schema, &schema, files, one_of);
         let cores = state.config().target_partitions().min(files.len()).max(1);
         let properties = PlanProperties::new(

@@ -11,7 +11,7 @@ use parquet::errors::Result;
 use parquet::file::reader::{ChunkReader, Length};
 
 /// The read size for a page header, in bytes. A longer header takes another call.
-const HEADER_BYTES: usize = 128;
+const PAGE_HEADER_READ_BYTES: usize = 128;
 
 /// A file and a read offset.
 pub(super) struct PositionedReader {
@@ -41,7 +41,10 @@ impl ChunkReader for PositionedReader {
     type T = BufReader<Self>;
 
     fn get_read(&self, at: u64) -> Result<Self::T> {
-        Ok(BufReader::with_capacity(HEADER_BYTES, Self { file: Arc::clone(&self.file), at }))
+        Ok(BufReader::with_capacity(
+            PAGE_HEADER_READ_BYTES,
+            Self { file: Arc::clone(&self.file), at },
+        ))
     }
 
     fn get_bytes(&self, at: u64, length: usize) -> Result<Bytes> {

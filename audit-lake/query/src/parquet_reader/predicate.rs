@@ -26,7 +26,7 @@ use super::row_group::{DecodedBatch, ScanRowGroup};
 use super::row_selection::WantedRows;
 
 /// The fixed cost of evaluating a row, in bytes, on top of the size of its columns.
-const ROW_BYTES: u64 = 2;
+const ROW_BASE_COST_BYTES: u64 = 2;
 
 /// A boolean expression over only the columns that it uses.
 #[derive(Debug)]
@@ -181,8 +181,8 @@ impl ScanPredicate {
     /// predicate is evaluated first.
     pub(super) fn cost_per_rejected_row(&self, group: &ScanRowGroup) -> u64 {
         let bytes: u64 = self.whole.columns.iter().map(|column| group.column_bytes(*column)).sum();
-        let each =
-            bytes.saturating_mul(1_000) / (group.row_count() as u64).max(1) + ROW_BYTES * 1_000;
+        let each = bytes.saturating_mul(1_000) / (group.row_count() as u64).max(1)
+            + ROW_BASE_COST_BYTES * 1_000;
         let [asked, removed] =
             [&self.evaluated, &self.removed].map(|it| it.load(Ordering::Relaxed));
         each.saturating_mul(asked) / removed.max(1)

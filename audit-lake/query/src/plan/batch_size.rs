@@ -13,15 +13,15 @@ use datafusion::physical_plan::ExecutionPlan;
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 use writ_lake_store::records::value_sizes::LongValueSizes;
 
-use crate::plan::result_limits::{FunctionSizeLimits, ROWS_AT_ONCE};
+use crate::plan::result_limits::{DEFAULT_BATCH_ROWS, FunctionSizeLimits};
 use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::LakeTableProvider;
 
 /// The batch size for a statement that neither reads nor produces long values, and has no long
 /// constants.
-const MANY_ROWS: usize = 8_192;
+const LARGE_BATCH_ROWS: usize = 8_192;
 /// The size above which a constant counts as long.
-const CONSTANT_BYTES_MAX: usize = 1_024;
+const SHORT_CONSTANT_BYTES_MAX: usize = 1_024;
 
 /// Executes its input in the task context of a session with a different batch size.
 #[derive(Debug, Clone)]
@@ -54,12 +54,12 @@ impl ExecutionStrategy for BatchSizeOverride {
 /// Returns the batch size for `plan`, in a session whose default batch size is `rule`.
 pub(crate) fn for_plan(plan: &LogicalPlan, rule: usize) -> Result<usize> {
     let long = long_value_sizes(plan)?;
-    if !long.is_empty() || rule != ROWS_AT_ONCE {
+    if !long.is_empty() || rule != DEFAULT_BATCH_ROWS {
         return Ok(long.max_batch_rows().min(rule));
     }
     let is_long = |expr: &Expr| {
         Ok(match expr {
-            Expr::Literal(value, _) => value.size() > CONSTANT_BYTES_MAX,
+            Expr::Literal(value, _) => value.size() > SHORT_CONSTANT_BYTES_MAX,
             Expr::AggregateFunction(call) => call.func.name().ends_with("_agg"),
             _ => false,
         })
@@ -71,7 +71,7 @@ pub(crate) fn for_plan(plan: &LogicalPlan, rule: usize) -> Result<usize> {
             Ok(TreeNodeRecursion::Continue)
         })
     })?;
-    Ok(if has_long { rule } else { MANY_ROWS })
+    Ok(if has_long { rule } else { LARGE_BATCH_ROWS })
 }
 
 /// Returns the sizes of the long values that a plan may read.

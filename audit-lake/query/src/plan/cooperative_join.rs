@@ -20,11 +20,11 @@ use futures::{Stream, StreamExt};
 use writ_lake_pg_dialect::passthrough_exec::ExecutionStrategy;
 
 /// The time that a join may spend on one slice before slices get smaller.
-const PART_MAX: Duration = Duration::from_millis(50);
+const TIME_PER_SLICE_MAX: Duration = Duration::from_millis(50);
 /// The time that a join may run before it yields.
-const TURN_MAX: Duration = Duration::from_millis(10);
+const TIME_BEFORE_YIELD_MAX: Duration = Duration::from_millis(10);
 /// The number of rows in the first slice.
-const FIRST_ROWS: usize = 16;
+const FIRST_SLICE_ROWS: usize = 16;
 
 /// An optimizer rule that makes every join cooperative. It must run after all other rules.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl ExecutionStrategy for SlicedProbe {
         Ok(Box::pin(SliceStream {
             input,
             rest,
-            rows: FIRST_ROWS,
+            rows: FIRST_SLICE_ROWS,
             last_slice,
             last_yield: Instant::now(),
         }))
@@ -105,10 +105,10 @@ impl SliceStream {
     fn adjust_slice_size(&mut self, now: Instant) {
         let Some((at, rows)) = self.last_slice.take() else { return };
         let took = now.duration_since(at);
-        if took > PART_MAX {
-            let times = usize::try_from(took.as_millis() / PART_MAX.as_millis());
+        if took > TIME_PER_SLICE_MAX {
+            let times = usize::try_from(took.as_millis() / TIME_PER_SLICE_MAX.as_millis());
             self.rows = (rows / times.unwrap_or(usize::MAX).saturating_add(1)).max(1);
-        } else if took < PART_MAX / 4 {
+        } else if took < TIME_PER_SLICE_MAX / 4 {
             self.rows = self.rows.saturating_mul(2);
         }
     }
@@ -120,7 +120,7 @@ impl Stream for SliceStream {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let now = Instant::now();
         self.adjust_slice_size(now);
-        if now.duration_since(self.last_yield) > TURN_MAX {
+        if now.duration_since(self.last_yield) > TIME_BEFORE_YIELD_MAX {
             self.last_yield = now;
             cx.waker().wake_by_ref();
             return Poll::Pending;

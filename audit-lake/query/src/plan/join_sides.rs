@@ -19,7 +19,7 @@ use crate::sql::QUERY_MEMORY_BYTES_MAX;
 use crate::workers::DistributingPlanner;
 
 /// The per-row overhead of a join's hash table, in bytes.
-const INDEX_BYTES: usize = 32;
+const HASH_ROW_OVERHEAD_BYTES: usize = 32;
 
 /// The result of measuring a statement's joins.
 #[derive(Debug)]
@@ -112,7 +112,8 @@ impl JoinMeasurer {
             let (all, side, rows) = if left.0 <= right.0 { &mut left } else { &mut right };
             let Some(batch) = rows.try_next().await? else { return Ok(Some(*side)) };
             let values = batch.columns().iter().map(|it| it.to_data().get_slice_memory_size());
-            let bytes = values.sum::<Result<usize, _>>()? + INDEX_BYTES * batch.num_rows();
+            let bytes =
+                values.sum::<Result<usize, _>>()? + HASH_ROW_OVERHEAD_BYTES * batch.num_rows();
             self.row_bytes = self.row_bytes.max(bytes.checked_div(batch.num_rows()).unwrap_or(0));
             // A join without keys is charged for the whole buffers behind a sliced batch.
             *all +=

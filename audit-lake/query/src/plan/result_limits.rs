@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use writ_lake_pg_dialect::functions;
 
 /// The default batch size, in rows.
-pub(crate) const ROWS_AT_ONCE: usize = 2_048;
+pub(crate) const DEFAULT_BATCH_ROWS: usize = 2_048;
 /// The limit on the results of all calls in a statement, in bytes per batch.
 const RESULTS_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The limit on a statement's constants, in bytes per batch.
@@ -32,8 +32,8 @@ const CONSTANTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Functions whose result is no longer than their arguments, or that DataFusion rewrites before
 /// execution.
-const SHORT: &[&str] = &[
-    functions::PLAIN,
+const SIZE_LIMIT_EXEMPT_FUNCTIONS: &[&str] = &[
+    functions::PLAIN_UDF_NAME,
     "array_element",
     "array_sort",
     "btrim",
@@ -57,7 +57,7 @@ const SHORT: &[&str] = &[
 /// Returns the batch size for a statement whose SQL and parameters total `bytes`. Each constant is
 /// repeated for every row of a batch.
 pub fn batch_size_for(bytes: usize) -> usize {
-    (CONSTANTS_BYTES_MAX / bytes.max(1)).clamp(1, ROWS_AT_ONCE)
+    (CONSTANTS_BYTES_MAX / bytes.max(1)).clamp(1, DEFAULT_BATCH_ROWS)
 }
 
 /// An analyzer rule that limits the result size of every call in a plan. It must run after type
@@ -147,7 +147,7 @@ fn may_be_long(expr: &Expr, schema: &DFSchema) -> bool {
     let is_candidate = match expr {
         Expr::ScalarFunction(call) => {
             let is_known = call.func.inner().downcast_ref::<SizeLimitedUdf>().is_some();
-            !is_known && !SHORT.contains(&call.func.name())
+            !is_known && !SIZE_LIMIT_EXEMPT_FUNCTIONS.contains(&call.func.name())
         }
         Expr::BinaryExpr(BinaryExpr { op, .. }) => *op == Operator::StringConcat,
         _ => false,
@@ -163,7 +163,7 @@ fn is_small_fixed_width(kind: &DataType) -> bool {
 
 fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
     let bound = |call: Arc<ScalarUDF>, args: Vec<Expr>| {
-        let is_series = call.name() == functions::GROWING
+        let is_series = call.name() == functions::GROWING_UDF_NAME
             && args.first().and_then(Expr::as_literal).is_some_and(functions::is_series);
         let volatile_signature = is_series.then(|| Signature::variadic_any(Volatility::Volatile));
         let func =
@@ -244,7 +244,7 @@ impl SizeLimitedUdf {
             return Ok(());
         }
         let (name, most) = (self.call.name(), self.bytes_max);
-        let name = if [IdentityUdf::NAME, functions::GROWING].contains(&name) {
+        let name = if [IdentityUdf::NAME, functions::GROWING_UDF_NAME].contains(&name) {
             "a function"
         } else {
             name
@@ -283,7 +283,7 @@ impl ScalarUDFImpl for SizeLimitedUdf {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let rows = match (self.call.name(), args.args.first()) {
-            (functions::GROWING, Some(ColumnarValue::Scalar(said)))
+            (functions::GROWING_UDF_NAME, Some(ColumnarValue::Scalar(said)))
                 if functions::is_series(said) =>
             {
                 args.number_rows
@@ -293,7 +293,7 @@ impl ScalarUDFImpl for SizeLimitedUdf {
         };
         let result = match self.call.name() {
             // These enforce the limit while they build the result.
-            functions::GROWING => functions::invoke(&args, self.bytes_max)?,
+            functions::GROWING_UDF_NAME => functions::invoke(&args, self.bytes_max)?,
             // The DataFusion functions that auditors can call return about as many bytes as they
             // receive.
             _ => {
@@ -402,6 +402,6 @@ mod tests {
         ] {
             run(sql.clone()).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
         }
-        assert_eq!((batch_size_for(700), batch_size_for(1024 * 1024)), (ROWS_AT_ONCE, 64));
+        assert_eq!((batch_size_for(700), batch_size_for(1024 * 1024)), (DEFAULT_BATCH_ROWS, 64));
     }
 }

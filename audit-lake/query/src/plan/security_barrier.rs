@@ -33,13 +33,14 @@ use datafusion::physical_plan::{
 use writ_lake_pg_dialect::optimizer::physical::push_down_hints;
 
 /// The columns that hold lists of names, and may be searched behind the barrier.
-const LISTS: [&str; 4] = ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
+const SEARCHABLE_LIST_COLUMNS: [&str; 4] =
+    ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
 /// The maximum length of a search pattern for those columns, in bytes.
 const PATTERN_BYTES_MAX: usize = 128;
 /// The cost budget for a reader's predicates behind the barrier, in comparisons. A search costs
-/// `SEARCH_WORK`. With a larger budget, timing could reveal that a hidden row matches a guess.
-const WORK_MAX: usize = 64;
-const SEARCH_WORK: usize = 16;
+/// `LIST_SEARCH_COST`. With a larger budget, timing could reveal that a hidden row matches a guess.
+const PUSHED_FILTER_COST_MAX: usize = 64;
+const LIST_SEARCH_COST: usize = 16;
 
 /// A table that exposes the rows of a plan and nothing else about it.
 #[derive(Debug)]
@@ -104,7 +105,7 @@ fn pushable_filters(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
     let mut all: Vec<_> =
         filters.iter().filter_map(|it| Some((leakproof_cost(it, schema)?, it))).collect();
     all.sort_by_key(|(work, _)| *work);
-    let within = all.into_iter().scan(WORK_MAX, |left, (work, filter)| {
+    let within = all.into_iter().scan(PUSHED_FILTER_COST_MAX, |left, (work, filter)| {
         *left = left.checked_sub(work)?;
         Some(filter.clone())
     });
@@ -156,7 +157,8 @@ fn leakproof_cost(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
 fn list_search_cost(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
     let pattern = pattern.as_literal()?.try_as_str()?.filter(|it| it.len() <= PATTERN_BYTES_MAX)?;
     let is_plain = pattern.chars().all(|it| it.is_alphanumeric() || signs.contains(it));
-    (is_plain && LISTS.contains(&list.try_as_col()?.name())).then_some(SEARCH_WORK)
+    (is_plain && SEARCHABLE_LIST_COLUMNS.contains(&list.try_as_col()?.name()))
+        .then_some(LIST_SEARCH_COST)
 }
 
 /// Returns true for a dynamic filter of a sort or join whose keys are plain columns. It only
@@ -272,7 +274,7 @@ mod tests {
             passed(&[kinds.clone(), list.clone().like(lit("%user:lee%")), col("seq").gt(lit(1))]),
             3
         );
-        assert_eq!(passed(&vec![kinds.clone(); 200]), WORK_MAX / SEARCH_WORK);
+        assert_eq!(passed(&vec![kinds.clone(); 200]), PUSHED_FILTER_COST_MAX / LIST_SEARCH_COST);
         let many = |one: Expr| vec![one; 50].into_iter().reduce(Expr::or).expect("some");
         for slow in [
             many(kinds),

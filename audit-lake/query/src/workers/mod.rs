@@ -30,11 +30,11 @@ use writ_node::peer::{ExpectedPeer, PeerIdentity, PeerRole};
 use crate::lake_error::LakeError;
 
 /// The default size of the files that one core scans, in bytes.
-pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
+pub const DEFAULT_SCAN_BYTES_PER_CORE: usize = 16 * 1024 * 1024;
 /// The timeout for a worker's health check.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which a worker is skipped after a failed health check.
-const LOST_FOR: Duration = Duration::from_secs(30);
+const UNREACHABLE_WORKER_BACKOFF: Duration = Duration::from_secs(30);
 /// The HTTP/2 flow-control windows for one stream and for the connection. The latter is the
 /// protocol's maximum.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
@@ -128,14 +128,14 @@ impl WorkerRoster {
         let expected = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::new(enrolled));
         let own = Identity::from_pem(&self.certificate_pem, &self.key_pem);
         let endpoint = Endpoint::from_shared(url.to_string())?
-            .connect_timeout(ANSWERS_WITHIN)
+            .connect_timeout(HEALTH_CHECK_TIMEOUT)
             .tcp_nodelay(true)
             // All queries share one connection, so a stalled query must not exhaust its window.
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             // A dead machine does not close its connections.
-            .http2_keep_alive_interval(ANSWERS_WITHIN)
-            .keep_alive_timeout(2 * ANSWERS_WITHIN);
+            .http2_keep_alive_interval(HEALTH_CHECK_TIMEOUT)
+            .keep_alive_timeout(2 * HEALTH_CHECK_TIMEOUT);
         Ok(peer::configure_tls(endpoint, self.ca_pem.as_bytes(), expected, Some(own))?
             .connect_lazy())
     }
@@ -166,7 +166,7 @@ impl WorkerPool {
     /// Returns the workers that are not marked as unreachable.
     fn reachable_workers(&self) -> Vec<Url> {
         let mut ways = self.0.lock();
-        ways.unreachable.retain(|_, since| since.elapsed() < LOST_FOR);
+        ways.unreachable.retain(|_, since| since.elapsed() < UNREACHABLE_WORKER_BACKOFF);
         let mut urls = ways.roster.team.urls().unwrap_or_default();
         urls.retain(|url| !ways.unreachable.contains_key(url));
         urls
@@ -186,7 +186,7 @@ impl WorkerPool {
     /// Checks a worker's health. Returns the reason if it cannot take work.
     async fn check_health(&self, url: &Url) -> Option<String> {
         let asked = async { self.client(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
-        match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
+        match tokio::time::timeout(HEALTH_CHECK_TIMEOUT, asked).await {
             Ok(Ok(said)) if said.version == VERSION => None,
             Ok(Ok(said)) => Some(format!("it runs version {}, not {VERSION}", said.version)),
             Ok(Err(error)) => {

@@ -6,13 +6,13 @@ use std::path::Path;
 use object_store::PutMode;
 use writ_audit::keys::SigningKey;
 
-use super::layout::{self, KEY};
+use super::layout::{self, PUBLIC_KEY_OBJECT};
 use super::{Bucket, SignedObject};
 use crate::checkpoints::keys;
 use crate::error::StoreError;
 
 /// The marker file in a lake's directory that names the bucket of which the directory is a copy.
-const COPY_OF: &str = "copy-of";
+const BUCKET_MARKER_FILE: &str = "copy-of";
 
 /// Claims `bucket` for the lake in `lake`, and returns the lake's key. Creates the key if the lake
 /// is new.
@@ -22,7 +22,7 @@ pub fn claim(
     key_file: &Path,
 ) -> Result<SigningKey, StoreError> {
     let Some(bucket) = bucket else {
-        let note = lake.join(COPY_OF);
+        let note = lake.join(BUCKET_MARKER_FILE);
         let Ok(address) = std::fs::read_to_string(&note) else {
             return keys::load_or_create(key_file);
         };
@@ -38,7 +38,7 @@ pub fn claim(
             key_file.display()
         ))
     };
-    let there = bucket.get(KEY)?;
+    let there = bucket.get(PUBLIC_KEY_OBJECT)?;
     if there.is_some() && !key_file.exists() {
         return Err(anothers());
     }
@@ -49,17 +49,17 @@ pub fn claim(
         )));
     }
     let key = keys::load_or_create(key_file)?;
-    let own = SignedObject::sign(KEY, format!("{}\n", key.public()).into(), &key);
+    let own = SignedObject::sign(PUBLIC_KEY_OBJECT, format!("{}\n", key.public()).into(), &key);
     // Compare first: a store without conditional writes would overwrite the other lake's key.
-    if there.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
+    if there.is_some_and(|there| there != own) || !bucket.create(PUBLIC_KEY_OBJECT, &own)? {
         return Err(anothers());
     }
     // Check that the store supports conditional writes. Everything else depends on them.
-    if bucket.put(KEY, &own, PutMode::Create)? {
+    if bucket.put(PUBLIC_KEY_OBJECT, &own, PutMode::Create)? {
         return Err(bucket.setup_error(
             "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
         ));
     }
-    layout::store_download(lake, COPY_OF, format!("{}\n", bucket.address).as_bytes())?;
+    layout::store_download(lake, BUCKET_MARKER_FILE, format!("{}\n", bucket.address).as_bytes())?;
     Ok(key)
 }

@@ -6,11 +6,11 @@ use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 
 /// S3's error code for a missing bucket.
-pub(super) const NO_BUCKET: &str = "NoSuchBucket";
+pub(super) const NO_SUCH_BUCKET_CODE: &str = "NoSuchBucket";
 
 /// Pairs of an error substring and the advice for it. The first match is used.
-const ADVICE: [(&str, &str); 6] = [
-    (NO_BUCKET, "there is no such bucket: create it, or check its name"),
+const ADVICE_BY_ERROR: [(&str, &str); 6] = [
+    (NO_SUCH_BUCKET_CODE, "there is no such bucket: create it, or check its name"),
     (
         "169.254.",
         "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role",
@@ -45,7 +45,7 @@ pub(super) fn check_endpoint(builder: &AmazonS3Builder) -> Result<(), &'static s
 /// Returns the cause of a failed request, with advice.
 pub(super) fn explain_error(error: &dyn Error) -> String {
     let said = error.to_string();
-    if let Some((_, advice)) = ADVICE.iter().find(|(part, _)| said.contains(part)) {
+    if let Some((_, advice)) = ADVICE_BY_ERROR.iter().find(|(part, _)| said.contains(part)) {
         return (*advice).to_owned();
     }
     let mut cause = error;

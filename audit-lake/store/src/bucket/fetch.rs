@@ -7,7 +7,10 @@ use std::path::Path;
 use writ_audit::keys::PublicKey;
 
 use super::Bucket;
-use super::layout::{self, CHECKPOINTS, HEADS, KEY, LOG, RECORDS, SNAPSHOTS};
+use super::layout::{
+    self, CHECKPOINTS, DELTA_LOG_DIRECTORY, LOG_HEADS_DIRECTORY, PUBLIC_KEY_OBJECT, RECORDS_FILE,
+    SNAPSHOTS,
+};
 use crate::checkpoints;
 use crate::checkpoints::keys;
 use crate::delta::log;
@@ -17,7 +20,7 @@ use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use crate::verify::{Finding, ProgressCallback};
 
 /// The maximum number of attempts to download the log while a running lake removes parts of it.
-const READS_MAX: usize = 3;
+const DOWNLOAD_ATTEMPTS_MAX: usize = 3;
 
 /// Downloads the lake in `bucket` into the empty `directory`, laid out as a data directory.
 /// `progress` counts data files.
@@ -29,7 +32,9 @@ pub fn fetch(
     directory: &Path,
     progress: ProgressCallback<'_>,
 ) -> Result<Vec<Finding>, StoreError> {
-    let key = bucket.get(KEY)?.ok_or_else(|| bucket.setup_error("there is no lake in it"))?;
+    let key = bucket
+        .get(PUBLIC_KEY_OBJECT)?
+        .ok_or_else(|| bucket.setup_error("there is no lake in it"))?;
     let public = keys::public_path(Path::new(CHECKPOINT_KEY_FILE));
     layout::store_download(directory, &public.to_string_lossy(), &key.bytes)?;
     let lake = directory.join(TABLES_DIRECTORY);
@@ -45,17 +50,17 @@ pub fn fetch(
         }
         layout::store_download(&lake, name, &object.bytes).map(|()| true)
     };
-    for read in 1..=READS_MAX {
+    for read in 1..=DOWNLOAD_ATTEMPTS_MAX {
         if read > 1 {
             std::fs::remove_dir_all(&lake).map_err(file_error(&lake))?;
         }
         // List in the verifier's order: a running lake never refers to anything uncommitted.
         let mut names = Vec::new();
-        for below in [CHECKPOINTS, HEADS, SNAPSHOTS, LOG] {
+        for below in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, DELTA_LOG_DIRECTORY] {
             let path = lake.join(below);
             std::fs::create_dir_all(&path).map_err(file_error(&path))?;
             let listed = bucket.list(below)?;
-            if below == HEADS {
+            if below == LOG_HEADS_DIRECTORY {
                 listed.iter().try_for_each(|name| copy(name).map(drop))?;
             } else {
                 names.extend(listed);
@@ -66,7 +71,7 @@ pub fn fetch(
             break;
         }
     }
-    let log = log::replay(&lake.join(RECORDS), |_| ());
+    let log = log::replay(&lake.join(RECORDS_FILE), |_| ());
     let log = log.map_err(|(path, source)| StoreError::File { path, source })?;
     // Fetch the checkpoints that were written in the meantime and that commits refer to.
     for name in (1..=log.checkpoint).rev().map(checkpoints::file_name) {
@@ -75,9 +80,9 @@ pub fn fetch(
             break;
         }
     }
-    let mut names = bucket.list(RECORDS)?;
+    let mut names = bucket.list(RECORDS_FILE)?;
     let is_merged = |name: &str| log.replaced_files.iter().any(|merged| merged == name);
-    names.retain(|name| !layout::file_name_in(RECORDS, name).is_some_and(is_merged));
+    names.retain(|name| !layout::file_name_in(RECORDS_FILE, name).is_some_and(is_merged));
     for (done, name) in names.iter().enumerate() {
         progress(done as u64, names.len() as u64);
         copy(name)?;

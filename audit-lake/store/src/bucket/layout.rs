@@ -10,19 +10,20 @@ use writ_node::atomic_file::{self, FileAccess, PendingFile};
 pub(super) use crate::checkpoints::DIRECTORY as CHECKPOINTS;
 use crate::checkpoints::checkpoint_bundles;
 pub(super) use crate::delta::snapshots::DIRECTORY as SNAPSHOTS;
-pub(super) use crate::delta::table::DIRECTORY as RECORDS;
+pub(super) use crate::delta::table::DIRECTORY as RECORDS_FILE;
 use crate::delta::table::file_error;
 use crate::delta::{delta_checkpoints, log};
 use crate::error::StoreError;
-pub(super) use crate::layout::HEADS;
+pub(super) use crate::layout::LOG_HEADS_DIRECTORY;
 use crate::records::data_files;
 
 /// The Delta log directory.
-pub(super) const LOG: &str = "records/_delta_log";
+pub(super) const DELTA_LOG_DIRECTORY: &str = "records/_delta_log";
 /// The directories of everything except data files.
-pub(crate) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
+pub(crate) const METADATA_DIRECTORIES: [&str; 4] =
+    [CHECKPOINTS, LOG_HEADS_DIRECTORY, DELTA_LOG_DIRECTORY, SNAPSHOTS];
 /// The object that holds the public key of the bucket's lake.
-pub(super) const KEY: &str = "checkpoint.pub";
+pub(super) const PUBLIC_KEY_OBJECT: &str = "checkpoint.pub";
 
 /// Returns the file name if `name` is directly inside `directory`.
 pub(super) fn file_name_in<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
@@ -31,12 +32,12 @@ pub(super) fn file_name_in<'a>(directory: &str, name: &'a str) -> Option<&'a str
 
 /// Returns the version if `name` is a commit.
 pub(super) fn commit_version(name: &str) -> Option<u64> {
-    log::version_from_name(file_name_in(LOG, name)?)
+    log::version_from_name(file_name_in(DELTA_LOG_DIRECTORY, name)?)
 }
 
 /// Returns the first lake index and the record count if `name` is a data file.
 pub(super) fn data_file_range(name: &str) -> Option<(u64, u64)> {
-    data_files::parse_name(file_name_in(RECORDS, name)?)
+    data_files::parse_name(file_name_in(RECORDS_FILE, name)?)
 }
 
 /// Returns true if `name` is a commit, checkpoint or snapshot. These define the lake's contents.
@@ -47,22 +48,22 @@ pub(super) fn is_history(name: &str) -> bool {
 
 /// Returns true if the file may be overwritten later.
 pub(super) fn is_mutable(name: &str) -> bool {
-    file_name_in(HEADS, name).is_some()
-        || file_name_in(LOG, name) == Some(delta_checkpoints::NEWEST)
+    file_name_in(LOG_HEADS_DIRECTORY, name).is_some()
+        || file_name_in(DELTA_LOG_DIRECTORY, name) == Some(delta_checkpoints::LAST_CHECKPOINT_FILE)
 }
 
 /// Lists the local files of the lake in `lake`, except data files and temporary files.
 pub(super) fn list_local_metadata(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
     let mut all = BTreeSet::new();
-    for directory in DIRECTORIES {
+    for directory in METADATA_DIRECTORIES {
         let path = lake.join(directory);
         let mut names = match log::sorted_file_names(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             names => names.map_err(file_error(&path))?,
         };
         names.retain(|name| match directory {
-            HEADS => !atomic_file::is_temporary(name),
-            LOG => {
+            LOG_HEADS_DIRECTORY => !atomic_file::is_temporary(name),
+            DELTA_LOG_DIRECTORY => {
                 log::version_from_name(name).is_some()
                     || delta_checkpoints::is_checkpoint_file(name)
             }
@@ -99,7 +100,7 @@ impl SupersedingFiles {
             let mut bundles = self.bundles.iter();
             return bundles.any(|new| new.contains(old.start()) && new.contains(old.end()));
         }
-        let old = file_name_in(LOG, name).or_else(|| file_name_in(SNAPSHOTS, name));
+        let old = file_name_in(DELTA_LOG_DIRECTORY, name).or_else(|| file_name_in(SNAPSHOTS, name));
         old.and_then(|old| {
             log::version_from_name(old).or_else(|| delta_checkpoints::version_from_name(old))
         })
@@ -123,7 +124,7 @@ mod tests {
 
     #[test]
     fn only_files_covered_by_a_snapshot_or_bundle_are_superseded() {
-        let commit = |version| format!("{LOG}/{}", log::commit_name(version));
+        let commit = |version| format!("{DELTA_LOG_DIRECTORY}/{}", log::commit_name(version));
         let snapshot = |version| format!("{SNAPSHOTS}/{}", log::commit_name(version));
         let checkpoint = |number| format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
         let bundle = format!("{CHECKPOINTS}/{:020}-{:020}.jsonl", 1, 200);
@@ -135,8 +136,13 @@ mod tests {
             assert!(newer.supersedes(&old), "{old}");
             assert!(!none.supersedes(&old), "{old}: a lost disk takes nothing out of the bucket");
         }
-        for needed in [commit(500), snapshot(500), checkpoint(201), format!("{LOG}/a"), KEY.into()]
-        {
+        for needed in [
+            commit(500),
+            snapshot(500),
+            checkpoint(201),
+            format!("{DELTA_LOG_DIRECTORY}/a"),
+            PUBLIC_KEY_OBJECT.into(),
+        ] {
             assert!(!newer.supersedes(&needed), "{needed}");
         }
     }

@@ -18,7 +18,9 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::checkpoint::SignedCheckpoint;
 use writ_audit::keys::SigningKey;
 
-use super::layout::{self, CHECKPOINTS, LOG, RECORDS, SNAPSHOTS, SupersedingFiles};
+use super::layout::{
+    self, CHECKPOINTS, DELTA_LOG_DIRECTORY, RECORDS_FILE, SNAPSHOTS, SupersedingFiles,
+};
 use super::{Bucket, SignedObject};
 use crate::checkpoints;
 use crate::delta::log;
@@ -28,9 +30,9 @@ use crate::error::StoreError;
 use crate::lake_state::LakeState;
 
 /// The interval between background syncs of the files that are not uploaded immediately.
-const FOLLOWS_EVERY: Duration = Duration::from_secs(20);
+const SYNC_INTERVAL: Duration = Duration::from_secs(20);
 /// The number of downloaded files between progress messages at startup.
-const SAID_EVERY_FILES: usize = 100;
+const PROGRESS_INTERVAL_FILES: usize = 100;
 
 /// Synchronizes a lake's directory with its bucket.
 #[derive(Debug)]
@@ -65,7 +67,7 @@ impl BucketMirror {
         let mut there = BTreeSet::new();
         // List checkpoints, then the log, then data files, so that a concurrent writer cannot cause
         // a dangling reference.
-        for directory in layout::DIRECTORIES.into_iter().chain([RECORDS]) {
+        for directory in layout::METADATA_DIRECTORIES.into_iter().chain([RECORDS_FILE]) {
             there.extend(bucket.list(directory)?);
         }
         let mirror = Self {
@@ -80,8 +82,9 @@ impl BucketMirror {
             superseded: CancellationToken::new(),
         };
         mirror.check_history(&here, &there)?;
-        let lacks =
-            there.difference(&here).filter(|name| layout::file_name_in(RECORDS, name).is_none());
+        let lacks = there
+            .difference(&here)
+            .filter(|name| layout::file_name_in(RECORDS_FILE, name).is_none());
         mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
         Ok(mirror)
     }
@@ -143,7 +146,7 @@ impl BucketMirror {
     fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
         let all = files.len();
         for (done, (name, sha256)) in files.into_iter().enumerate() {
-            if done.is_multiple_of(SAID_EVERY_FILES) {
+            if done.is_multiple_of(PROGRESS_INTERVAL_FILES) {
                 tracing::info!(done, all, bucket = ?self.bucket, "copying the lake's files");
             }
             // Only what the bucket has listed: a commit could name any path.
@@ -331,7 +334,7 @@ impl BucketMirror {
         shared: Arc<LakeState>,
         stop: CancellationToken,
     ) {
-        while stop.run_until_cancelled(tokio::time::sleep(FOLLOWS_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(tokio::time::sleep(SYNC_INTERVAL)).await.is_some() {
             let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
             if let Ok(Err(error)) =
                 tokio::task::spawn_blocking(move || mirror.sync_bucket(&shared)).await
@@ -354,9 +357,9 @@ impl BucketMirror {
 }
 
 fn commit_name(version: u64) -> String {
-    format!("{LOG}/{}", log::commit_name(version))
+    format!("{DELTA_LOG_DIRECTORY}/{}", log::commit_name(version))
 }
 
 fn object_name(file: &DataFile) -> String {
-    format!("{RECORDS}/{}", file.path)
+    format!("{RECORDS_FILE}/{}", file.path)
 }

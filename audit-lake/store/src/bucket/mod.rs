@@ -17,9 +17,9 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use claim::claim;
-use diagnostics::{NO_BUCKET, check_endpoint, explain_error};
+use diagnostics::{NO_SUCH_BUCKET_CODE, check_endpoint, explain_error};
 pub use fetch::fetch;
-pub(crate) use layout::DIRECTORIES;
+pub(crate) use layout::METADATA_DIRECTORIES;
 pub use mirror::BucketMirror;
 use object::SignedObject;
 use object_store::aws::{AmazonS3Builder, S3ConditionalPut};
@@ -38,13 +38,13 @@ const SCHEME: &str = "s3://";
 /// caller retries.
 const RETRIES_MAX: usize = 4;
 /// The time limit for those retries.
-const RETRIED_FOR: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of the largest object that is read, in bytes. The lake's own objects are less than a
 /// tenth of this.
 const OBJECT_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// The attribute that holds an object's signature: `x-amz-meta-signature`.
-const SIGNATURE: Attribute = Attribute::Metadata(Cow::Borrowed("signature"));
+const SIGNATURE_ATTRIBUTE: Attribute = Attribute::Metadata(Cow::Borrowed("signature"));
 
 /// A bucket, or a prefix in one. Its methods block.
 pub struct Bucket {
@@ -83,7 +83,7 @@ impl Bucket {
             return Err(StoreError::BucketSetup { address, reason });
         }
         let prefix = Path::parse(prefix).map_err(|error| wrong(error.to_string()))?;
-        let (max_retries, retry_timeout) = (RETRIES_MAX, RETRIED_FOR);
+        let (max_retries, retry_timeout) = (RETRIES_MAX, RETRY_TIMEOUT);
         let builder = AmazonS3Builder::from_env();
         check_endpoint(&builder).map_err(|reason| wrong(reason.to_owned()))?;
         let store = builder
@@ -160,11 +160,14 @@ impl Bucket {
                 Err(Error::Generic { store: "lake", source })
             }
             Ok(object) => {
-                let signature = object.attributes.get(&SIGNATURE).map(|said| said.to_string());
+                let signature =
+                    object.attributes.get(&SIGNATURE_ATTRIBUTE).map(|said| said.to_string());
                 let signature = signature.unwrap_or_default();
                 object.bytes().await.map(|bytes| Some(SignedObject { bytes, signature }))
             }
-            Err(error @ Error::NotFound { .. }) if !error.to_string().contains(NO_BUCKET) => {
+            Err(error @ Error::NotFound { .. })
+                if !error.to_string().contains(NO_SUCH_BUCKET_CODE) =>
+            {
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -174,7 +177,7 @@ impl Bucket {
     /// Uploads an object. Returns false if `mode` is [`PutMode::Create`] and the object exists.
     fn put(&self, name: &str, object: &SignedObject, mode: PutMode) -> Result<bool, StoreError> {
         let SignedObject { bytes, signature } = object.clone();
-        let attributes = [(SIGNATURE, signature)].into_iter().collect();
+        let attributes = [(SIGNATURE_ATTRIBUTE, signature)].into_iter().collect();
         let options = PutOptions { mode, attributes, ..PutOptions::default() };
         self.run_request(name, async |store, path| {
             match store.put_opts(&path, bytes.into(), options).await {

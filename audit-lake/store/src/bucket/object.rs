@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use writ_audit::keys::{PublicKey, SigningKey};
 
 /// The domain-separation prefix of the signed message.
-const CONTEXT: &[u8] = b"writ bucket object v1\n";
+const SIGNING_CONTEXT: &[u8] = b"writ bucket object v1\n";
 
 /// The bytes and signature of an object in the bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct SignedObject {
 }
 
 fn bytes_to_sign(name: &str, bytes: &[u8]) -> Vec<u8> {
-    [CONTEXT, &Sha256::digest(bytes), name.as_bytes()].concat()
+    [SIGNING_CONTEXT, &Sha256::digest(bytes), name.as_bytes()].concat()
 }
 
 impl SignedObject {

@@ -23,9 +23,9 @@ use crate::error::StoreError;
 
 /// The number of recent checkpoints that stay in separate files, so that people can copy one
 /// elsewhere.
-const SINGLES_KEPT: usize = 50;
+const UNBUNDLED_FILES_KEPT: usize = 50;
 /// The number of additional checkpoint files that triggers bundling.
-const SINGLES_BUNDLED: usize = 200;
+const BUNDLE_THRESHOLD_FILES: usize = 200;
 /// The size at which a bundle is closed, in bytes.
 const BUNDLE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
@@ -306,10 +306,10 @@ pub fn read_latest(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> 
 pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
     let (singles, bundles): (Vec<CheckpointFileRange>, Vec<CheckpointFileRange>) =
         list_checkpoint_files(lake)?.into_iter().partition(CheckpointFileRange::is_single);
-    if singles.len() < SINGLES_KEPT + SINGLES_BUNDLED {
+    if singles.len() < UNBUNDLED_FILES_KEPT + BUNDLE_THRESHOLD_FILES {
         return Ok(());
     }
-    let mut old = singles[..singles.len() - SINGLES_KEPT].to_vec();
+    let mut old = singles[..singles.len() - UNBUNDLED_FILES_KEPT].to_vec();
     let mut packing = BundleWriter::new(lake.join(DIRECTORY));
     let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
     let size = |part: &CheckpointFileRange| {

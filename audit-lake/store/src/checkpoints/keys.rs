@@ -10,7 +10,7 @@ use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
 use crate::error::StoreError;
 
-const OTHERS: u32 = 0o077;
+const GROUP_OTHER_MODE_BITS: u32 = 0o077;
 
 /// Loads the key at `path`, or generates a random one there. Writes the public key next to it, in a
 /// file that may be given to any verifier.
@@ -44,7 +44,7 @@ fn key_error(path: &Path, reason: String) -> StoreError {
 /// Loads the key at `path`.
 pub fn load(path: &Path) -> Result<SigningKey, StoreError> {
     let mode = std::fs::metadata(path).map_err(file_error(path))?.permissions().mode();
-    if mode & OTHERS != 0 {
+    if mode & GROUP_OTHER_MODE_BITS != 0 {
         let reason =
             "other users can read this key; run chmod 600 on it, and replace it if it was exposed";
         return Err(key_error(path, reason.to_owned()));

@@ -16,7 +16,7 @@ pub(crate) const SHA256_TAG: &str = "writ.sha256";
 /// records.
 pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
 /// The tag of an add action that holds the sizes of the file's long values, if it has any.
-const LONG_TAG: &str = "writ.long_bytes";
+const LONG_VALUE_SIZES_TAG: &str = "writ.long_bytes";
 
 /// Returns the add action that makes a file visible.
 pub(crate) fn add_action(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
@@ -26,7 +26,7 @@ pub(crate) fn add_action(listed: &CommittedFile, millis: i64, data_change: bool)
         tags[RECORD_BYTES_TAG] = bytes.to_string().into();
     }
     if !file.long.is_empty() {
-        tags[LONG_TAG] = file.long.to_string().into();
+        tags[LONG_VALUE_SIZES_TAG] = file.long.to_string().into();
     }
     json!({ "add": {
         "path": file.path,
@@ -247,7 +247,7 @@ pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile
     let tag = |name: &str| add.get("tags")?.get(name)?.as_str();
     let sha256 = tag(SHA256_TAG).ok_or("its file has no SHA-256")?.to_owned();
     let record_bytes = tag(RECORD_BYTES_TAG).and_then(|bytes| bytes.parse().ok());
-    let long = tag(LONG_TAG).and_then(|long| long.parse().ok()).unwrap_or_default();
+    let long = tag(LONG_VALUE_SIZES_TAG).and_then(|long| long.parse().ok()).unwrap_or_default();
     let file =
         DataFile { first, count, path: path.to_owned(), size_bytes, record_bytes, long, schema };
     Ok(CommittedFile { file, sha256 })

@@ -18,25 +18,25 @@ use crate::error::StoreError;
 use crate::records::data_files;
 
 /// The number of actions per written batch.
-const ACTIONS_AT_ONCE: usize = 1_024;
+const ACTIONS_PER_BATCH: usize = 1_024;
 /// The suffix after the version in a checkpoint's name.
-const ENDING: &str = ".checkpoint.parquet";
+const FILE_SUFFIX: &str = ".checkpoint.parquet";
 /// The file that points to the newest checkpoint.
-pub(crate) const NEWEST: &str = "_last_checkpoint";
+pub(crate) const LAST_CHECKPOINT_FILE: &str = "_last_checkpoint";
 
 fn checkpoint_path(table: &Path, version: u64) -> PathBuf {
-    table.join(log::DIRECTORY).join(format!("{version:020}{ENDING}"))
+    table.join(log::DIRECTORY).join(format!("{version:020}{FILE_SUFFIX}"))
 }
 
 /// Returns the commit version in a checkpoint's file name.
 pub(crate) fn version_from_name(name: &str) -> Option<u64> {
-    name.strip_suffix(ENDING)?.parse().ok()
+    name.strip_suffix(FILE_SUFFIX)?.parse().ok()
 }
 
 /// Returns true if `name` is that of a checkpoint or of `_last_checkpoint`. Does not check the
 /// contents.
 pub(crate) fn is_checkpoint_file(name: &str) -> bool {
-    name == NEWEST || version_from_name(name).is_some()
+    name == LAST_CHECKPOINT_FILE || version_from_name(name).is_some()
 }
 
 /// The columns of a checkpoint, by "Checkpoint Schema" in Delta's PROTOCOL.md: one for each kind of action.
@@ -85,7 +85,7 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
     all.extend(log.files.values().map(|listed| actions::add_action(listed, millis, false)));
     let schema = Arc::new(schema());
     let mut decoder = arrow::json::ReaderBuilder::new(Arc::clone(&schema)).build_decoder()?;
-    let rows = all.chunks(ACTIONS_AT_ONCE).filter_map(|actions| {
+    let rows = all.chunks(ACTIONS_PER_BATCH).filter_map(|actions| {
         let rows: Result<_, ArrowError> = decoder.serialize(actions).and_then(|()| decoder.flush());
         rows.map_err(StoreError::from).transpose()
     });
@@ -96,7 +96,7 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
     data_files::write_batches(&beside, schema, all.len() as u64, rows)?;
     atomic_file::rename(&beside, &whole).map_err(file_error(&whole))?;
     let newest = json!({ "version": log.version, "size": all.len() }).to_string();
-    atomic_file::write(&directory.join(NEWEST), newest.as_bytes(), FileAccess::Shared)
+    atomic_file::write(&directory.join(LAST_CHECKPOINT_FILE), newest.as_bytes(), FileAccess::Shared)
         .map_err(file_error(&directory))
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn check_against_log(table: &Path, log: &DeltaLog) -> Result<(), Stri
     if !path.exists() || read_rows(&path).is_some_and(|rows| rows_match_log(&rows, log)) {
         return Ok(());
     }
-    Err(format!("{:020}{ENDING}", log.version))
+    Err(format!("{:020}{FILE_SUFFIX}", log.version))
 }
 
 /// Returns the rows of the checkpoint at `path`, or `None` if it is unreadable.

@@ -19,24 +19,24 @@ use crate::verify::Finding;
 /// The `commitInfo` field that holds the lake's position.
 pub(crate) const POSITION_FIELD: &str = "writ";
 /// The `commitInfo` field that holds the SHA-256 of the previous commit file.
-pub(crate) const PREVIOUS_FIELD: &str = "writ.previous";
+pub(crate) const PREVIOUS_HASH_FIELD: &str = "writ.previous";
 /// The `commitInfo` field that holds the number of the latest checkpoint at commit time.
 pub(crate) const CHECKPOINT_FIELD: &str = "writ.checkpoint";
 /// The `commitInfo` field that holds the environments for which a source has written its first
 /// record.
-pub(crate) const SERVED_FIELD: &str = "writ.served";
+pub(crate) const ENVIRONMENTS_FIELD: &str = "writ.served";
 /// The `commitInfo` field that holds the signed retention proof for the records that the commit
 /// deletes, in hexadecimal.
-pub(crate) const RETIRED_FIELD: &str = "writ.retired";
+pub(crate) const RETENTION_PROOF_FIELD: &str = "writ.retired";
 /// The `commitInfo` field that holds the signed order under which the commit erases text.
-pub(crate) const ERASED_FIELD: &str = "writ.erased";
+pub(crate) const ERASURE_ORDER_FIELD: &str = "writ.erased";
 /// The directory of commits inside the table.
 pub(crate) const DIRECTORY: &str = "_delta_log";
 /// The actions that the lake itself writes after the first commit.
-const ACTIONS: [&str; 4] = ["add", "remove", "commitInfo", "txn"];
+const KNOWN_ACTION_KINDS: [&str; 4] = ["add", "remove", "commitInfo", "txn"];
 
 /// The maximum number of missing commits that are reported individually.
-pub(crate) const MISSING_NAMED_MAX: usize = 100;
+pub(crate) const MISSING_COMMITS_LISTED_MAX: usize = 100;
 
 /// A data file in the log, with its committed SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,7 +178,7 @@ fn replay_remaining(
         if version < next {
             continue;
         }
-        for version in (next..version).take(MISSING_NAMED_MAX) {
+        for version in (next..version).take(MISSING_COMMITS_LISTED_MAX) {
             log.findings.push(Finding::CommitMissing { version });
             log.last_commit_hash = None;
         }
@@ -245,7 +245,7 @@ impl DeltaLog {
     ) -> Result<(), String> {
         let info = actions.iter().find_map(|action| action.get("commitInfo"));
         let info = info.ok_or("it has no commitInfo")?;
-        let repeats = info.get(PREVIOUS_FIELD).and_then(Value::as_str);
+        let repeats = info.get(PREVIOUS_HASH_FIELD).and_then(Value::as_str);
         let repeats = repeats.ok_or("it lacks the hash of the previous commit")?;
         if previous.is_some_and(|previous| previous != repeats) {
             let altered =
@@ -257,8 +257,8 @@ impl DeltaLog {
         if let Some(metadata) = actions::changed_metadata(actions)? {
             return self.apply_metadata(metadata);
         }
-        actions::check_action_kinds(actions, &ACTIONS)?;
-        if let Some(retired) = info.get(RETIRED_FIELD) {
+        actions::check_action_kinds(actions, &KNOWN_ACTION_KINDS)?;
+        if let Some(retired) = info.get(RETENTION_PROOF_FIELD) {
             return self.apply_retirement(parse_retirement(retired)?, actions);
         }
         let mut adds = actions.iter().filter_map(|action| action.get("add"));
@@ -268,7 +268,7 @@ impl DeltaLog {
         let listed = actions::parse_add_action(add, self.schema)?;
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
-        let erasure = info.get(ERASED_FIELD).map(SignedErasure::deserialize).transpose();
+        let erasure = info.get(ERASURE_ORDER_FIELD).map(SignedErasure::deserialize).transpose();
         let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
         let data_change = removes.is_empty() || erasure.is_some();
         let written =
@@ -290,7 +290,7 @@ impl DeltaLog {
 
     /// Applies the environments that a commit records for the first time for a source.
     fn apply_environments(&mut self, info: &Value) -> Result<(), String> {
-        let Some(new) = info.get(SERVED_FIELD) else { return Ok(()) };
+        let Some(new) = info.get(ENVIRONMENTS_FIELD) else { return Ok(()) };
         let new: SourceEnvironments =
             serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
         let served = self.environments.get_or_insert_default();

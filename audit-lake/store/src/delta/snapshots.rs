@@ -17,7 +17,7 @@ use crate::records::data_files::parse_name;
 /// The directory of snapshots, next to the table's.
 pub(crate) const DIRECTORY: &str = "snapshots";
 /// The number of commits between two snapshots.
-pub(crate) const COMMITS: u64 = 250;
+pub(crate) const COMMITS_PER_SNAPSHOT: u64 = 250;
 
 fn snapshot_directory(table: &Path) -> PathBuf {
     table.with_file_name(DIRECTORY)

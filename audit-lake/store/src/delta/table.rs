@@ -20,7 +20,7 @@ use crate::delta::log::{CommittedFile, DeltaLog, SourceEnvironments};
 use crate::delta::{actions, log, snapshots};
 use crate::erasure::SignedErasure;
 use crate::error::StoreError;
-use crate::records::compaction::MERGE_FILES;
+use crate::records::compaction::FILES_PER_MERGE;
 use crate::records::row::RecordRow;
 use crate::records::{columns, data_files};
 use crate::verify::Finding;
@@ -28,10 +28,10 @@ use crate::verify::Finding;
 /// The directory of the table inside a lake.
 pub const DIRECTORY: &str = "records";
 /// The time for which files replaced by a merge are kept for running queries.
-pub const MERGED_KEPT: DurationMs = DurationMs::from_seconds(600);
+pub const REPLACED_FILE_TTL: DurationMs = DurationMs::from_seconds(600);
 
 /// The number of rows converted to columns at once, few enough to stay in the CPU cache.
-const ROWS_AT_ONCE: usize = 512;
+const ROWS_PER_BATCH: usize = 512;
 
 /// One visible Parquet file: records `first` to `first + count - 1` of the lake.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,9 +59,9 @@ impl DataFile {
         self.first.saturating_add(self.count)
     }
 
-    /// Returns the compaction level: the logarithm of the record count to the base [`MERGE_FILES`].
+    /// Returns the compaction level: the logarithm of the record count to the base [`FILES_PER_MERGE`].
     pub(crate) fn compaction_level(&self) -> u32 {
-        self.count.max(1).ilog(MERGE_FILES as u64)
+        self.count.max(1).ilog(FILES_PER_MERGE as u64)
     }
 }
 
@@ -253,7 +253,7 @@ impl RecordsTable {
             snapshot: snapshot.last().copied().unwrap_or(0),
             in_doubt: None,
             mirror: None,
-            replaced_file_ttl: Duration::from_millis(MERGED_KEPT.0),
+            replaced_file_ttl: Duration::from_millis(REPLACED_FILE_TTL.0),
             replaced_files: std::mem::take(&mut log.replaced_files)
                 .into_iter()
                 .map(|path| (Instant::now(), path))
@@ -313,7 +313,7 @@ impl RecordsTable {
 
     /// Returns the state to snapshot if a snapshot is due, and marks it as taken.
     pub(crate) fn take_due_snapshot(&mut self) -> Option<DeltaLog> {
-        if self.log.version < self.snapshot + snapshots::COMMITS {
+        if self.log.version < self.snapshot + snapshots::COMMITS_PER_SNAPSHOT {
             return None;
         }
         self.snapshot = self.log.version;
@@ -348,7 +348,7 @@ impl RecordsTable {
         first: u64,
         rows: &[RecordRow],
     ) -> Result<CommittedFile, StoreError> {
-        let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::to_batch(rows)?));
+        let parts = rows.chunks(ROWS_PER_BATCH).map(|rows| Ok(columns::to_batch(rows)?));
         data_files::write(&self.directory, (first, rows.len() as u64), parts)
     }
 
@@ -376,7 +376,7 @@ impl RecordsTable {
                 let mut info = self.commit_info("WRITE", checkpoint, millis);
                 info[log::POSITION_FIELD] = position.to_json(Some(sources));
                 if !served.is_empty() || self.log.environments.is_none() {
-                    info[log::SERVED_FIELD] = json!(served);
+                    info[log::ENVIRONMENTS_FIELD] = json!(served);
                 }
                 let mut actions = vec![json!({ "commitInfo": info })];
                 for (source, head) in
@@ -400,7 +400,7 @@ impl RecordsTable {
             }
             TableChange::Retire { retirement, left, replaced } => {
                 let mut info = self.commit_info("DELETE", checkpoint, millis);
-                info[log::RETIRED_FIELD] = hex::encode(retirement.to_bytes()).into();
+                info[log::RETENTION_PROOF_FIELD] = hex::encode(retirement.to_bytes()).into();
                 let mut actions = vec![json!({ "commitInfo": info })];
                 actions
                     .extend(replaced.iter().map(|file| actions::remove_action(file, millis, true)));
@@ -409,7 +409,7 @@ impl RecordsTable {
             }
             TableChange::Erase { erasure, added, replaced } => {
                 let mut info = self.commit_info("UPDATE", checkpoint, millis);
-                info[log::ERASED_FIELD] = erasure.to_json();
+                info[log::ERASURE_ORDER_FIELD] = erasure.to_json();
                 let removed = actions::remove_action(replaced, millis, true);
                 vec![
                     json!({ "commitInfo": info }),
@@ -490,7 +490,7 @@ impl RecordsTable {
             "isBlindAppend": operation == "WRITE",
             "engineInfo": concat!("writ/", env!("CARGO_PKG_VERSION")),
             log::CHECKPOINT_FIELD: checkpoint,
-            log::PREVIOUS_FIELD: self.log.last_commit_hash,
+            log::PREVIOUS_HASH_FIELD: self.log.last_commit_hash,
         })
     }
 

@@ -15,13 +15,13 @@ use crate::delta::table::file_error;
 use crate::error::StoreError;
 
 /// The number of single-step parts that are merged into one.
-pub const MERGE_PARTS: usize = 16;
+pub const PARTS_PER_MERGE: usize = 16;
 /// The maximum time span of a merged part, in microseconds. Retention deletes its records together,
 /// when the newest has expired.
 const MERGE_SPAN_US: i64 = 7 * 24 * 3_600 * 1_000_000;
 /// The limits on a read batch, in bytes and in rows.
-const ROWS_BYTES: u64 = 4 * 1024 * 1024;
-const ROWS_MAX: u64 = 8_192;
+const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const BATCH_ROWS_MAX: u64 = 8_192;
 
 /// Returns the parts to merge next: as many single-step parts from one week as possible.
 fn next_parts_to_merge(parts: &[DerivedPart]) -> Option<Range<usize>> {
@@ -30,8 +30,8 @@ fn next_parts_to_merge(parts: &[DerivedPart]) -> Option<Range<usize>> {
     while let Some(part) = parts.get(first) {
         let until = part.newest.saturating_add(MERGE_SPAN_US);
         let week = parts.iter().skip(first + 1).take_while(|part| part.newest < until);
-        let end = first + 1 + week.take(MERGE_PARTS - 1).count();
-        let is_whole = end - first == MERGE_PARTS || end < parts.len();
+        let end = first + 1 + week.take(PARTS_PER_MERGE - 1).count();
+        let is_whole = end - first == PARTS_PER_MERGE || end < parts.len();
         if is_whole && end - first > 1 {
             return Some(first..end);
         }
@@ -99,7 +99,7 @@ fn open_batch_reader(
     let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
     let groups = builder.metadata().row_groups().iter();
     let bytes: u64 = groups.map(|group| u64::try_from(group.total_byte_size()).unwrap_or(0)).sum();
-    let rows = (ROWS_BYTES / (bytes / file.rows.max(1)).max(1)).clamp(1, ROWS_MAX);
+    let rows = (BATCH_BYTES_MAX / (bytes / file.rows.max(1)).max(1)).clamp(1, BATCH_ROWS_MAX);
     let schema = builder.schema().clone();
     Ok((
         schema,

@@ -28,7 +28,7 @@ use writ_audit::keys::{PublicKey, SigningKey};
 use writ_node::Clock;
 use writ_node::atomic_file::{self, FileAccess};
 
-use crate::delta::table::{DataFile, MERGED_KEPT, file_error, sync_to_disk};
+use crate::delta::table::{DataFile, REPLACED_FILE_TTL, file_error, sync_to_disk};
 use crate::error::StoreError;
 use crate::lake_state::LakeState;
 use crate::records::data_files::WrittenFile;
@@ -38,27 +38,27 @@ use crate::records::{columns, data_files};
 /// The directory of the derived tables, next to that of the records.
 pub const DIRECTORY: &str = "derived";
 /// The manifest file.
-pub const LIST: &str = "tables.json";
+pub const MANIFEST_FILE: &str = "tables.json";
 /// The domain-separation prefix of the signed manifest.
-const CONTEXT: &[u8] = b"writ derived tables v1\n";
+const SIGNING_CONTEXT: &[u8] = b"writ derived tables v1\n";
 /// The size of the records that one step derives and holds in memory, in bytes.
 pub const STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// The smallest step size. A failed step is retried at half the size, down to this.
 const STEP_BYTES_MIN: u64 = 1024 * 1024;
 /// The size above which the records of open statements and sessions are set aside, instead of being
 /// reread in every step.
-pub const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
+pub const OPEN_RECORD_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The interval between checks for a due step.
-const STEP_EVERY: Duration = Duration::from_secs(1);
+const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
 const NICENESS: i32 = 5;
 /// The pause after even the smallest step has failed.
-const FAILED_PAUSE: Duration = Duration::from_secs(60);
+const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The longest that records wait to be derived, however few they are, in microseconds. Retention
 /// deletes them in whole parts.
-const WAIT_MAX_US: i64 = 24 * 3_600 * 1_000_000;
+const DERIVE_DELAY_US_MAX: i64 = 24 * 3_600 * 1_000_000;
 /// The assumed compression ratio of a file whose record size an earlier version did not store.
-const UNPACKED_TIMES: u64 = 5;
+const ASSUMED_COMPRESSION_RATIO: u64 = 5;
 
 /// A derived table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -234,7 +234,7 @@ pub struct SignedDerivedManifest {
 impl SignedDerivedManifest {
     /// Returns the bytes to sign.
     fn bytes_to_sign(derived: &DerivedManifest) -> serde_json::Result<Vec<u8>> {
-        Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
+        Ok([SIGNING_CONTEXT, &serde_json::to_vec(derived)?].concat())
     }
 
     /// Signs the manifest `derived` with `key`.
@@ -253,7 +253,7 @@ impl SignedDerivedManifest {
 /// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
 /// trusted. A missing manifest, or one of another version, counts as empty.
 pub fn verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
-    let path = lake.join(DIRECTORY).join(LIST);
+    let path = lake.join(DIRECTORY).join(MANIFEST_FILE);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
         read => read.map_err(|error| error.to_string())?,
@@ -282,7 +282,7 @@ pub fn verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManif
 /// Returns the current manifest, or an empty one if it cannot be trusted.
 pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
     verified_manifest(lake, &[key]).unwrap_or_else(|reason| {
-        tracing::warn!(%reason, "derived/{LIST} cannot be used; queries will read the records instead");
+        tracing::warn!(%reason, "derived/{MANIFEST_FILE} cannot be used; queries will read the records instead");
         DerivedManifest::default()
     })
 }
@@ -292,7 +292,8 @@ pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
 fn next_step_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
     let mut wanted = bytes;
     for file in files.iter().filter(|file| file.end() > from) {
-        let all = file.record_bytes.unwrap_or(file.size_bytes.saturating_mul(UNPACKED_TIMES));
+        let all =
+            file.record_bytes.unwrap_or(file.size_bytes.saturating_mul(ASSUMED_COMPRESSION_RATIO));
         let each = (all / file.count.max(1)).max(1);
         let first = file.first.max(from);
         if wanted.div_ceil(each) <= file.end() - first {
@@ -330,7 +331,7 @@ pub fn derive_next_part(
     let from = derived.end();
     let is_late = patience.is_some_and(|DeriveTimes { started_at, now }| {
         derived.parts.last().map_or(started_at, |part| part.newest)
-            < now.saturating_sub(WAIT_MAX_US)
+            < now.saturating_sub(DERIVE_DELAY_US_MAX)
     });
     let all = || files.last().map(DataFile::end).filter(|end| is_late && *end > from);
     let Some(end) = next_step_end(files, from, bytes).or_else(all) else {
@@ -378,7 +379,7 @@ fn read_open_records(
     directory: &Path,
     stored: &DerivedFile,
 ) -> Result<Vec<RecordBatch>, StoreError> {
-    let (path, list) = (directory.join(&stored.path), directory.join(LIST));
+    let (path, list) = (directory.join(&stored.path), directory.join(MANIFEST_FILE));
     let bytes = std::fs::read(&path).map_err(file_error(&path));
     let bytes = match bytes {
         Ok(bytes) if crate::delta::log::sha256(&bytes) == stored.sha256 => Bytes::from(bytes),
@@ -434,7 +435,7 @@ pub fn write_manifest(
     derived: &DerivedManifest,
     key: &SigningKey,
 ) -> Result<(), StoreError> {
-    let path = directory.join(LIST);
+    let path = directory.join(MANIFEST_FILE);
     let signed = SignedDerivedManifest::new(derived.clone(), key)
         .and_then(|signed| serde_json::to_vec(&signed));
     let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
@@ -453,14 +454,14 @@ fn remove_stale_files(
     let written_at = |path: &Path| {
         std::fs::metadata(path).and_then(|file| file.modified()).map_err(file_error(path))
     };
-    let now = written_at(&directory.join(LIST))?;
+    let now = written_at(&directory.join(MANIFEST_FILE))?;
     for replaced in replaced {
         // The file's grace period starts now.
         let path = directory.join(replaced.path);
         let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
         file.set_modified(now).map_err(file_error(&path))?;
     }
-    let kept = Duration::from_millis(MERGED_KEPT.0);
+    let kept = Duration::from_millis(REPLACED_FILE_TTL.0);
     for path in unreferenced_files(directory, derived)? {
         if now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept) {
             std::fs::remove_file(&path).map_err(file_error(&path))?;
@@ -475,7 +476,8 @@ fn unreferenced_files(
     derived: &DerivedManifest,
 ) -> Result<Vec<PathBuf>, StoreError> {
     let files = derived.parts.iter().flat_map(DerivedPart::all_files).chain(&derived.open);
-    let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).chain([LIST]).collect();
+    let named: BTreeSet<&str> =
+        files.map(|file| file.path.as_str()).chain([MANIFEST_FILE]).collect();
     let mut names =
         crate::delta::log::sorted_file_names(directory).map_err(file_error(directory))?;
     names.retain(|name| !named.contains(name.as_str()));
@@ -532,7 +534,7 @@ pub async fn derive_continuously(
     derive: Deriver,
     stop: CancellationToken,
 ) {
-    let (mut bytes, mut pause, started_at) = (STEP_BYTES, STEP_EVERY, clock().0);
+    let (mut bytes, mut pause, started_at) = (STEP_BYTES, STEP_CHECK_INTERVAL, clock().0);
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
         let patience = DeriveTimes { started_at, now: clock().0 };
@@ -550,7 +552,8 @@ pub async fn derive_continuously(
         };
         let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {
             Ok(Ok(is_more)) => {
-                (bytes, pause) = (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_EVERY });
+                (bytes, pause) =
+                    (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL });
                 continue;
             }
             Ok(Err(error)) => error.to_string(),
@@ -560,7 +563,7 @@ pub async fn derive_continuously(
             bytes /= 2;
             tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
         } else {
-            pause = FAILED_PAUSE;
+            pause = FAILURE_RETRY_DELAY;
             tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
         }
     }

@@ -24,7 +24,7 @@ pub type Deriver =
     fn(&Path, &Arc<Vec<DataFile>>, Range<u64>, OpenRecords) -> Result<DerivedRows, StoreError>;
 
 /// Selects statements or sessions that have ended, or never will because their process is gone.
-pub const ENDED: &str = r#"
+pub const ENDED_ROWS_SQL: &str = r#"
 SELECT s.* FROM ({all}) s
 LEFT JOIN (
   SELECT source, max(lake_index) AS last FROM records WHERE kind = 'source_started' GROUP BY source
@@ -33,7 +33,7 @@ WHERE s.ended_at IS NOT NULL OR b.last > s.lake_index
 ORDER BY s."time", s.lake_index"#;
 
 /// Selects the start records that have no matching end record.
-const OPEN: &str = r#"
+const OPEN_START_RECORDS_SQL: &str = r#"
 SELECT i.* FROM records i WHERE i.kind = '{begin}'
   AND NOT EXISTS (SELECT 1 FROM records o
     WHERE o.kind = '{end}' AND o.source = i.source AND o.{id} = i.{id})
@@ -41,17 +41,17 @@ SELECT i.* FROM records i WHERE i.kind = '{begin}'
     WHERE b.kind = 'source_started' AND b.source = i.source AND b.lake_index > i.lake_index)"#;
 
 /// Selects the end records whose start record was set aside.
-const LATE: &str = r#"
+const LATE_END_RECORDS_SQL: &str = r#"
 SELECT o.* FROM records o WHERE o.kind = '{end}'
   AND NOT EXISTS (SELECT 1 FROM records i
     WHERE i.kind = '{begin}' AND i.source = o.source AND i.{id} = o.{id})"#;
 
 /// The start record kind, the end record kind, and the id column that links them.
-const PAIRS: [[&str; 3]; 2] =
+const START_END_RECORD_KINDS: [[&str; 3]; 2] =
     [["intent", "outcome", "statement_id"], ["session_opened", "session_closed", "session_id"]];
 
 /// Selects the latest receive time. Files of earlier versions have none, so it falls back to `at`.
-pub const NEWEST: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
+pub const LATEST_RECEIVE_TIME_SQL: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
 
 /// A sort order that clusters the accesses to each column.
 pub const ACCESS_ORDER: &str = r#"
@@ -59,7 +59,16 @@ ORDER BY relation_name, column_name, "time", source, seq, schema_name, operation
 
 /// Returns a hash of the column version and of all SQL that derives the tables.
 pub(super) fn definition_hash() -> String {
-    let texts = [STATEMENTS, ACCESS, ACCESS_ORDER, SESSIONS, EVENTS, ENDED, OPEN, LATE];
+    let texts = [
+        STATEMENTS,
+        ACCESS,
+        ACCESS_ORDER,
+        SESSIONS,
+        EVENTS,
+        ENDED_ROWS_SQL,
+        OPEN_START_RECORDS_SQL,
+        LATE_END_RECORDS_SQL,
+    ];
     sha256(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
 }
 
@@ -96,10 +105,14 @@ pub fn storage_schema(schema: &Schema) -> SchemaRef {
 /// Returns SQL that selects the open records. With `are_aside`, it also selects end records whose
 /// start is missing.
 pub fn open_records_sql(are_aside: bool) -> String {
-    let kinds = [OPEN, LATE].into_iter().take(if are_aside { 2 } else { 1 });
+    let kinds = [OPEN_START_RECORDS_SQL, LATE_END_RECORDS_SQL].into_iter().take(if are_aside {
+        2
+    } else {
+        1
+    });
     let of = |sql: &str, [begin, end, id]: [&str; 3]| {
         sql.replace("{begin}", begin).replace("{end}", end).replace("{id}", id)
     };
-    let all = kinds.flat_map(|sql| PAIRS.map(|pair| of(sql, pair)));
+    let all = kinds.flat_map(|sql| START_END_RECORD_KINDS.map(|pair| of(sql, pair)));
     all.collect::<Vec<_>>().join(" UNION ALL ")
 }

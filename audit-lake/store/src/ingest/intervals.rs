@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The default maximum delay from the first staged record to its commit.
 pub const COMMIT_INTERVAL: Duration = Duration::from_millis(300);
 /// The maximum commit delay for records that a client is waiting for.
-pub(super) const SOON: Duration = Duration::from_millis(10);
+pub(super) const URGENT_COMMIT_DELAY: Duration = Duration::from_millis(10);
 /// The default maximum delay from the first unsealed commit to its checkpoint.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 

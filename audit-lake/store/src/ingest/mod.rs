@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use intervals::SOON;
+use intervals::URGENT_COMMIT_DELAY;
 pub use intervals::{CHECKPOINT_INTERVAL, COMMIT_INTERVAL, CommitIntervals};
 pub use staged_bytes::{COMMIT_BYTES_MAX, SOURCE_BYTES_MAX};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -49,10 +49,10 @@ pub const COMMIT_RECORDS_MAX: usize = 32_768;
 
 /// The largest clock change between two commits that does not count as a clock jump, in
 /// microseconds.
-const CLOCK_SET_US: u64 = 600 * 1_000_000;
+const CLOCK_JUMP_THRESHOLD_US: u64 = 600 * 1_000_000;
 
 /// The interval at which an idle lake checks for expired records.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The sequence number up to which a source's records are committed.
 pub type AckedSeq = u64;
 
@@ -132,7 +132,7 @@ impl IngestHandle {
         source: &str,
         framed: Vec<ChainedRecord>,
     ) -> Result<PendingCommit, IngestError> {
-        self.enqueue(source, None, framed, SOON).await
+        self.enqueue(source, None, framed, URGENT_COMMIT_DELAY).await
     }
 
     async fn enqueue(
@@ -277,7 +277,7 @@ impl IngestWriter {
                 biased;
                 () = wait_for_deadline(self.commit_at) => run_blocking(|| self.commit()),
                 () = wait_for_deadline(self.checkpoint_at) => run_blocking(|| self.checkpoint_or_log()),
-                () = tokio::time::sleep(IDLE) => self.start_retention_if_due(),
+                () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => self.start_retention_if_due(),
                 merged = self.rewrite.next_change() => run_blocking(|| self.on_rewrite_finished(merged)),
                 append = queue.recv() => match append {
                     Some(append) => self.handle_append(append),
@@ -453,7 +453,7 @@ impl IngestWriter {
         self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
         let now = self.retention.clock_mut().receive_time((self.clock)());
-        if now.0.abs_diff(self.received_at.0) > CLOCK_SET_US {
+        if now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US {
             // A checkpoint's time is the receive time of its last records, and must be valid for
             // all that it seals.
             self.write_checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;

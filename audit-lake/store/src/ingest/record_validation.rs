@@ -12,7 +12,7 @@ use crate::error::IngestError;
 use crate::ingest::peer::{CONTROL_PLANE_PREFIX, LAKE_PREFIX};
 
 /// The maximum number of unnumbered streams per node.
-const LONE_STREAMS_MAX: usize = 256;
+const UNNUMBERED_STREAMS_MAX: usize = 256;
 
 /// Fails if `source` would exceed its node's limit of unnumbered streams. Every stream appears in
 /// all later checkpoints, so their number must be bounded. `heads` holds the existing streams.
@@ -25,7 +25,7 @@ pub(crate) fn check_stream_limit(
     }
     let node = source.split('#').next().unwrap_or(source);
     let is_another = |name: &&String| is_unnumbered_stream(name) && is_stream_of(name, node);
-    if heads.keys().filter(is_another).count() < LONE_STREAMS_MAX {
+    if heads.keys().filter(is_another).count() < UNNUMBERED_STREAMS_MAX {
         return Ok(());
     }
     Err(IngestError::Streams(node.to_owned()))
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn unnumbered_streams_are_limited_per_node() {
         let name = |node: &str, n: usize| format!("{node}#{n:016x}");
-        let heads = (0..LONE_STREAMS_MAX).map(|n| (name("edge-1", n), ChainState::default()));
+        let heads = (0..UNNUMBERED_STREAMS_MAX).map(|n| (name("edge-1", n), ChainState::default()));
         let heads: BTreeMap<String, ChainState> = heads.collect();
         let check = |source: &str| check_stream_limit(&heads, source);
         check(&name("edge-1", 999)).expect_err("one too many");

@@ -13,7 +13,7 @@ use crate::records::data_files;
 use crate::retention::RetentionJob;
 
 /// The free disk space that a merge needs, as a multiple of its input size.
-const TIMES_ROOM: u64 = 2;
+const MERGE_FREE_SPACE_FACTOR: u64 = 2;
 
 /// The running compaction or retention task, if any.
 #[derive(Debug, Default)]
@@ -87,5 +87,5 @@ fn merge_files(directory: &Path, run: Vec<DataFile>) -> Result<TableChange, Stor
 
 fn has_disk_space(directory: &Path, run: &[DataFile]) -> bool {
     let needed: u64 = run.iter().map(|file| file.size_bytes).sum();
-    has_free(directory, needed * TIMES_ROOM)
+    has_free(directory, needed * MERGE_FREE_SPACE_FACTOR)
 }

@@ -84,7 +84,7 @@ pub const RECEIVED_COLUMN: &str = "received_at";
 
 /// Columns that were added later, each with the version that introduced it. Existing files are not
 /// rewritten.
-const LATER: &[(u32, &str, ColumnAccessor)] = &[
+const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
     (2, RECEIVED_COLUMN, ColumnAccessor::Time(|r| r.received_at)),
     (3, "facts", ColumnAccessor::Text(|r| r.facts.as_deref())),
     (3, "rows_expected", ColumnAccessor::Integer(|r| r.rows_expected)),
@@ -94,7 +94,7 @@ const LATER: &[(u32, &str, ColumnAccessor)] = &[
 
 fn added_columns(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
     let is_there = move |(since, ..): &&(u32, &str, ColumnAccessor)| *since <= version;
-    LATER.iter().filter(is_there).map(|(_, name, column)| (*name, column))
+    ADDED_COLUMNS.iter().filter(is_there).map(|(_, name, column)| (*name, column))
 }
 
 /// Returns the number of columns in files of this version.

@@ -10,7 +10,7 @@ use crate::delta::table::DataFile;
 use crate::records::columns;
 
 /// The number of adjacent files of one level that are merged into a file of the next level.
-pub(crate) const MERGE_FILES: usize = 16;
+pub(crate) const FILES_PER_MERGE: usize = 16;
 /// The maximum size of a merged file on disk, in bytes.
 pub(crate) const MERGED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The maximum total size of the records in a merged file, in bytes. A reader may hold all of them
@@ -20,7 +20,7 @@ pub(crate) const MERGED_RECORD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const FULL_PERCENT: u64 = 60;
 /// The combined fill percentage at which files are merged. It exceeds `FULL_PERCENT` because the
 /// result loses their footers and must still count as full.
-const DUE_PERCENT: u64 = 75;
+const MERGE_THRESHOLD_PERCENT: u64 = 75;
 
 /// The combined size of one or more files.
 #[derive(Debug, Clone, Copy, Default)]
@@ -79,7 +79,7 @@ fn mergeable_tail(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
         from -= 1;
         same += usize::from(file.compaction_level() == level);
         // Include smaller files before them, which would otherwise never be merged.
-        is_due |= same >= MERGE_FILES || size.percent_full() >= DUE_PERCENT;
+        is_due |= same >= FILES_PER_MERGE || size.percent_full() >= MERGE_THRESHOLD_PERCENT;
     }
     files.get(from..).filter(|_| is_due)
 }

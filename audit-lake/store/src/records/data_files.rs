@@ -25,22 +25,22 @@ use crate::records::value_sizes::LongValueSizes;
 use crate::records::write_throttle::ThrottledFile;
 
 /// The target size of a read batch, in bytes of records.
-const PART_BYTES: u64 = 4 * 1024 * 1024;
+const READ_BATCH_BYTES: u64 = 4 * 1024 * 1024;
 /// The maximum number of records in a read batch.
-const PART_RECORDS_MAX: u64 = 8_192;
+const READ_BATCH_RECORDS_MAX: u64 = 8_192;
 
 /// The maximum size of a row group that is buffered in memory, in bytes.
-const GROUP_BYTES_MAX: usize = 32 * 1024 * 1024;
+const ROW_GROUP_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The average size on disk above which row groups are copied unchanged in a merge.
-const GROUP_BYTES_MIN: u64 = 1024 * 1024;
+const COPIED_ROW_GROUP_BYTES_MIN: u64 = 1024 * 1024;
 /// Files with fewer short rows than this are not compressed, because setting up the compressor
 /// would dominate.
-const FEW_ROWS: u64 = 64;
+const COMPRESSION_ROWS_MIN: u64 = 64;
 /// Numeric columns whose consecutive values are close, and so are delta-encoded.
-const RISING: [&str; 5] = ["lake_index", "seq", "at", "time", "ended_at"];
+const DELTA_ENCODED_COLUMNS: [&str; 5] = ["lake_index", "seq", "at", "time", "ended_at"];
 /// Columns whose min/max statistics help no query.
-const UNORDERED: [&str; 5] =
+const COLUMNS_WITHOUT_STATISTICS: [&str; 5] =
     ["chain", columns::RECORD_COLUMN, "statement_text", "bind_values", "payload"];
 
 /// A writer that counts and hashes the bytes of a file.
@@ -134,14 +134,14 @@ fn writer_properties(is_few: bool) -> Result<WriterProperties, StoreError> {
         true => all.set_dictionary_enabled(false),
         false => all.set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?)),
     };
-    for name in RISING {
+    for name in DELTA_ENCODED_COLUMNS {
         all = all.set_column_dictionary_enabled(name.into(), false);
         all = all.set_column_encoding(name.into(), Encoding::DELTA_BINARY_PACKED);
     }
     for name in ["statement_id", "chain", columns::RECORD_COLUMN] {
         all = all.set_column_dictionary_enabled(name.into(), false);
     }
-    for name in UNORDERED {
+    for name in COLUMNS_WITHOUT_STATISTICS {
         all = all.set_column_statistics_enabled(name.into(), EnabledStatistics::None);
     }
     Ok(all.set_column_compression("chain".into(), Compression::UNCOMPRESSED).build())
@@ -175,8 +175,8 @@ pub(crate) fn write_batches(
 ) -> Result<WrittenFile, StoreError> {
     let mut parts = parts.into_iter().peekable();
     let is_long = |part: &RecordBatch| !LongValueSizes::from_batch(part).is_empty();
-    let is_few =
-        rows < FEW_ROWS && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
+    let is_few = rows < COMPRESSION_ROWS_MIN
+        && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
     let mut writer = ArrowWriter::try_new(
         HashingWriter::create(path)?,
         schema,
@@ -188,7 +188,7 @@ pub(crate) fn write_batches(
         record_bytes += total_record_bytes(&part);
         long_values = long_values.combine(LongValueSizes::from_batch(&part));
         writer.write(&pad_empty_buffers(&part)?)?;
-        if writer.memory_size() > GROUP_BYTES_MAX {
+        if writer.memory_size() > ROW_GROUP_BYTES_MAX {
             writer.flush()?;
         }
     }
@@ -207,7 +207,7 @@ impl CopyableRowGroups {
             bytes += file.metadata().map_err(file_error(path))?.len();
             files.push(file);
         }
-        if bytes < GROUP_BYTES_MIN * files.len() as u64 {
+        if bytes < COPIED_ROW_GROUP_BYTES_MIN * files.len() as u64 {
             return Ok(None);
         }
         let mut all = Vec::new();
@@ -218,7 +218,7 @@ impl CopyableRowGroups {
             groups += footer.metadata().num_row_groups() as u64;
             all.push((file, footer));
         }
-        Ok((bytes >= GROUP_BYTES_MIN * groups).then_some(Self(all)))
+        Ok((bytes >= COPIED_ROW_GROUP_BYTES_MIN * groups).then_some(Self(all)))
     }
 
     /// Copies the row groups into one new file without decoding them.
@@ -279,7 +279,7 @@ pub fn read<'a>(
 /// Returns the batch size for reading a file, in records.
 pub fn read_batch_size(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
-    let records = (PART_BYTES / each.max(1)).clamp(1, PART_RECORDS_MAX);
+    let records = (READ_BATCH_BYTES / each.max(1)).clamp(1, READ_BATCH_RECORDS_MAX);
     usize::try_from(records).unwrap_or(1).min(file.long.max_batch_rows())
 }
 

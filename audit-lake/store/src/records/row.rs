@@ -146,14 +146,14 @@ pub struct RecordRow {
 /// The range of stored times, 1970 to 2261, in microseconds of Unix time. PostgreSQL, its drivers
 /// and the lake's functions support all of it. Other times are clamped, because one such value
 /// would fail everyone's queries.
-const TIMES: RangeInclusive<i64> = 0..=9_214_646_399_999_999;
+const STORED_TIME_RANGE_US: RangeInclusive<i64> = 0..=9_214_646_399_999_999;
 /// The largest stored count of rows, bytes or microseconds. Several thousand of these can be summed
 /// without overflow.
 const COUNT_MAX: i64 = 1 << 50;
 
 /// Clamps a time to the stored range.
 fn clamp_time(at: Timestamp) -> i64 {
-    at.0.clamp(*TIMES.start(), *TIMES.end())
+    at.0.clamp(*STORED_TIME_RANGE_US.start(), *STORED_TIME_RANGE_US.end())
 }
 
 /// Clamps a count to the stored range.
@@ -374,7 +374,7 @@ impl RecordRow {
         self.actor = Some(actor.clone());
         self.payload = Some(payload.clone());
         self.event_hash = Some(hex::encode(hash));
-        if kind.starts_with(APPROVAL_EVENTS)
+        if kind.starts_with(APPROVAL_EVENT_PREFIX)
             && let Ok(payload) = serde_json::from_str::<Value>(payload)
         {
             self.fill_approval_event(&payload);
@@ -426,7 +426,7 @@ impl RecordRow {
 }
 
 /// The prefix of all approval event kinds.
-const APPROVAL_EVENTS: &str = "approval_";
+const APPROVAL_EVENT_PREFIX: &str = "approval_";
 
 fn relation_list(relations: &[RelationUse]) -> Option<String> {
     comma_separated(

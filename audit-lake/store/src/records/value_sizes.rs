@@ -9,9 +9,9 @@ use arrow::array::{AsArray, RecordBatch};
 use serde::{Deserialize, Serialize};
 
 /// The size above which a value counts as long, in bytes.
-const SHORT_BYTES_MAX: u64 = 4 * 1024;
+const SHORT_VALUE_BYTES_MAX: u64 = 4 * 1024;
 /// The maximum size of the long values in one batch, in bytes.
-const AT_ONCE_BYTES_MAX: u64 = 2 * 1024 * 1024;
+const BATCH_LONG_VALUE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// The sizes of the long values in a set of rows. Files of earlier versions report none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl LongValueSizes {
         });
         let lengths = offsets.flat_map(|offsets| offsets.lengths()).map(|bytes| bytes as u64);
         lengths
-            .filter(|bytes| *bytes > SHORT_BYTES_MAX)
+            .filter(|bytes| *bytes > SHORT_VALUE_BYTES_MAX)
             .map(|bytes| Self { bytes, most: bytes })
             .fold(Self::default(), Self::combine)
     }
@@ -52,7 +52,8 @@ impl LongValueSizes {
 
     /// Returns the largest batch size that is safe for any subset of the rows.
     pub fn max_batch_rows(self) -> usize {
-        let rows = (self.bytes > AT_ONCE_BYTES_MAX).then(|| AT_ONCE_BYTES_MAX / self.most.max(1));
+        let rows = (self.bytes > BATCH_LONG_VALUE_BYTES_MAX)
+            .then(|| BATCH_LONG_VALUE_BYTES_MAX / self.most.max(1));
         rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
     }
 }

@@ -24,9 +24,9 @@ use crate::records::{columns, data_files};
 use crate::retention::retention_clock::{RetentionClock, Uptime};
 
 /// The interval between checks for expired records.
-const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The maximum number of checkpoints to search for proof of the records' age.
-const SEALS_MAX: usize = 10_000;
+const CHECKPOINTS_SEARCHED_MAX: usize = 10_000;
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
 /// The retention rule for records.
@@ -79,7 +79,10 @@ impl RetentionScheduler {
     /// Returns the cutoff time and a description of the rule, if a check is due.
     pub(crate) fn cutoff_if_due(&mut self, now: Timestamp) -> Option<(Timestamp, String)> {
         let uptime = self.uptime.now();
-        if self.last_check.is_some_and(|looked| uptime.saturating_sub(looked) < LOOK_EVERY) {
+        if self
+            .last_check
+            .is_some_and(|looked| uptime.saturating_sub(looked) < EXPIRY_CHECK_INTERVAL)
+        {
             return None;
         }
         self.last_check = Some(uptime);
@@ -156,7 +159,9 @@ impl RetentionJob {
     fn is_sealed_before_cutoff(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
         let keys = [self.key.public()];
         // The first checkpoints may come from a clock that was ahead.
-        for signed in checkpoint_bundles::covering_checkpoints(lake, end)?.take(SEALS_MAX) {
+        for signed in
+            checkpoint_bundles::covering_checkpoints(lake, end)?.take(CHECKPOINTS_SEARCHED_MAX)
+        {
             if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.cutoff) {
                 return Ok(true);
             }

@@ -14,15 +14,15 @@ use writ_node::atomic_file::{self, FileAccess};
 
 /// The state file. It is next to the checkpoint key, so that write access to the tables gives no
 /// control over the date.
-const FILE: &str = "calendar.json";
+const STATE_FILE: &str = "calendar.json";
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 /// The lag behind the system clock. A clock error that lasts less than this deletes nothing early.
-pub(crate) const BEHIND_US: i64 = 3 * DAY_US;
+pub(crate) const SAFETY_MARGIN_US: i64 = 3 * DAY_US;
 /// The maximum rate, as a multiple of process uptime, at which it catches up after downtime or a
 /// clock change.
-const PACE_MAX: i64 = 2;
+const CATCH_UP_RATE_MAX: i64 = 2;
 /// The maximum by which the system clock may be ahead of the time that all sources report.
-const AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
+const CLOCK_AHEAD_US_MAX: i64 = 3_600 * 1_000_000;
 
 /// A monotonic clock that measures how long the process has been running.
 #[derive(Clone)]
@@ -79,7 +79,7 @@ impl RetentionClock {
         now: Timestamp,
         sealed: Option<Timestamp>,
     ) -> Self {
-        let path = private.join(FILE);
+        let path = private.join(STATE_FILE);
         let kept = std::fs::read(&path).ok();
         let kept = kept.and_then(|bytes| serde_json::from_slice::<RetentionClockFile>(&bytes).ok());
         let begin = || minus_safety_margin(now.min(sealed.unwrap_or(now)));
@@ -105,7 +105,7 @@ impl RetentionClock {
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
         let mut clock = minus_safety_margin(now);
         if let Some(heard) = self.source_time.take() {
-            let most = Timestamp(heard.0.saturating_add(AHEAD_MAX_US));
+            let most = Timestamp(heard.0.saturating_add(CLOCK_AHEAD_US_MAX));
             if most < now {
                 let days = (now.0 - heard.0) / DAY_US;
                 tracing::warn!(
@@ -122,7 +122,7 @@ impl RetentionClock {
         }
         let lived =
             i64::try_from(uptime.saturating_sub(self.last_advance).as_micros()).unwrap_or(i64::MAX);
-        let most = lived.saturating_mul(PACE_MAX);
+        let most = lived.saturating_mul(CATCH_UP_RATE_MAX);
         let step = clock.0.saturating_sub(self.reached.0).clamp(-most, most);
         self.reached = Timestamp(self.reached.0.saturating_add(step));
         self.last_advance = uptime;
@@ -139,7 +139,7 @@ impl RetentionClock {
 }
 
 fn minus_safety_margin(clock: Timestamp) -> Timestamp {
-    Timestamp(clock.0.saturating_sub(BEHIND_US))
+    Timestamp(clock.0.saturating_sub(SAFETY_MARGIN_US))
 }
 
 #[cfg(test)]
@@ -170,7 +170,7 @@ mod tests {
         // As far behind, as machines begin that have no clock of their own.
         let mut calendar = RetentionClock::open(directory.path(), Duration::ZERO, NOW, None);
         let before = calendar.reached;
-        assert_eq!(calendar.advance(HOUR, Timestamp(0)).0, -BEHIND_US);
+        assert_eq!(calendar.advance(HOUR, Timestamp(0)).0, -SAFETY_MARGIN_US);
         assert_eq!(calendar.reached.0, before.0 - 2 * HOUR_US, "it is hardly believed");
         assert_eq!(calendar.receive_time(Timestamp(0)), Timestamp(0), "nobody says another time");
         calendar.observe_source_time(days_later(3));
@@ -183,14 +183,17 @@ mod tests {
         let mut calendar = open_clock(&directory);
         assert_eq!(
             calendar.advance(HOUR, Timestamp(NOW.0 + HOUR_US)).0,
-            NOW.0 + HOUR_US - BEHIND_US
+            NOW.0 + HOUR_US - SAFETY_MARGIN_US
         );
         // Off for ten days.
         for (hour, expected) in [(1, 2), (2, 4), (24 * 10, 24 * 10)] {
             let mut again =
                 RetentionClock::open(directory.path(), Duration::ZERO, days_later(10), None);
             let past = again.advance(HOUR * hour, days_later(10));
-            assert_eq!((past.0 - NOW.0 + BEHIND_US - HOUR_US) / HOUR_US, expected.min(24 * 10 - 1));
+            assert_eq!(
+                (past.0 - NOW.0 + SAFETY_MARGIN_US - HOUR_US) / HOUR_US,
+                expected.min(24 * 10 - 1)
+            );
             calendar.save_state().expect("as it was");
         }
     }

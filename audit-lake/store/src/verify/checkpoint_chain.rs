@@ -11,11 +11,11 @@ use writ_model::time::Timestamp;
 use super::{Finding, VerifyError, list_file_names};
 use crate::checkpoints;
 use crate::checkpoints::checkpoint_bundles;
-use crate::delta::log::MISSING_NAMED_MAX;
+use crate::delta::log::MISSING_COMMITS_LISTED_MAX;
 use crate::delta::table::LakePosition;
 
 /// The tolerated clock change between a commit and its checkpoint, in microseconds.
-const CLOCK_SET_US: i64 = 3_600_000_000;
+const CLOCK_TOLERANCE_US: i64 = 3_600_000_000;
 
 /// The checkpoints with a valid signature, by number.
 #[derive(Default)]
@@ -159,7 +159,7 @@ impl TrustedCheckpoints {
     /// Reports the checkpoints `from..to` as missing, except those that another finding already
     /// covers.
     fn report_missing(&mut self, from: u64, to: u64) {
-        for number in (from..to).take(MISSING_NAMED_MAX) {
+        for number in (from..to).take(MISSING_COMMITS_LISTED_MAX) {
             let named = self.findings.iter().any(|finding| match finding {
                 Finding::CheckpointForged { number: n, .. }
                 | Finding::CheckpointMissing { number: n } => *n == number,
@@ -255,8 +255,8 @@ impl TrustedCheckpoints {
             return i64::MIN..=i64::MAX;
         };
         let first =
-            before.map_or(i64::MIN, |before| before.min(after).saturating_sub(CLOCK_SET_US));
-        first..=before.map_or(after, |before| before.max(after)).saturating_add(CLOCK_SET_US)
+            before.map_or(i64::MIN, |before| before.min(after).saturating_sub(CLOCK_TOLERANCE_US));
+        first..=before.map_or(after, |before| before.max(after)).saturating_add(CLOCK_TOLERANCE_US)
     }
 
     /// Checks the table's final record count against the checkpoints.

@@ -16,7 +16,7 @@ use crate::delta::log::{DeltaLog, sha256};
 use crate::delta::table::DataFile;
 use crate::derived::{
     self, DIRECTORY, DerivedFile, DerivedManifest, DerivedPart, DerivedRows, DerivedTable, Deriver,
-    LIST, OpenRecords,
+    MANIFEST_FILE, OpenRecords,
 };
 use crate::records::columns;
 
@@ -35,15 +35,21 @@ pub fn check(
     };
     let mut said = match said {
         Ok(said) => said,
-        Err(reason) => return altered(LIST, reason),
+        Err(reason) => return altered(MANIFEST_FILE, reason),
     };
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
     if said.end() > files.last().map_or(0, DataFile::end) {
-        return altered(LIST, format!("it covers {} records, more than the lake has", said.end()));
+        return altered(
+            MANIFEST_FILE,
+            format!("it covers {} records, more than the lake has", said.end()),
+        );
     }
     let first = files.first().map_or(0, |file| file.first);
     if said.begin > first {
-        return altered(LIST, format!("it begins at record {}, the lake at {first}", said.begin));
+        return altered(
+            MANIFEST_FILE,
+            format!("it begins at record {}, the lake at {first}", said.begin),
+        );
     }
     // Retention deletes the records first, and their derived parts later.
     said.drop_parts_before(first);
@@ -55,13 +61,16 @@ pub fn check(
     };
     for part in &said.parts {
         if let Err(error) = again.verify_part(part, derive, &mut altered) {
-            return altered(LIST, format!("it cannot be compared with the records: {error}"));
+            return altered(
+                MANIFEST_FILE,
+                format!("it cannot be compared with the records: {error}"),
+            );
         }
     }
     if said.open.len() != again.open.len() {
         let text =
             format!("it has an unexpected number of files of open records: {}", said.open.len());
-        return altered(LIST, text);
+        return altered(MANIFEST_FILE, text);
     }
     for (stored, expected) in said.open.iter().zip(&again.open) {
         if let Err(reason) = compare_file(lake, stored, expected)
@@ -195,16 +204,24 @@ fn read_verified_file(
     let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
     let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
     if bytes.len() as u64 != stored.size_bytes {
-        return Err(format!("it has {} bytes, {LIST} says {}", bytes.len(), stored.size_bytes));
+        return Err(format!(
+            "it has {} bytes, {MANIFEST_FILE} says {}",
+            bytes.len(),
+            stored.size_bytes
+        ));
     }
     if sha256(&bytes) != stored.sha256 {
-        return Err(format!("its SHA-256 is not the one that {LIST} says"));
+        return Err(format!("its SHA-256 is not the one that {MANIFEST_FILE} says"));
     }
     let (batches, claims) = records::decode_file(&bytes, schema)?;
     claims?;
     let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
     if found.num_rows() as u64 != stored.rows {
-        return Err(format!("it has {} rows, {LIST} says {}", found.num_rows(), stored.rows));
+        return Err(format!(
+            "it has {} rows, {MANIFEST_FILE} says {}",
+            found.num_rows(),
+            stored.rows
+        ));
     }
     Ok(found)
 }

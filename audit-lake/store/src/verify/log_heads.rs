@@ -29,7 +29,7 @@ struct PendingLogHead {
 
 /// Reads the heads that the lake in `lake` keeps.
 pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
-    let directory = lake.join(layout::HEADS);
+    let directory = lake.join(layout::LOG_HEADS_DIRECTORY);
     let names = match list_file_names(&directory) {
         Ok(names) => names,
         // No control plane has shipped to it yet.

@@ -23,7 +23,7 @@ use writ_model::time::Timestamp;
 use crate::delta::{delta_checkpoints, log, snapshots, table};
 
 /// The maximum number of attempts to read a directory whose files are being removed concurrently.
-const READS_MAX: usize = 5;
+const READ_ATTEMPTS_MAX: usize = 5;
 
 /// An error that prevents verification. Tampering is never an error: it is a [`Finding`].
 #[derive(Debug, thiserror::Error)]
@@ -147,11 +147,11 @@ pub struct VerifyOptions<'a> {
     pub progress: ProgressCallback<'a>,
 }
 
-const QUIET: ProgressCallback<'static> = &|_, _| ();
+const IGNORE_PROGRESS: ProgressCallback<'static> = &|_, _| ();
 
 impl Default for VerifyOptions<'_> {
     fn default() -> Self {
-        Self { external: &[], since: None, progress: QUIET }
+        Self { external: &[], since: None, progress: IGNORE_PROGRESS }
     }
 }
 
@@ -244,7 +244,7 @@ fn check_erasure_orders(log: &mut log::DeltaLog, keys: &[PublicKey], report: &mu
 
 /// Retries `read` if files disappear, because a running lake bundles and removes old files.
 fn retry_if_files_vanish<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, VerifyError> {
-    for _ in 1..READS_MAX {
+    for _ in 1..READ_ATTEMPTS_MAX {
         match read() {
             Err(VerifyError::File { source, .. }) if source.kind() == ErrorKind::NotFound => {}
             done => return done,

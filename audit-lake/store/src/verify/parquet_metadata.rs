@@ -21,7 +21,7 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::serialized_reader::SerializedPageReader;
 
 /// The only key-value metadata that the lake writes: the Arrow schema.
-const ARROW_SCHEMA: &str = "ARROW:schema";
+const ARROW_SCHEMA_KEY: &str = "ARROW:schema";
 
 /// Checks a file's metadata against its rows. The error describes the mismatch.
 pub(super) fn check(
@@ -73,7 +73,7 @@ fn check_structure(
         return Err("its schema is not that of the lake".to_owned());
     }
     let entries = file.key_value_metadata().into_iter().flatten();
-    if let Some(entry) = entries.into_iter().find(|entry| entry.key != ARROW_SCHEMA) {
+    if let Some(entry) = entries.into_iter().find(|entry| entry.key != ARROW_SCHEMA_KEY) {
         return Err(format!("it has an entry `{}`, which the lake does not write", entry.key));
     }
     let foreign = |column: &ColumnChunkMetaData| {

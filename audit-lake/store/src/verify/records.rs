@@ -15,7 +15,7 @@ use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderB
 use parquet::file::metadata::PageIndexPolicy;
 use sha2::{Digest, Sha256};
 use writ_audit::chain::{ChainError, ChainHash, ChainState, ChainedRecordRef};
-use writ_audit::record::{ControlEvent, LEFT_OUT_FIELD, Record, RecordBody};
+use writ_audit::record::{ControlEvent, OMITTED_CONTENT_FIELD, Record, RecordBody};
 use writ_audit::{detachable, merkle};
 
 use super::checkpoint_chain::TrustedCheckpoints;
@@ -31,7 +31,7 @@ use crate::records::row::RecordRow;
 /// The maximum number of record findings per file. A replaced file would have thousands.
 const FINDINGS_PER_FILE_MAX: usize = 16;
 /// An upper bound on the size of the placeholder for an omitted event payload, in bytes.
-const LEFT_OUT_PAYLOAD_BYTES_MAX: usize = 1_024;
+const PAYLOAD_PLACEHOLDER_BYTES_MAX: usize = 1_024;
 
 struct RecordVerifier<'a> {
     log: &'a DeltaLog,
@@ -430,11 +430,13 @@ fn divergence_finding(event: &ControlEvent) -> Option<Finding> {
 /// Describes the event if it was recorded without its content.
 fn describe_oversized_event(source: &str, event: &ControlEvent) -> Option<String> {
     // Avoid parsing real payloads, which may be long.
-    if event.payload.len() > LEFT_OUT_PAYLOAD_BYTES_MAX || !event.payload.contains(LEFT_OUT_FIELD) {
+    if event.payload.len() > PAYLOAD_PLACEHOLDER_BYTES_MAX
+        || !event.payload.contains(OMITTED_CONTENT_FIELD)
+    {
         return None;
     }
     let payload: serde_json::Value = serde_json::from_str(&event.payload).ok()?;
-    let said = payload.get(LEFT_OUT_FIELD)?;
+    let said = payload.get(OMITTED_CONTENT_FIELD)?;
     let (bytes, sha256) = (said.get("bytes")?.as_u64()?, said.get("sha256")?.as_str()?);
     let (number, kind) = (event.event_seq, &event.kind);
     Some(format!(

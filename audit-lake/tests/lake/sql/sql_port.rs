@@ -131,7 +131,7 @@ async fn silent_connections_use_little_memory_and_do_not_block_logins() {
     assert_eq!(service.psql_ok(&["SELECT 1"]).await.trim(), "1");
     let before = resident_bytes();
     let mut silent = Vec::new();
-    for _ in 0..writ_lake_pg_server::LOGINS_MAX + 20 {
+    for _ in 0..writ_lake_pg_server::PENDING_LOGINS_MAX + 20 {
         silent.push(TcpStream::connect(service.running.sql_address()).await.expect("connected"));
     }
     let in_time = tokio::time::timeout(Duration::from_secs(10), service.psql_ok(&["SELECT 1"]));

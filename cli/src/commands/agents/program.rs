@@ -21,7 +21,7 @@ use crate::output::{format_duration, print_note};
 use crate::settings::ClientSettings;
 
 /// The variables, besides Writ's own, through which libpq would find another login or server.
-const LIBPQ_SOURCES: [&str; 5] =
+const LIBPQ_OVERRIDE_VARIABLES: [&str; 5] =
     ["PGSERVICE", "PGSERVICEFILE", "PGPASSFILE", "PGHOSTADDR", "PGSSLCERT"];
 
 /// The time that a program has to exit by itself before each signal.
@@ -125,7 +125,7 @@ pub(crate) async fn supervise(
         if name.to_ascii_uppercase().to_str().is_some_and(|name| {
             name.starts_with("WRIT_")
                 || name.starts_with("ACTIONS_ID_TOKEN_REQUEST_")
-                || LIBPQ_SOURCES.contains(&name)
+                || LIBPQ_OVERRIDE_VARIABLES.contains(&name)
         }) {
             child.env_remove(name);
         }

@@ -27,9 +27,9 @@ use crate::output::{
 use crate::settings::ClientSettings;
 
 /// Maximum number of consecutive empty lines in a statement that are shown verbatim.
-const GAP_LINES_MAX: usize = 3;
+const BLANK_LINES_MAX: usize = 3;
 /// Maximum indentation in a statement that is shown verbatim, in bytes.
-const GAP_BLANKS_MAX: usize = 200;
+const INDENT_BYTES_MAX: usize = 200;
 
 /// Runs a `writ approvals` subcommand.
 pub(crate) async fn run(
@@ -158,11 +158,11 @@ async fn show(
     }
     let reason = if request.has_statement() { "Why it is held" } else { "Reason" };
     let details = details.iter().map(|(title, _)| (*title, *title));
-    let fields: Vec<_> = FIRST_FIELDS
+    let fields: Vec<_> = FIELDS_BEFORE_IMPACT
         .into_iter()
         .chain(details)
         .chain([(reason, "reason")])
-        .chain(LAST_FIELDS)
+        .chain(FIELDS_AFTER_IMPACT)
         .collect();
     print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
@@ -209,7 +209,7 @@ fn change_json(change: &v1::ConfigChange) -> Value {
 }
 
 /// The fields of a request that precede its impact report, as titles and keys.
-const FIRST_FIELDS: [(&str, &str); 16] = [
+const FIELDS_BEFORE_IMPACT: [(&str, &str); 16] = [
     ("Request", "id"),
     ("Summary", "summary"),
     ("Status", "status"),
@@ -229,7 +229,7 @@ const FIRST_FIELDS: [(&str, &str); 16] = [
 ];
 
 /// The fields that follow the report and the reason.
-const LAST_FIELDS: [(&str, &str); 10] = [
+const FIELDS_AFTER_IMPACT: [(&str, &str); 10] = [
     ("Rules", "rules"),
     ("Confirmation", "confirmation"),
     ("May approve", "approvers"),
@@ -248,7 +248,7 @@ fn collapse_whitespace(text: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
     let mut empty = 0;
     let say_gap = |empty: usize, shown: &mut Vec<String>| match empty {
-        0..=GAP_LINES_MAX => shown.extend(std::iter::repeat_n(String::new(), empty)),
+        0..=BLANK_LINES_MAX => shown.extend(std::iter::repeat_n(String::new(), empty)),
         many => shown.push(format!("-- … {many} empty lines …")),
     };
     for line in text.lines() {
@@ -260,7 +260,7 @@ fn collapse_whitespace(text: &str) -> String {
         // Indentation must not push SQL off the screen either.
         let blanks = line.len() - line.trim_start().len();
         match blanks {
-            0..=GAP_BLANKS_MAX => shown.push(line.to_owned()),
+            0..=INDENT_BYTES_MAX => shown.push(line.to_owned()),
             many => shown.push(format!("/* … {many} blanks … */ {}", line.trim_start())),
         }
     }

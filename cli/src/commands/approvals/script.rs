@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use writ_model::pre_approval::{REQUEST_END, REQUEST_START};
+use writ_model::pre_approval::{REQUEST_SQL_PREFIX, REQUEST_SQL_SUFFIX};
 use writ_model::sqlstate;
 use writ_proto::v1;
 
@@ -17,7 +17,7 @@ use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// Interval at which `--wait` polls for the decision.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A script to request approval for.
 pub(super) struct ScriptRequest {
@@ -44,7 +44,8 @@ pub(super) async fn request_approval(
         None => crate::commands::connect::nearest_edge(settings, &change.database).await?,
     };
     let Some(id) =
-        &submit_through_edge(settings, (&edge, &change.database), REQUEST_START, &text).await?
+        &submit_through_edge(settings, (&edge, &change.database), REQUEST_SQL_PREFIX, &text)
+            .await?
     else {
         let what = format!("nothing in {path} needs approval; you can run it now");
         print_result(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
@@ -82,7 +83,7 @@ pub(super) async fn submit_through_edge(
     argument: &str,
 ) -> Result<Option<String>> {
     let session = connect_to_edge(settings, edge, database).await?;
-    let call = format!("{start}{}{REQUEST_END}", argument.replace('\'', "''"));
+    let call = format!("{start}{}{REQUEST_SQL_SUFFIX}", argument.replace('\'', "''"));
     let Err(answer) = session.simple_query(&call).await else {
         return Err(Failure::other("the edge does not support this kind of request; upgrade it"));
     };
@@ -110,6 +111,6 @@ async fn poll_until_decided(admin: &mut AdminClient, id: &str) -> Result<v1::App
         if approval.status() != v1::ApprovalStatus::Pending {
             return Ok(approval);
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

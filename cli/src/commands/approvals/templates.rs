@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use writ_model::approval::template::SUSPENDED;
-use writ_model::approval::template::{PROPOSAL_START, Template, TemplateProposal};
+use writ_model::approval::template::SUSPENDED_REASON;
+use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, Template, TemplateProposal};
 use writ_model::pre_approval::DigestList;
 use writ_model::{DurationMs, GroupName, PrincipalId};
 use writ_proto::v1::command::Command;
@@ -153,7 +153,7 @@ pub(crate) async fn submit_proposal(
     let id = script::submit_through_edge(
         settings,
         (&edge, database),
-        PROPOSAL_START,
+        PROPOSAL_SQL_PREFIX,
         &json!(proposal).to_string(),
     )
     .await?;
@@ -219,7 +219,7 @@ fn template_row(approval: &v1::Approval) -> Option<Value> {
     );
     value["status"] = json!(match approval.status() {
         ApprovalStatus::Granted => "active",
-        _ if approval.ended_reason == SUSPENDED => "suspended",
+        _ if approval.ended_reason == SUSPENDED_REASON => "suspended",
         other => status_word(other),
     });
     (value["id"], value["sql"]) = (json!(approval.id), json!(request.statement_text));

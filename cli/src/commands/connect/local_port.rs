@@ -26,7 +26,7 @@ const MESSAGE_BYTES_MAX: u32 = 10_000;
 /// The time that a client has to log in.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after `accept` fails, which usually means that file descriptors ran out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The conditions for using a local port.
 pub(super) struct LocalAccess {
@@ -47,7 +47,7 @@ pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, access: 
                 Ok((client, _)) => {
                     tokio::spawn(relay(client, Arc::clone(&route), Arc::clone(&access)));
                 }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }
     };

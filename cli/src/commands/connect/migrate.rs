@@ -30,7 +30,7 @@ use crate::output::print_note;
 use crate::planes;
 use crate::settings::ClientSettings;
 
-const POLL_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest outage of the control plane that a waiting request or the final call outlasts.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(90);
@@ -63,7 +63,7 @@ impl OwnRequest {
                         Code::Unavailable | Code::Unknown | Code::Cancelled
                     ) && started.elapsed() < OUTAGE_MAX =>
                 {
-                    tokio::time::sleep(POLL_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 reply => return Ok(reply?.into_inner()),
             }
@@ -90,7 +90,7 @@ impl OwnRequest {
                 print_note(&format!("writ: approved; waiting for deployment {waits_for} to end"));
                 known = waits_for;
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -104,7 +104,7 @@ impl OwnRequest {
                 {
                     return ended.ended_reason;
                 }
-                tokio::time::sleep(POLL_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(duration, ended)
@@ -119,7 +119,7 @@ impl OwnRequest {
             {
                 return Some(report);
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -166,7 +166,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let outcome = match &status {
         Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
-        Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY).to_owned(),
+        Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY_PREFIX).to_owned(),
     };
     finish_deployment(
         &mut own,
@@ -177,7 +177,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     exit_with_status(settings, status?).await
 }
 
-const ENDED_EARLY: &str = "the deployment ended before the command did: ";
+const ENDED_EARLY_PREFIX: &str = "the deployment ended before the command did: ";
 
 /// Ends the deployment and prints its report. A failure here does not change the exit status, because the
 /// command's changes have committed (E10).
@@ -242,7 +242,7 @@ async fn run_command(
     match (status, ended) {
         (Err(error), _) => Err(Failure::other(format!("could not run the command: {error}"))),
         (Ok(status), Some(reason)) if !status.success() => {
-            Err(Failure::other(format!("{ENDED_EARLY}{reason}")))
+            Err(Failure::other(format!("{ENDED_EARLY_PREFIX}{reason}")))
         }
         (Ok(status), _) => Ok(status),
     }

@@ -15,9 +15,9 @@ use crate::{client, token_exchange};
 /// The timeout for connecting to an edge.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of edges that are tried at once.
-const CANDIDATES_MAX: usize = 8;
+const CANDIDATE_EDGES_MAX: usize = 8;
 /// The interval at which the token's age is checked.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait after a failed renewal.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
@@ -126,7 +126,7 @@ impl EdgeRoute {
             let renewed = self.renew_token_unless(UnverifiedClaims::is_fresh).await;
             let is_fresh =
                 renewed.is_ok_and(|token| decode_claims(&token).is_some_and(|it| it.is_fresh()));
-            tokio::time::sleep(if is_fresh { CHECK_EVERY } else { RETRY_AFTER }).await;
+            tokio::time::sleep(if is_fresh { TOKEN_CHECK_INTERVAL } else { RETRY_AFTER }).await;
         }
     }
 }
@@ -153,6 +153,7 @@ pub(crate) async fn nearest_edge(settings: &ClientSettings, database: &str) -> R
     }
     // A random sample spreads the clients over a large fleet.
     rand::seq::SliceRandom::shuffle(addresses.as_mut_slice(), &mut rand::rng());
-    let attempts = addresses.into_iter().take(CANDIDATES_MAX).map(|edge| connect_tcp(edge).boxed());
+    let attempts =
+        addresses.into_iter().take(CANDIDATE_EDGES_MAX).map(|edge| connect_tcp(edge).boxed());
     Ok(futures::future::select_ok(attempts).await?.0.0)
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::SimpleQueryRow;
 use writ_audit::{ControlEvent, MerkleFrontier, MerkleHash, Record, RecordBody};
-use writ_evidence::checkpoints::BEFORE_US;
+use writ_evidence::checkpoints::CLOCK_SKEW_MARGIN_US;
 use writ_evidence::moment::DAY_US;
 use writ_evidence::tables::PeriodSettings as Period;
 use writ_evidence::{
@@ -24,14 +24,14 @@ use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// Number of records fetched per query.
-const RECORDS_AT_ONCE: u64 = 20_000;
+const RECORDS_PER_QUERY: u64 = 20_000;
 /// Interval between progress messages.
-const SAID_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait for the lake's next checkpoint. The lake normally signs every few seconds.
-const SIGNED_WITHIN: Duration = Duration::from_secs(60);
-const ASKED_EVERY: Duration = Duration::from_secs(1);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time allowed for late records to arrive after the period ends, in microseconds.
-const AFTER_US: i64 = DAY_US;
+const LATE_RECORD_GRACE_US: i64 = DAY_US;
 /// A connection to a lake, for one export.
 pub(super) struct EvidenceReader {
     lake: LakeReader,
@@ -105,12 +105,12 @@ impl EvidenceReader {
         let signed = format!("SELECT max(tree_size) FROM checkpoints WHERE time >= '{end}'");
         let begun = Instant::now();
         while self.lake.query_number(&signed).await?.unwrap_or(0) < records {
-            if begun.elapsed() > SIGNED_WITHIN {
+            if begun.elapsed() > CHECKPOINT_TIMEOUT {
                 return Err(Failure::other(
                     "timed out waiting for a signed checkpoint; only members of `auditors` and `admins` may read checkpoints",
                 ));
             }
-            tokio::time::sleep(ASKED_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -133,8 +133,8 @@ impl EvidenceReader {
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
         let gone = gone.map_err(|_| column_error("proof"))?.unwrap_or_default();
-        let before = period.period_start.plus_micros(-BEFORE_US);
-        let after = period.period_end.plus_micros(AFTER_US);
+        let before = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
+        let after = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
         let left = format!("tree_size >= {}", gone.size());
         let first = format!("WHERE time < '{before}' AND {left} ORDER BY number DESC");
         let first = self.lake.find_checkpoint(&first).await?;
@@ -183,7 +183,7 @@ impl EvidenceReader {
         pack.add_retired_prefix(gone).map_err(failed)?;
         let (mut from, mut said) = (gone.size(), Instant::now());
         while from < end {
-            let to = end.min(from + RECORDS_AT_ONCE);
+            let to = end.min(from + RECORDS_PER_QUERY);
             let hidden = "event_kind = 'database_set'";
             let query = format!(
                 "SELECT lake_index, leaf, CASE WHEN lake_index >= {begin} OR kind = 'control_event' OR kind IN ('session_opened', 'server_roles') AND \"at\" >= '{since}' THEN record END AS record, \
@@ -196,7 +196,7 @@ impl EvidenceReader {
                 .for_each_row(&query, |row| pack.push(record_from_row(row)?).map_err(failed))
                 .await?;
             from = to;
-            if said.elapsed() >= SAID_EVERY {
+            if said.elapsed() >= PROGRESS_INTERVAL {
                 said = Instant::now();
                 print_note(&format!("read up to record {from} of {end}"));
             }

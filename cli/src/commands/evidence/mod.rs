@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::json;
 use writ_audit::PublicKey;
-use writ_evidence::options::{DORMANT_DAYS, LEAVER_HOURS, REVIEW_DAYS};
+use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_DAYS_DEFAULT};
 use writ_evidence::sample::{Population, draw_sample};
 use writ_evidence::verify::{self, TrustRoots, VerificationReport};
 use writ_evidence::{Anchor, Evidence, ExportOptions, Framework, Moment, Thresholds, leavers};
@@ -100,9 +100,9 @@ fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
         ));
     }
     let limits = Thresholds {
-        dormant_days: dormant_days.unwrap_or(DORMANT_DAYS),
-        leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS),
-        review_days: review_days.unwrap_or(REVIEW_DAYS),
+        dormant_days: dormant_days.unwrap_or(DORMANT_DAYS_DEFAULT),
+        leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS_DEFAULT),
+        review_days: review_days.unwrap_or(REVIEW_DAYS_DEFAULT),
         failed_login_burst: refused_burst,
         bulk_rows,
     };

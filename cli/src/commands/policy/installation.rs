@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_decision::simulation::{CATALOG_CALL, CatalogSnapshot, DatabaseProfile};
+use writ_decision::simulation::{CATALOG_SNAPSHOT_QUERY, CatalogSnapshot, DatabaseProfile};
 use writ_model::config::ColumnClassification;
 use writ_model::database_reference::qualified_name;
 use writ_model::{Principal, PrincipalId};
@@ -95,7 +95,7 @@ pub(super) async fn fetch_catalog(
 ) -> Result<CatalogSnapshot> {
     let name = full_name(database);
     let session = connect_to_edge(settings, &nearest_edge(settings, &name).await?, &name).await?;
-    let rows = pg_client::query_rows(&session, CATALOG_CALL).await.map_err(|error| {
+    let rows = pg_client::query_rows(&session, CATALOG_SNAPSHOT_QUERY).await.map_err(|error| {
         Failure::other(format!(
             "could not read the schema of {name}, which takes a member of admins: {error}"
         ))

@@ -19,7 +19,7 @@ use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// The most edits by which a suggestion may differ from the unknown name.
-const EDITS_MAX: usize = 3;
+const EDIT_DISTANCE_MAX: usize = 3;
 
 /// The names that exist, by kind.
 #[derive(Debug, Default)]
@@ -29,7 +29,8 @@ impl KnownNames {
     /// Returns the names that exist in every installation.
     fn built_in() -> Self {
         let mut known = Self::default();
-        let others = [UNCLASSIFIED, SYSTEM_SENSITIVE, writ_sql::WORK_TAG, UNTRUSTED_TEXT];
+        let others =
+            [UNCLASSIFIED, SYSTEM_SENSITIVE, writ_sql::SERVER_ACTIVITY_TAG, UNTRUSTED_TEXT];
         DETECTED_TAGS.into_iter().chain(others).for_each(|tag| known.add(Kind::Tag, tag));
         known.add(Kind::Group, writ_model::approval::access::OBSERVE_GROUP);
         let of_pack =
@@ -125,7 +126,7 @@ impl KnownNames {
             let near = self
                 .names_of_kind(kind)
                 .min_by_key(edits)
-                .filter(|it| edits(it) <= EDITS_MAX.min(name.len() / 2));
+                .filter(|it| edits(it) <= EDIT_DISTANCE_MAX.min(name.len() / 2));
             let near = near.map(|it| format!("; did you mean \"{it}\"?")).unwrap_or_default();
             match kind {
                 Kind::TagPattern => format!("{location}: no tag matches \"{name}\""),

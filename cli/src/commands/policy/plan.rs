@@ -25,14 +25,14 @@ use crate::output::print_note;
 use crate::settings::ClientSettings;
 
 /// Context attributes, and the column that tells their values apart. It is read only if a rule needs it.
-const OPTIONAL_KEYS: [(&[&str], &str); 4] = [
+const CONTEXT_ATTRIBUTE_COLUMNS: [(&[&str], &str); 4] = [
     (&["application"], "application_name"),
     (&["client"], "client_address"),
     (&["purpose"], "purpose"),
     (&["now", "hour", "weekday"], "date_trunc('hour', time) AS hour"),
 ];
 /// The columns that a result depends on, besides the actor and the policy of that time.
-const CASE_COLUMNS: [&str; 11] = [
+const DECISION_INPUT_COLUMNS: [&str; 11] = [
     "facts",
     "environment",
     "database",
@@ -47,7 +47,7 @@ const CASE_COLUMNS: [&str; 11] = [
 ];
 
 /// The period that the plan in an approval request covers.
-const APPROVER_PERIOD: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+const APPROVAL_REPLAY_PERIOD: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 type ReplayResult = std::result::Result<DecisionChanges, ReplayObstacle>;
 
@@ -125,8 +125,10 @@ impl TrafficReplayer<'_> {
         let mut moments = vec![moment("first_at")?, moment("last_at")?];
         moments.dedup_by(|one, other| one.1 == other.1 && group.column_text("hour").is_empty());
         let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
-        let key =
-            format!("{:?}", (number, actors, CASE_COLUMNS.map(|column| group.column_text(column))));
+        let key = format!(
+            "{:?}",
+            (number, actors, DECISION_INPUT_COLUMNS.map(|column| group.column_text(column)))
+        );
         if let Some(known) = self.results.get(&key) {
             return known.clone();
         }
@@ -218,7 +220,7 @@ pub(crate) async fn plan_text_for_approver(
     files: &[PolicyFile],
 ) -> String {
     print_note("replaying recent statements for the approver");
-    let mut text = match replay_traffic(lake, files, APPROVER_PERIOD).await {
+    let mut text = match replay_traffic(lake, files, APPROVAL_REPLAY_PERIOD).await {
         Ok(report) => report.render_paragraphs(PlanFormat::List).join("\n\n"),
         Err(failure) => format!("The effect is unknown, because there is no plan: {failure}"),
     };
@@ -245,7 +247,7 @@ async fn replay_traffic(
         .chain(with_default_pack(files))
         .chain(writ_policy::default_pack())
         .collect();
-    let keys = OPTIONAL_KEYS
+    let keys = CONTEXT_ATTRIBUTE_COLUMNS
         .into_iter()
         .filter(|(attributes, _)| strings_in_rules_using(&all, attributes).is_some());
     let keys: Vec<&str> = keys.map(|(_, column)| column).collect();

@@ -17,8 +17,8 @@ use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{now_micros, print_rows};
 use crate::settings::ClientSettings;
 
-const ENDING: &str = ".snapshot.json";
-const FORMAT: u32 = 1;
+const FILE_SUFFIX: &str = ".snapshot.json";
+const FORMAT_VERSION: u32 = 1;
 
 /// The content of a snapshot file. It has no rows, addresses or credentials.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ impl SchemaSnapshot {
     ) -> Result<Self> {
         let (principals, groups) = installation::fetch_identities(admin).await?;
         Ok(Self {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             taken_at: Timestamp(now_micros()),
             classifications: installation::fetch_classifications(admin, &database).await?,
             catalog: installation::fetch_catalog(settings, &database).await?,
@@ -129,7 +129,7 @@ fn load(path: &Path) -> Result<SchemaSnapshot> {
     };
     let snapshot: SchemaSnapshot =
         serde_json::from_str(&files::read_text(path)?).map_err(|error| invalid(&error))?;
-    if snapshot.format == FORMAT {
+    if snapshot.format == FORMAT_VERSION {
         Ok(snapshot)
     } else {
         Err(invalid(&"another version of Writ wrote it"))
@@ -141,7 +141,7 @@ pub(super) fn load_from_directories(paths: &[PathBuf]) -> Result<Vec<SchemaSnaps
     let found = paths
         .iter()
         .filter(|path| path.is_dir())
-        .map(|path| files::files_with_suffix(path, &[ENDING]));
+        .map(|path| files::files_with_suffix(path, &[FILE_SUFFIX]));
     found.collect::<Result<Vec<_>>>()?.concat().iter().map(|path| load(path)).collect()
 }
 
@@ -187,7 +187,7 @@ pub(super) async fn run(
         let database = installation::fetch_database(&mut admin, &name).await?;
         let (name, path) = (
             full_name(&database),
-            dir.join(format!("{}.{}{ENDING}", database.name, database.environment)),
+            dir.join(format!("{}.{}{FILE_SUFFIX}", database.name, database.environment)),
         );
         let fresh =
             SchemaSnapshot::capture(settings, &mut admin, database).await?.strip_for_storage();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::json;
-use writ_decision::observe::{OBSERVED_HOLD, OBSERVED_REFUSAL, user_function_name};
+use writ_decision::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE, user_function_name};
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::text::pluralize;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
@@ -136,7 +136,8 @@ fn observed_statements(
     traffic: &RecordedTraffic,
 ) -> impl Iterator<Item = (&StatementGroup, &StatementFacts)> {
     let groups = traffic.groups.iter().filter(|it| {
-        it.column_list("rules").any(|rule| [OBSERVED_HOLD, OBSERVED_REFUSAL].contains(&rule))
+        it.column_list("rules")
+            .any(|rule| [OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE].contains(&rule))
     });
     groups.filter_map(|group| Some((group, &traffic.facts(group)?.0)))
 }
@@ -158,7 +159,7 @@ fn suggest_rules(
             .opaque
             .iter()
             .filter_map(user_function_name)
-            .filter(|_| group.column_list("rules").any(|it| it == OBSERVED_REFUSAL));
+            .filter(|_| group.column_list("rules").any(|it| it == OBSERVED_REFUSAL_RULE));
         let calls = calls
             .map(|(schema, name)| SuggestedPermission::Call(entity_id(&[database, schema, name])));
         for permission in calls.chain(exemption) {

@@ -15,7 +15,7 @@ use crate::output::now_micros;
 use crate::settings::ClientSettings;
 
 /// The columns in which the statements of one group agree, besides those that the caller adds.
-const KEYS: [&str; 10] = [
+const GROUP_BY_COLUMNS: [&str; 10] = [
     "facts",
     "actor_user",
     "on_behalf_of",
@@ -83,7 +83,7 @@ impl RecordedTraffic {
                 "you can read only the records {scope}; ask a member of admins or auditors"
             )));
         }
-        let (lake, keys) = (LakeReader::new(client), [&KEYS, more_keys].concat());
+        let (lake, keys) = (LakeReader::new(client), [&GROUP_BY_COLUMNS, more_keys].concat());
         let positions: Vec<String> = (1..=keys.len()).map(|it| it.to_string()).collect();
         let of_actor = actor
             .map(|id| format!(" AND actor_user = '{}'", id.to_string().replace('\'', "''")))

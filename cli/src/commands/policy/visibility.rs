@@ -19,8 +19,8 @@ use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{now_micros, print_rows};
 use crate::settings::ClientSettings;
 
-const AS_IT_IS: &str = "as it is";
-const REDACTED: &str = "a mask";
+const UNMASKED_LABEL: &str = "as it is";
+const REDACTED_LABEL: &str = "a mask";
 const NULL: &str = "NULL";
 
 /// The arguments of `writ policy sees`.
@@ -55,12 +55,12 @@ pub(crate) async fn run(
         VisibilityEvaluator { policies, actor, database: database.into() }.column_rows(&known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
-        None => row["holds"] != json!("harmless") || row["sees"] != json!(AS_IT_IS),
+        None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),
     };
     let seen: Vec<Value> = seen.into_iter().filter(wanted).collect();
     let columns = [("COLUMN", "column"), ("HOLDS", "holds"), ("SEES", "sees"), ("WHY", "why")];
     print_rows(settings.format, &columns, &seen, "no such columns yet");
-    let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(AS_IT_IS));
+    let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(UNMASKED_LABEL));
     Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
@@ -143,7 +143,7 @@ fn visibility_row(found: &ColumnClassification, read: &Decision, masks: &ColumnM
         (Verdict::Allow, Some(mask)) => {
             (describe_mask(mask), mask_caveat(describe_mask(mask)).unwrap_or_default().to_owned())
         }
-        (Verdict::Allow, None) => (AS_IT_IS, String::new()),
+        (Verdict::Allow, None) => (UNMASKED_LABEL, String::new()),
     };
     json!({
         "column": format!("{}.{}.{}", column.schema, column.relation, column.column),
@@ -155,14 +155,14 @@ fn visibility_row(found: &ColumnClassification, read: &Decision, masks: &ColumnM
 
 /// Returns the exception to a description from [`describe_mask`]. Only an edge knows which login a session gets.
 pub(super) fn mask_caveat(shown: &str) -> Option<&'static str> {
-    (![REDACTED, NULL].contains(&shown))
+    (![REDACTED_LABEL, NULL].contains(&shown))
         .then_some("a constant under the restricted role or the writer role")
 }
 
 /// Describes what a mask shows.
 pub(super) fn describe_mask(mask: &ColumnMask) -> &'static str {
     match mask.kind {
-        MaskKind::Redact => REDACTED,
+        MaskKind::Redact => REDACTED_LABEL,
         MaskKind::Null => NULL,
         MaskKind::Partial(_) => "a part",
         MaskKind::Hash { .. } => "a hash",

@@ -10,10 +10,10 @@ use std::path::Path;
 
 use receiver::SiemReceiver;
 use serde_json::Value;
-use writ_audit::ocsf::{self, BYTES, TEXT, TEXT_CHARS_MAX, TIME};
+use writ_audit::ocsf::{self, SQL_COLUMN, SQL_LENGTH_COLUMN, TEXT_CHARS_MAX, TIME_COLUMN};
 use writ_node::atomic_file::{self, FileAccess};
 
-use super::audit::{self, BEFORE_ALL, LakeCursor, LakePosition, ReconnectBackoff};
+use super::audit::{self, INDEX_BEFORE_FIRST, LakeCursor, LakePosition, ReconnectBackoff};
 use crate::args::StreamArgs;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::print_note;
@@ -22,7 +22,7 @@ use crate::settings::ClientSettings;
 
 /// Maximum size of one batch of events, in bytes. A batch that the receiver rejects as too large
 /// would stall the stream forever.
-const SENT_BYTES_MAX: usize = 256 * 1024;
+const BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Reads the position of the last delivered statement from the cursor file. Returns `None` if the
 /// file does not exist.
@@ -69,7 +69,7 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
         }
         Some(kept) => kept,
         None => LakePosition {
-            index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL),
+            index: newest.filter(|_| !stream.all).unwrap_or(INDEX_BEFORE_FIRST),
             ingested_by_us: None,
         },
     };
@@ -96,8 +96,8 @@ fn event_columns_query() -> String {
     let cut =
         ocsf::truncated_columns().map(|name| format!("left({name}, {TEXT_CHARS_MAX}) AS {name}"));
     format!(
-        "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS {TIME}, \
-         octet_length({TEXT}) AS {BYTES}, {} FROM ocsf_datastore_activity) events",
+        "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS {TIME_COLUMN}, \
+         octet_length({SQL_COLUMN}) AS {SQL_LENGTH_COLUMN}, {} FROM ocsf_datastore_activity) events",
         ocsf::untruncated_columns().map(str::to_owned).chain(cut).collect::<Vec<_>>().join(", ")
     )
 }
@@ -139,7 +139,7 @@ fn next_batch_len(events: &[Value]) -> usize {
     let mut bytes = 0;
     let fits = |event: &&Value| {
         bytes += event.to_string().len();
-        bytes <= SENT_BYTES_MAX
+        bytes <= BATCH_BYTES_MAX
     };
     events.iter().take_while(fits).count().max(1).min(events.len())
 }

@@ -21,12 +21,12 @@ use writ_node::http_client::{self, ProxyUse};
 use crate::args::StreamArgs;
 use crate::failure::{Failure, Result, chain, file_error};
 
-const SYSLOG: &str = "syslog+tls";
+const SYSLOG_SCHEME: &str = "syslog+tls";
 const SYSLOG_PORT: u16 = 6_514;
 /// Facility 13, log audit, at severity 6, informational.
-const PRIORITY: u8 = 13 * 8 + 6;
+const SYSLOG_PRIORITY: u8 = 13 * 8 + 6;
 /// Timeout for delivering one batch of events.
-const TAKES_WITHIN: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 type DeliveryError = Box<dyn std::error::Error>;
 
@@ -81,7 +81,7 @@ fn syslog_frame(event: &Value) -> String {
     let nanos = i128::from(event["time"].as_i64().unwrap_or_default()) * 1_000_000;
     let at = time::OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
     let at = at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_else(|| "-".to_owned());
-    let message = format!("<{PRIORITY}>1 {at} - writ - ocsf - {event}");
+    let message = format!("<{SYSLOG_PRIORITY}>1 {at} - writ - ocsf - {event}");
     format!("{} {message}", message.len())
 }
 
@@ -89,15 +89,15 @@ impl SiemReceiver {
     pub(super) fn from_args(stream: &StreamArgs) -> Result<Self> {
         let wrong = || {
             Failure::usage(format!(
-                "--to must be {SYSLOG}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
+                "--to must be {SYSLOG_SCHEME}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
             ))
         };
         let url = Url::parse(&stream.to).map_err(|_| wrong())?;
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        if ![SYSLOG, "https"].contains(&url.scheme()) || url.authority().contains('@') {
+        if ![SYSLOG_SCHEME, "https"].contains(&url.scheme()) || url.authority().contains('@') {
             return Err(wrong());
         }
-        if url.scheme() == SYSLOG && stream.authorization_file.is_some() {
+        if url.scheme() == SYSLOG_SCHEME && stream.authorization_file.is_some() {
             return Err(Failure::usage(
                 "syslog does not support --authorization-file; use --client-certificate",
             ));
@@ -124,12 +124,12 @@ impl SiemReceiver {
     pub(super) async fn send(&self, events: &[Value]) -> std::result::Result<(), String> {
         let send = async {
             match self.url.scheme() {
-                SYSLOG => self.send_syslog(events).await,
+                SYSLOG_SCHEME => self.send_syslog(events).await,
                 _ => self.send_http(events).await,
             }
         };
-        let sent = tokio::time::timeout(TAKES_WITHIN, send).await;
-        let late = |_| format!("no answer within {} s", TAKES_WITHIN.as_secs());
+        let sent = tokio::time::timeout(DELIVERY_TIMEOUT, send).await;
+        let late = |_| format!("no answer within {} s", DELIVERY_TIMEOUT.as_secs());
         sent.map_err(late)?.map_err(|error| match chain(&*error) {
             reason if reason.contains("certificate") => {
                 format!("{reason} (use --receiver-ca FILE to trust the receiver's CA)")

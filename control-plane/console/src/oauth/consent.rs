@@ -19,10 +19,10 @@ use crate::view::text::{PrincipalName, Untrusted};
 use crate::view::{Page, fact, select, text_fact};
 
 /// The path of the authorization endpoint.
-pub(crate) const PATH: &str = "/oauth/authorize";
+pub(crate) const AUTHORIZE_PATH: &str = "/oauth/authorize";
 /// The length of a SHA-256 digest in base64.
 const CHALLENGE_BYTES: usize = 43;
-const DURATIONS: [(&str, &str); 3] = [("1", "1 hour"), ("8", "8 hours"), ("24", "24 hours")];
+const DURATION_CHOICES: [(&str, &str); 3] = [("1", "1 hour"), ("8", "8 hours"), ("24", "24 hours")];
 
 /// The query parameters of an authorization request.
 #[derive(Default, Deserialize)]
@@ -141,14 +141,14 @@ pub(crate) async fn show_consent(
                 (text_fact("Environment", &environment))
                 (text_fact("Budget", &budget))
             }
-            form.decision method="post" action={ (PATH) "?" (query.unwrap_or_default()) } {
+            form.decision method="post" action={ (AUTHORIZE_PATH) "?" (query.unwrap_or_default()) } {
                 (user.csrf_field())
                 .field.whole {
                     label for="purpose" { "Purpose, shown to approvers and auditors" }
                     input #purpose name="purpose" required maxlength="200" placeholder="Find out why VAT is rounded wrongly";
                 }
                 (select("Agent", "agent", default_agent, agents.iter().map(|it| (it.as_str(), it.as_str()))))
-                (select("Ends after", "hours", "8", DURATIONS))
+                (select("Ends after", "hours", "8", DURATION_CHOICES))
                 .whole {
                     button.primary name="allow" value="true" { "Allow" } " "
                     button name="allow" value="false" formnovalidate { "Cancel" }

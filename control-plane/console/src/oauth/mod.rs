@@ -58,7 +58,7 @@ async fn serve_metadata(State(console): State<Arc<Console>>) -> Json<Value> {
     let url = &console.settings.url;
     Json(json!({
         "issuer": url,
-        "authorization_endpoint": format!("{url}{}", consent::PATH),
+        "authorization_endpoint": format!("{url}{}", consent::AUTHORIZE_PATH),
         "token_endpoint": format!("{url}/oauth/token"),
         "registration_endpoint": format!("{url}/oauth/register"),
         "response_types_supported": ["code"],

@@ -15,7 +15,8 @@ use crate::view::{
 };
 
 /// The prefix of each kind of principal, and the label of its tab.
-const KINDS: [(&str, &str); 3] = [("user", "People"), ("agent", "Agents"), ("service", "Services")];
+const PRINCIPAL_KIND_TABS: [(&str, &str); 3] =
+    [("user", "People"), ("agent", "Agents"), ("service", "Services")];
 
 /// The parameters of the lists, and the fields of the two forms.
 #[derive(Default, Deserialize)]
@@ -30,7 +31,7 @@ pub(crate) struct AccessQuery {
 
 /// Renders a list below the tabs and the search form. `kind` is empty for sessions.
 fn render_page(user: &SignedInUser, query: &AccessQuery, kind: &str, list: &Markup) -> Page {
-    let principals = KINDS.map(|(tab, label)| {
+    let principals = PRINCIPAL_KIND_TABS.map(|(tab, label)| {
         (label.to_owned(), query_url("/access/principals", &[("kind", tab)]), tab == kind)
     });
     let principals = principals.into_iter().filter(|_| user.is_in_any_group(READERS));
@@ -136,7 +137,10 @@ pub(crate) async fn show_principals(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let (kind, label) = KINDS.into_iter().find(|(kind, _)| *kind == query.kind).unwrap_or(KINDS[0]);
+    let (kind, label) = PRINCIPAL_KIND_TABS
+        .into_iter()
+        .find(|(kind, _)| *kind == query.kind)
+        .unwrap_or(PRINCIPAL_KIND_TABS[0]);
     let mut principals = load_principals(&user).await?;
     principals.retain(|it| {
         it.id.starts_with(kind)

@@ -9,7 +9,7 @@ use crate::lake::{sql_literal, sql_timestamp};
 use crate::view::query_url;
 
 /// The condition on `access` for sensitive data that the database returned.
-pub(super) const SENSITIVE_READ: &str =
+pub(super) const SENSITIVE_READ_CONDITION: &str =
     "operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL";
 
 /// The query parameters of the audit log. An empty value matches everything.
@@ -156,8 +156,8 @@ impl AuditFilter {
             .extend(name_condition(&self.column, &["column_name", "relation_name", "schema_name"]));
         match self.sensitive.as_str() {
             "" => {}
-            "masked" => conditions.push(format!("{SENSITIVE_READ} AND masked")),
-            "unmasked" => conditions.push(format!("{SENSITIVE_READ} AND NOT masked")),
+            "masked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND masked")),
+            "unmasked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND NOT masked")),
             _ => {
                 return Err(PageError::invalid(
                     "the filter `sensitive` must be `masked` or `unmasked`",

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use writ_evidence::checks::{CHECKS, TestKind};
 use writ_evidence::evidence::TestStatus;
 use writ_evidence::framework::Control;
-use writ_evidence::options::{DORMANT_DAYS, LEAVER_HOURS, REVIEW_DAYS};
+use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_DAYS_DEFAULT};
 use writ_evidence::{Framework, Moment};
 use writ_model::text::format_thousands;
 
@@ -80,9 +80,9 @@ impl ComplianceQuery {
             framework: name,
             from,
             to,
-            dormant_days: self.dormant_days.unwrap_or(DORMANT_DAYS),
-            leaver_hours: self.leaver_hours.unwrap_or(LEAVER_HOURS),
-            review_days: self.review_days.unwrap_or(REVIEW_DAYS),
+            dormant_days: self.dormant_days.unwrap_or(DORMANT_DAYS_DEFAULT),
+            leaver_hours: self.leaver_hours.unwrap_or(LEAVER_HOURS_DEFAULT),
+            review_days: self.review_days.unwrap_or(REVIEW_DAYS_DEFAULT),
         };
         Ok((framework, options))
     }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use writ_model::text::format_thousands;
 
 use super::audit::{STATUSES, environment_field};
-use super::audit_filter::{AuditFilter, SENSITIVE_READ};
+use super::audit_filter::{AuditFilter, SENSITIVE_READ_CONDITION};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession};
 use crate::user::{CurrentUser, SignedInUser};
@@ -38,10 +38,10 @@ const INTERVALS: [i64; 11] = [
     DAY,
     2 * DAY,
 ];
-const COLUMNS_MIN: i64 = 24;
-const COLUMNS_MAX: i64 = 62;
+const CHART_COLUMNS_MIN: i64 = 24;
+const CHART_COLUMNS_MAX: i64 = 62;
 /// The number of sensitive columns that are listed.
-const TOP_COLUMNS: usize = 6;
+const SENSITIVE_COLUMNS_MAX: usize = 6;
 const ACTOR_KINDS: [(&str, &str); 3] =
     [("user", "People"), ("service", "Services"), ("agent", "AI agents")];
 
@@ -66,8 +66,10 @@ impl StatementCounts {
         let groups = lake.query_rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
         // The chart starts at the first statement, so that a new installation has more than one column.
         let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
-        let interval =
-            INTERVALS.into_iter().find(|it| now / it - first / it < COLUMNS_MAX).unwrap_or(2 * DAY);
+        let interval = INTERVALS
+            .into_iter()
+            .find(|it| now / it - first / it < CHART_COLUMNS_MAX)
+            .unwrap_or(2 * DAY);
         let query = format!(
             "SELECT floor(extract(epoch FROM time) / {})::bigint AS bucket, decision, count(*) AS n FROM {source} GROUP BY 1, 2",
             interval / SECOND
@@ -85,7 +87,8 @@ impl StatementCounts {
             ChartColumn { start: bucket * interval, segments: segments.into() }
         };
         let last = now / interval;
-        let columns = ((first / interval).min(last + 1 - COLUMNS_MIN)..=last).map(column).collect();
+        let columns =
+            ((first / interval).min(last + 1 - CHART_COLUMNS_MIN)..=last).map(column).collect();
         Ok(Self { groups, interval, columns })
     }
 
@@ -235,10 +238,10 @@ fn render_actor_kinds(counts: &StatementCounts, filter: &AuditFilter) -> Markup 
 }
 
 /// The select list that counts the statements with masked and with unmasked reads.
-pub(super) const READ_COUNTS: &str = "count(DISTINCT CASE WHEN masked THEN statement_id END) AS masked_reads, \
+pub(super) const READ_COUNTS_SQL: &str = "count(DISTINCT CASE WHEN masked THEN statement_id END) AS masked_reads, \
     count(DISTINCT CASE WHEN NOT masked THEN statement_id END) AS unmasked_reads";
 
-/// Renders the two cells for a row with [`READ_COUNTS`]. `None` counts as no reads.
+/// Renders the two cells for a row with [`READ_COUNTS_SQL`]. `None` counts as no reads.
 pub(super) fn read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
     html! {
         @for how in ["masked", "unmasked"] {
@@ -249,14 +252,15 @@ pub(super) fn read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> M
 }
 
 async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
-    let source = format!("access WHERE {} AND {SENSITIVE_READ}", filter.common_conditions()?);
+    let source =
+        format!("access WHERE {} AND {SENSITIVE_READ_CONDITION}", filter.common_conditions()?);
     let query = format!(
-        "SELECT database, schema_name, relation_name, column_name, max(tag) AS tag, {READ_COUNTS} FROM {source} \
-         GROUP BY 1, 2, 3, 4 ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {TOP_COLUMNS}"
+        "SELECT database, schema_name, relation_name, column_name, max(tag) AS tag, {READ_COUNTS_SQL} FROM {source} \
+         GROUP BY 1, 2, 3, 4 ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {SENSITIVE_COLUMNS_MAX}"
     );
     let columns = lake.query_rows(query).await?;
     // Records keep arriving, so the totals come second. They are then never below a row.
-    let totals = lake.query_row(format!("SELECT {READ_COUNTS} FROM {source}")).await?;
+    let totals = lake.query_row(format!("SELECT {READ_COUNTS_SQL} FROM {source}")).await?;
     let rows = html! {
         @for row in &columns {
             @let [database, schema, table, column] = ["database", "schema_name", "relation_name", "column_name"].map(|it| row.text(it).to_owned());

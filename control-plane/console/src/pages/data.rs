@@ -7,8 +7,8 @@ use serde::Deserialize;
 use writ_model::database_reference;
 use writ_proto::v1;
 
-use super::audit_filter::{AuditFilter, SENSITIVE_READ};
-use super::dashboard::{READ_COUNTS, read_count_cells};
+use super::audit_filter::{AuditFilter, SENSITIVE_READ_CONDITION};
+use super::dashboard::{READ_COUNTS_SQL, read_count_cells};
 use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
 use crate::user::{CurrentUser, OPERATORS, SignedInUser};
@@ -16,7 +16,7 @@ use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
 
 /// The period over which reads are counted.
-const PERIOD: i64 = 30 * time::DAY;
+const READ_COUNT_PERIOD: i64 = 30 * time::DAY;
 /// The maximum number of readers that are listed for a column.
 const READERS_MAX: usize = 200;
 
@@ -29,7 +29,7 @@ pub(crate) struct DataQuery {
 }
 
 fn period_start(user: &SignedInUser) -> String {
-    time::format_iso((user.now() - PERIOD) / time::DAY * time::DAY)
+    time::format_iso((user.now() - READ_COUNT_PERIOD) / time::DAY * time::DAY)
 }
 
 /// Returns the filter for the database `NAME` or `ENVIRONMENT/NAME`, from a given time on.
@@ -94,8 +94,8 @@ pub(crate) async fn show_columns(
     let filter = database_filter(&database, period_start(&user));
     let mut lake = user.lake_session().await?;
     let reads = format!(
-        "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS} \
-         FROM access WHERE {} AND {SENSITIVE_READ} GROUP BY 1, 2, 3",
+        "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS_SQL} \
+         FROM access WHERE {} AND {SENSITIVE_READ_CONDITION} GROUP BY 1, 2, 3",
         filter.common_conditions()?
     );
     let reads = lake.query_rows(reads).await?;
@@ -176,7 +176,7 @@ pub(crate) async fn show_column_readers(
     };
     let mut lake = user.lake_session().await?;
     let query = format!(
-        "SELECT actor_user, max(time) AS last, {READ_COUNTS} FROM access WHERE {} AND {} AND {SENSITIVE_READ} \
+        "SELECT actor_user, max(time) AS last, {READ_COUNTS_SQL} FROM access WHERE {} AND {} AND {SENSITIVE_READ_CONDITION} \
          GROUP BY 1 ORDER BY unmasked_reads DESC, masked_reads DESC, 1 LIMIT {}",
         filter.common_conditions()?,
         filter.access_conditions()?.join(" AND "),

@@ -22,8 +22,8 @@ const NODES_MAX: usize = 14;
 const COLUMNS_MAX: usize = 4;
 
 /// The size of a node, and the distance between the corners of neighbors, in pixels.
-const NODE: (usize, usize) = (164, 46);
-const STEP: (usize, usize) = (208, 58);
+const NODE_SIZE: (usize, usize) = (164, 46);
+const NODE_SPACING: (usize, usize) = (208, 58);
 
 /// The id of a request, and the list of its tables' users. One query serves all updates of the page.
 pub(crate) type RecentUsersLookup = (String, Shared<BoxFuture<'static, Option<Markup>>>);
@@ -95,8 +95,9 @@ impl LineageGraph {
         let column = self.nodes[index].column;
         let row = self.nodes[..index].iter().filter(|node| node.column == column).count();
         (
-            1 + column * STEP.0,
-            1 + row * STEP.1 + (self.max_rows() - self.rows_in_column(column)) * STEP.1 / 2,
+            1 + column * NODE_SPACING.0,
+            1 + row * NODE_SPACING.1
+                + (self.max_rows() - self.rows_in_column(column)) * NODE_SPACING.1 / 2,
         )
     }
 
@@ -110,11 +111,14 @@ impl LineageGraph {
 
     fn render(&self) -> Markup {
         let last = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
-        let (width, height) =
-            (last * STEP.0 + NODE.0 + 2, self.max_rows().saturating_sub(1) * STEP.1 + NODE.1 + 2);
+        let (width, height) = (
+            last * NODE_SPACING.0 + NODE_SIZE.0 + 2,
+            self.max_rows().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2,
+        );
         let arrow = |(from, to): &(usize, usize)| {
             let ((x1, y1), (x2, y2)) = (self.node_position(*from), self.node_position(*to));
-            let (x1, y1, x2, y2) = (x1 + NODE.0, y1 + NODE.1 / 2, x2 - 2, y2 + NODE.1 / 2);
+            let (x1, y1, x2, y2) =
+                (x1 + NODE_SIZE.0, y1 + NODE_SIZE.1 / 2, x2 - 2, y2 + NODE_SIZE.1 / 2);
             let middle = x1.midpoint(x2);
             format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
         };
@@ -125,7 +129,7 @@ impl LineageGraph {
                     @for (index, node) in self.nodes.iter().enumerate() {
                         @let (x, y) = self.node_position(index);
                         g class=(node.class) {
-                            rect x=(x) y=(y) width=(NODE.0) height=(NODE.1) rx="8" {}
+                            rect x=(x) y=(y) width=(NODE_SIZE.0) height=(NODE_SIZE.1) rx="8" {}
                             text.name x=(x + 10) y=(y + 19) { (truncate_text(&display_name(&node.name), 19)) }
                             text x=(x + 10) y=(y + 36) { (truncate_text(&node.caption, 25)) }
                         }

@@ -17,10 +17,10 @@ use crate::view::text::{Excerpt, Untrusted};
 use crate::view::{self, Page, live_region, query_url, time};
 
 /// The number of ended requests that the lists draw from, and the most rows in a history.
-const ENDED_MAX: u32 = 200;
+const ENDED_REQUESTS_MAX: u32 = 200;
 const ROWS_MAX: usize = 100;
 /// The longest silence on the stream. The script treats a longer one as a broken connection.
-const HEARTBEAT: Duration = Duration::from_secs(3);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// One of the inbox's lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -125,7 +125,7 @@ pub(crate) async fn show_inbox(
 
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
 pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Approval>> {
-    let request = v1::ListApprovalsRequest { all: false, recent: ENDED_MAX };
+    let request = v1::ListApprovalsRequest { all: false, recent: ENDED_REQUESTS_MAX };
     Ok(user.client().list_approvals(request).await?.into_inner().approvals)
 }
 
@@ -215,7 +215,7 @@ pub(crate) async fn stream_changes(
 ) -> PageResult<impl axum::response::IntoResponse> {
     let changes = user.client().watch_approvals(v1::Empty {}).await?.into_inner().ready_chunks(256);
     let events = futures::stream::unfold(changes, async |mut changes| {
-        let name = match tokio::time::timeout(HEARTBEAT, changes.next()).await {
+        let name = match tokio::time::timeout(HEARTBEAT_INTERVAL, changes.next()).await {
             Err(_silence) => "heartbeat",
             Ok(Some(batch)) if batch.iter().all(Result::is_ok) => "change",
             Ok(_) => return None,

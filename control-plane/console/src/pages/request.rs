@@ -21,11 +21,11 @@ use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted, sql_bl
 use crate::view::{Page, Tone, badge, fact, live_region, pluralize, query_url, text_fact, time};
 
 /// The longest that the page waits for the lake just after a vote. The next update shows a later answer.
-const OUTCOME_WAIT: Duration = Duration::from_millis(700);
+const LAKE_WAIT_MIN: Duration = Duration::from_millis(700);
 /// The same later on, and for a deployment that has its report. A busy lake would miss the short wait every time.
-const STATEMENTS_WAIT: Duration = Duration::from_secs(10);
+const LAKE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The time after the last vote during which the page keeps asking for the outcome.
-const OUTCOME_EXPECTED: i64 = 10 * time::MINUTE;
+const OUTCOME_POLL_WINDOW: i64 = 10 * time::MINUTE;
 /// The maximum number of sensitive columns that are listed.
 const COLUMNS_MAX: usize = 50;
 
@@ -125,7 +125,7 @@ async fn render_page(
         Some(Ok(Vec::new()))
     };
     let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
-    let is_recent = user.now() - decided_at(&approval) < OUTCOME_EXPECTED;
+    let is_recent = user.now() - decided_at(&approval) < OUTCOME_POLL_WINDOW;
     let users = impact::render_recent_users(user, &approval).await;
     let is_active =
         run.is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
@@ -358,8 +358,8 @@ async fn load_executed_statements(
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
     let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
     let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
-    let wait = age.clamp(OUTCOME_WAIT, STATEMENTS_WAIT);
-    tokio::time::timeout(if is_reported { STATEMENTS_WAIT } else { wait }, task).await.ok()?.ok()
+    let wait = age.clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX);
+    tokio::time::timeout(if is_reported { LAKE_WAIT_MAX } else { wait }, task).await.ok()?.ok()
 }
 
 /// Returns the color, the title and the explanation of a request's state.

@@ -20,10 +20,10 @@ const PERIOD_DAYS: i64 = 30;
 const REQUESTS_MAX: usize = 5_000;
 
 /// The number of approvals, without a denial, from which a rule or a statement counts as routine.
-const ROUTINE_MIN: usize = 3;
+const ROUTINE_APPROVALS_MIN: usize = 3;
 
 /// A median time to decide below which approvers can hardly have read the requests.
-const UNREAD_WITHIN: i64 = 15 * time::SECOND;
+const PLAUSIBLE_REVIEW_TIME_MIN: i64 = 15 * time::SECOND;
 
 const SUGGESTIONS_MAX: usize = 5;
 
@@ -55,7 +55,7 @@ impl RuleUsage {
     }
 
     fn is_always_approved(&self) -> bool {
-        self.approved >= ROUTINE_MIN && self.denied == 0
+        self.approved >= ROUTINE_APPROVALS_MIN && self.denied == 0
     }
 }
 
@@ -130,7 +130,7 @@ fn rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
             td.number { @if let Some(wait) = wait { (time::format_duration(wait)) } }
             td {
                 @if !rule.is_recorded { span.muted { "Not counted: audit records do not name it" } }
-                @else if usage.is_always_approved() && wait < Some(UNREAD_WITHIN) { (badge(Tone::Warning, "Always approved within seconds")) }
+                @else if usage.is_always_approved() && wait < Some(PLAUSIBLE_REVIEW_TIME_MIN) { (badge(Tone::Warning, "Always approved within seconds")) }
                 @else if usage.is_always_approved() { (badge(Tone::Info, "Always approved")) }
                 @else if usage.hits == 0 && decided == 0 { (badge(Tone::Neutral, if is_complete { "Never matched" } else { "No match in your records" })) }
             }
@@ -157,7 +157,7 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
             _ => {}
         }
     }
-    runs.retain(|key, requests| requests.len() >= ROUTINE_MIN && !excluded.contains(key));
+    runs.retain(|key, requests| requests.len() >= ROUTINE_APPROVALS_MIN && !excluded.contains(key));
     let mut found: Vec<_> =
         runs.values().filter_map(|it| Some((it.len(), template_file(it)?))).collect();
     found.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));

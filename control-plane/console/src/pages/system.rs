@@ -13,7 +13,7 @@ use crate::view::{self, Page, Tone, badge, live_region, pluralize, time};
 
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
-const CHANGES: [(&str, &str, &str); 20] = [
+const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
     ("policies_applied", "Policies applied", ""),
     ("environment_set", "Environment saved", "/environment/name"),
     ("database_set", "Database saved", "/database/name"),
@@ -167,7 +167,7 @@ async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
 }
 
 async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
-    let kinds = CHANGES.map(|(kind, ..)| format!("'{kind}'")).join(", ");
+    let kinds = CONFIG_EVENT_KINDS.map(|(kind, ..)| format!("'{kind}'")).join(", ");
     // A policy set can be large, and its files are not shown.
     let query = format!(
         "SELECT time, actor, kind, CASE WHEN kind <> 'policies_applied' THEN payload END AS payload \
@@ -176,7 +176,7 @@ async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
     let events = user.lake_session().await?.query_rows(query).await?;
     let rows = html! {
         @for event in &events {
-            @let (_, label, pointer) = CHANGES.into_iter().find(|(kind, ..)| *kind == event.text("kind")).unwrap_or_default();
+            @let (_, label, pointer) = CONFIG_EVENT_KINDS.into_iter().find(|(kind, ..)| *kind == event.text("kind")).unwrap_or_default();
             @let payload: Value = serde_json::from_str(event.text("payload")).unwrap_or_default();
             tr {
                 td { (time::render_optional(event.time("time"))) }

@@ -9,7 +9,7 @@ const LINE_BREAKS_MAX: usize = 3;
 const BLANKS_MAX: usize = 120;
 /// The maximum number of marks in one text. Further invisible characters are written as escapes,
 /// which keeps the page small.
-const MARKS_MAX: usize = 200;
+const INVISIBLE_CHAR_MARKS_MAX: usize = 200;
 
 /// A name or a sentence. It cannot change the direction of the text around it.
 pub(crate) struct Untrusted<'t>(pub(crate) &'t str);
@@ -45,7 +45,7 @@ fn push_marking_hidden(text: &str, marks: &mut usize, out: &mut String) {
         let Some(hidden) = hidden else { continue };
         let name = format!("U+{:04X}", u32::from(hidden));
         *marks += 1;
-        match *marks <= MARKS_MAX {
+        match *marks <= INVISIBLE_CHAR_MARKS_MAX {
             true => html! { mark { (name) } }.render_to(out),
             false => format!("[{name}]").render_to(out),
         }

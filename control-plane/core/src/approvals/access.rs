@@ -7,7 +7,7 @@ use writ_model::{
 };
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::{APPROVAL_EXPIRES_MAX, check_pending_limits};
+use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending_limits};
 use super::validation::check_request;
 use crate::decide::CommandContext;
 use crate::event::{ActorName, Event, EventHash};
@@ -15,17 +15,17 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The environment, database and session that a request for access names. A group applies everywhere.
-const EVERYWHERE: &str = "all";
+const ALL_SCOPES_PLACEHOLDER: &str = "all";
 
 /// The edge that the event of such a request names. No edge takes part in it.
-pub(super) const NO_EDGE: &str = "control-plane";
+pub(super) const PLACEHOLDER_EDGE_NAME: &str = "control-plane";
 
 /// The time for which emergency access waits for its review. In effect, it never expires.
-const REVIEW_EXPIRES: DurationMs = DurationMs::from_seconds(100 * 365 * 24 * 60 * 60);
+const EMERGENCY_REVIEW_TIMEOUT: DurationMs = DurationMs::from_seconds(100 * 365 * 24 * 60 * 60);
 
 /// The most uses of emergency access by one user that may be unreviewed. The limits on pending requests
 /// do not apply, so that others cannot block an emergency.
-const UNREVIEWED_MAX: usize = 20;
+const UNREVIEWED_EMERGENCIES_MAX: usize = 20;
 
 /// A request for access that policy permits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub(super) fn admin_approval_terms(
         // Any administrator may be behind an author that is not a person.
         quorum: if state.is_person(author) { 1 } else { 2 },
         step_up: state.rule_options.step_up,
-        expires: APPROVAL_EXPIRES_MAX,
+        expires: APPROVAL_TIMEOUT_MAX,
         ..HoldTerms::default()
     })
 }
@@ -116,9 +116,9 @@ pub(super) fn statementless_request(
         idempotency_key: id.to_string(),
         principal: user.clone(),
         on_behalf_of: Vec::new(),
-        session: parse_name(EVERYWHERE)?,
-        environment: parse_name(EVERYWHERE)?,
-        database: parse_name(EVERYWHERE)?,
+        session: parse_name(ALL_SCOPES_PLACEHOLDER)?,
+        environment: parse_name(ALL_SCOPES_PLACEHOLDER)?,
+        database: parse_name(ALL_SCOPES_PLACEHOLDER)?,
         database_owner: String::new(),
         client_address: String::new(),
         application_name: String::new(),
@@ -129,7 +129,7 @@ pub(super) fn statementless_request(
         rows_estimate: None,
         approvers: terms.approvers,
         quorum: terms.quorum,
-        expires: terms.expires.min(APPROVAL_EXPIRES_MAX),
+        expires: terms.expires.min(APPROVAL_TIMEOUT_MAX),
         reason: String::new(),
         rules: vec![rule],
         epoch: state.epoch,
@@ -176,7 +176,7 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("{who} is already a member of {}", access.group)));
     }
     let own = || state.approvals.values().filter(|it| it.request.principal == *who);
-    let edge = parse_name(NO_EDGE)?;
+    let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     if !access.emergency {
         let is_same = |it: &&Approval| {
             it.status == ApprovalStatus::Pending
@@ -193,13 +193,14 @@ pub(super) fn decide_request(
             )));
         }
         check_pending_limits(state, (&edge, &request.environment), &user)?;
-    } else if own().filter(|it| it.awaits_review()).count() >= UNREVIEWED_MAX {
+    } else if own().filter(|it| it.awaits_review()).count() >= UNREVIEWED_EMERGENCIES_MAX {
         return Err(Refusal::Conflict(format!(
-            "{UNREVIEWED_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
+            "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
         )));
     }
     let started = access.emergency.then(|| grant_event(id, &request, at)).flatten();
-    let expires_at = at.plus(if access.emergency { REVIEW_EXPIRES } else { request.expires });
+    let expires_at =
+        at.plus(if access.emergency { EMERGENCY_REVIEW_TIMEOUT } else { request.expires });
     let requested = Event::ApprovalRequested {
         id: id.clone(),
         edge,

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
-use super::access::{NO_EDGE, admin_approval_terms, parse_name, statementless_request};
+use super::access::{
+    PLACEHOLDER_EDGE_NAME, admin_approval_terms, parse_name, statementless_request,
+};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::check_pending_limits;
 use super::summary::format_first_names;
@@ -21,7 +23,7 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The rule that such requests name.
-const RULE: &str = "two-administrators";
+const TWO_ADMIN_RULE_ID: &str = "two-administrators";
 
 /// The length to which the reason is cut. The request has the actions in full.
 const REASON_CHARS_MAX: usize = 1_000;
@@ -189,10 +191,15 @@ pub(super) fn decide_request(
             .take(REASON_CHARS_MAX)
             .collect(),
         config: Some(Box::new(change.clone())),
-        ..statementless_request(state, (id, author), (parse_name(RULE)?, terms), *digest)?
+        ..statementless_request(
+            state,
+            (id, author),
+            (parse_name(TWO_ADMIN_RULE_ID)?, terms),
+            *digest,
+        )?
     });
     check_request(&request)?;
-    let edge = parse_name(NO_EDGE)?;
+    let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     check_pending_limits(state, (&edge, &request.environment), &state.actor(author)?)?;
     let expires_at = at.plus(request.expires);
     Ok(vec![Event::ApprovalRequested {

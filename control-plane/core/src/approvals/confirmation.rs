@@ -6,7 +6,7 @@ use writ_model::config::resolve_delegated;
 use writ_model::{Actor, ApprovalId, DurationMs, PrincipalId, PrincipalKind, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::{APPROVAL_EXPIRES_MAX, check_pending, find_approval, grant_events};
+use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending, find_approval, grant_events};
 use super::step_up;
 use crate::decide::{CommandContext, check_length};
 use crate::event::{ActorName, Event};
@@ -91,7 +91,7 @@ pub(super) fn confirm(
     state.resolve_requester(&approval.request, at)?;
     step_up::check_fresh_login(approval, person, authenticated_at, at)?;
     // The approvers get their full time, however long the person took.
-    let wait = DurationMs(approval.request.expires.0.min(APPROVAL_EXPIRES_MAX.0));
+    let wait = DurationMs(approval.request.expires.0.min(APPROVAL_TIMEOUT_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));
     let confirmed = Event::ApprovalConfirmed { id: id.clone(), expires_at };
     let granted =

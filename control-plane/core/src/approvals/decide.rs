@@ -9,7 +9,7 @@ use writ_model::{
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
 use super::eligibility::{require_eligible_voter, token_generation};
-use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
+use super::pre_approval::{AHEAD_USABLE, ChangePosition, PRE_APPROVAL_TIMEOUT};
 use super::validation::check_request;
 use super::waiters::{Waiter, WaitingSession};
 use super::{
@@ -24,17 +24,17 @@ use crate::state::ControlState;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// The longest time that a request may wait for votes.
-pub const APPROVAL_EXPIRES_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub const APPROVAL_TIMEOUT_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// How long a grant stays usable after the deciding vote. This is short, because the edge is
 /// waiting and uses the grant immediately.
-pub const GRANT_USABLE: DurationMs = DurationMs::from_seconds(60);
+pub const GRANT_LIFETIME: DurationMs = DurationMs::from_seconds(60);
 /// The maximum number of pending requests.
 pub const PENDING_APPROVALS_MAX: usize = 1_000;
 /// The maximum number of pending requests per user and environment, including those of the user's
 /// agents. Sessions that join an existing request do not count.
-pub const PENDING_OF_ONE_MAX: usize = 100;
+pub const PENDING_PER_USER_MAX: usize = 100;
 /// The maximum number of pending requests per edge, so that one edge cannot starve the others.
-pub const PENDING_OF_EDGE_MAX: usize = 900;
+pub const PENDING_PER_EDGE_MAX: usize = 900;
 /// The largest quorum that a request may require.
 pub const QUORUM_MAX: u32 = 16;
 /// The maximum number of columns in a request.
@@ -44,7 +44,7 @@ pub const TOUCHED_COLUMNS_MAX: usize = 10_000;
 pub const CLIENT_TEXT_BYTES_MAX: usize = 10_000;
 /// The maximum total size of the names in one of a request's lists, in bytes. Ten thousand columns
 /// with typical names use half of it.
-pub const NAMES_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const NAME_LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(crate) fn decide(
     state: &ControlState,
@@ -171,8 +171,8 @@ fn request_approval(
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
     let expires = match &request.ahead {
-        Some(_) => AHEAD_EXPIRES,
-        None => DurationMs(request.expires.0.min(APPROVAL_EXPIRES_MAX.0)),
+        Some(_) => PRE_APPROVAL_TIMEOUT,
+        None => DurationMs(request.expires.0.min(APPROVAL_TIMEOUT_MAX.0)),
     };
     // C8: an optional detail must not make a request fail during a rolling upgrade.
     let mut request = Box::new(request.clone());
@@ -210,12 +210,12 @@ pub(super) fn check_pending_limits(
         here +=
             usize::from(approval.seats.iter().next().is_some_and(|seat| seat.who.edge == *edge));
     }
-    if own >= PENDING_OF_ONE_MAX {
+    if own >= PENDING_PER_USER_MAX {
         return Err(Refusal::Conflict(format!(
             "{person} and their agents have {own} pending requests, the limit per user; cancel some, or wait for the approvers"
         )));
     }
-    if here >= PENDING_OF_EDGE_MAX {
+    if here >= PENDING_PER_EDGE_MAX {
         return Err(Refusal::Conflict(format!(
             "{edge} has {here} pending requests, the limit per edge; try again later, or use another edge"
         )));
@@ -268,7 +268,7 @@ fn approve(
         Some(next) if before.is_some_and(|(place, _)| place < next.0) => {
             let expires_at = approval
                 .expires_at
-                .max(at.plus(approval.request.expires.min(APPROVAL_EXPIRES_MAX)));
+                .max(at.plus(approval.request.expires.min(APPROVAL_TIMEOUT_MAX)));
             events.push(Event::ApprovalAdvanced {
                 id: approval.id.clone(),
                 approvers: next.1.approvers,
@@ -291,10 +291,10 @@ pub(super) fn grant_events(
         (Some(template), ..) => template.lifetime,
         (_, Some(access), _) => access.duration,
         (.., Some(_)) => AHEAD_USABLE,
-        _ if request.config.is_some() => APPROVAL_EXPIRES_MAX,
+        _ if request.config.is_some() => APPROVAL_TIMEOUT_MAX,
         // It may have to wait for another deployment.
         _ if request.deployment.is_some() => writ_model::approval::deployment::DURATION_MAX,
-        _ => GRANT_USABLE,
+        _ => GRANT_LIFETIME,
     };
     let mut events = templates::end_replaced_versions(state, approval);
     events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });

@@ -14,7 +14,7 @@ use writ_model::{
     EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
 };
 
-use super::access::{NO_EDGE, check_basis, parse_name, statementless_request};
+use super::access::{PLACEHOLDER_EDGE_NAME, check_basis, parse_name, statementless_request};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::{check_pending_limits, find_approval};
 use super::validation::{check_request, check_size};
@@ -209,7 +209,7 @@ fn decide_request(
     });
     check_request(&request)?;
     check_basis(state, &request)?;
-    let (edge, expires_at) = (parse_name(NO_EDGE)?, at.plus(request.expires));
+    let (edge, expires_at) = (parse_name(PLACEHOLDER_EDGE_NAME)?, at.plus(request.expires));
     check_pending_limits(state, (&edge, &request.environment), &requester)?;
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),

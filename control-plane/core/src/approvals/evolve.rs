@@ -14,7 +14,7 @@ use crate::state::ControlState;
 /// ones remain only in the log.
 pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
 /// The maximum total number of sessions in the retained approvals of each kind (ended or used).
-pub const ENDED_SEATS_KEPT_MAX: usize = 20_000;
+pub const ENDED_WAITERS_KEPT_MAX: usize = 20_000;
 
 pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalRequested { id, edge, request, involved, expires_at } = &envelope.event
@@ -215,12 +215,12 @@ fn evict_oldest(
         .collect();
     let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();
     let mut count = ended.len();
-    if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_SEATS_KEPT_MAX {
+    if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
         return;
     }
     ended.sort();
     for (_, id, of_it) in ended {
-        if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_SEATS_KEPT_MAX {
+        if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
             return;
         }
         state.approvals.remove(&id);

@@ -4,7 +4,7 @@
 use writ_model::{ApprovalId, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::APPROVAL_EXPIRES_MAX;
+use super::decide::APPROVAL_TIMEOUT_MAX;
 use super::waiters::WaitingSession;
 use crate::event::Event;
 use crate::refusal::Refusal;
@@ -28,7 +28,7 @@ pub(crate) fn find_joinable<'s>(
 ) -> Option<&'s Approval> {
     // A confirmation is for one run of a statement.
     request.joint_digest.filter(|_| !request.confirm)?;
-    let expires = request.expires.0.min(APPROVAL_EXPIRES_MAX.0);
+    let expires = request.expires.0.min(APPROVAL_TIMEOUT_MAX.0);
     let time_left_min = expires.saturating_mul(JOIN_TIME_LEFT_PERCENT_MIN) / 100;
     state
         .approvals

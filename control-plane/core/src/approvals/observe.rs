@@ -5,7 +5,8 @@ use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, Requeste
 use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind};
 
 use super::access::{
-    NO_EDGE, PermittedAccess, admin_approval_terms, approval_request, grant_event, parse_name,
+    PLACEHOLDER_EDGE_NAME, PermittedAccess, admin_approval_terms, approval_request, grant_event,
+    parse_name,
 };
 use super::approval::ApprovalRequest;
 use super::decide::check_pending_limits;
@@ -68,7 +69,7 @@ pub(super) fn decide_request(
     let mut request = Box::new(approval_request(state, (id, service), &permitted)?);
     request.on_behalf_of.push(administrator.clone());
     check_request(&request)?;
-    let edge = parse_name(NO_EDGE)?;
+    let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     check_pending_limits(state, (&edge, &request.environment), &state.actor(service)?)?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once = grant_event(id, &request, at).filter(|_| !state.needs_two_administrators(at));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::pre_approval::{FOOTING_MAX, PreApproval, STATEMENTS_MAX};
+use writ_model::pre_approval::{DEPENDENCIES_MAX, PreApproval, STATEMENTS_MAX};
 use writ_model::{ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
@@ -14,8 +14,8 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// How long a pre-approval request waits for votes. No session is held open meanwhile.
-pub const AHEAD_EXPIRES: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-pub use writ_model::pre_approval::USABLE as AHEAD_USABLE;
+pub const PRE_APPROVAL_TIMEOUT: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub use writ_model::pre_approval::VALIDITY_PERIOD as AHEAD_USABLE;
 
 /// The position that an edge claims for a statement within a pre-approved change.
 pub(crate) struct ChangePosition<'a> {
@@ -27,11 +27,11 @@ pub(crate) struct ChangePosition<'a> {
 
 pub(crate) fn validate(ahead: &PreApproval) -> Result<(), Refusal> {
     let (statements, things) = (ahead.statements.0.len(), ahead.footing.0.len());
-    if (1..=STATEMENTS_MAX).contains(&statements) && things <= FOOTING_MAX {
+    if (1..=STATEMENTS_MAX).contains(&statements) && things <= DEPENDENCIES_MAX {
         return Ok(());
     }
     Err(Refusal::Invalid(format!(
-        "a change must have 1 to {STATEMENTS_MAX} statements (it has {statements}) and depend on at most {FOOTING_MAX} objects (it depends on {things})"
+        "a change must have 1 to {STATEMENTS_MAX} statements (it has {statements}) and depend on at most {DEPENDENCIES_MAX} objects (it depends on {things})"
     )))
 }
 

@@ -12,7 +12,7 @@ use writ_model::{PrincipalId, PrincipalKind};
 use super::approval::ApprovalRequest;
 
 /// The maximum number of tables or actions that a sentence names.
-const NAMED_MAX: usize = 3;
+const LISTED_NAMES_MAX: usize = 3;
 /// Returns a sentence such as "dana wants to DELETE about 12 of 4,001 rows in orders, in prod".
 #[must_use]
 pub fn describe_request(request: &ApprovalRequest) -> String {
@@ -20,7 +20,10 @@ pub fn describe_request(request: &ApprovalRequest) -> String {
         request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
     let (who, behalf) = (principal_label(&request.principal), behalf.unwrap_or_default());
     if let Some(change) = &request.config {
-        return format!("{who} wants to {}", format_first_names(change.actions.clone(), NAMED_MAX));
+        return format!(
+            "{who} wants to {}",
+            format_first_names(change.actions.clone(), LISTED_NAMES_MAX)
+        );
     }
     if let Some(deployment) = &request.deployment {
         let (database, duration) = (&request.database, deployment.duration.describe());
@@ -235,7 +238,7 @@ fn cascade_clause(request: &ApprovalRequest) -> String {
 }
 
 fn format_tables(tables: &BTreeSet<String>) -> String {
-    format_first_names(tables.iter().cloned().collect(), NAMED_MAX)
+    format_first_names(tables.iter().cloned().collect(), LISTED_NAMES_MAX)
 }
 
 /// Lists the first `count` of `names`, and counts the others.

@@ -1,7 +1,7 @@
 //! Approved templates (C4). A template is a request that stays granted until it expires. Each run gets
 //! a single-use grant under it, so its rate and its revocation hold on all edges at once.
 
-use writ_model::approval::template::SUSPENDED;
+use writ_model::approval::template::SUSPENDED_REASON;
 use writ_model::approval::template::Template;
 use writ_model::{ApprovalId, DurationMs, EnvironmentName, Timestamp};
 
@@ -80,6 +80,7 @@ pub(super) fn suspend(
         .iter()
         .flat_map(|it| state.approved_templates(it))
         .any(|(it, _)| it.id == *id);
-    let suspended = || Event::ApprovalCancelled { id: id.clone(), reason: SUSPENDED.to_owned() };
+    let suspended =
+        || Event::ApprovalCancelled { id: id.clone(), reason: SUSPENDED_REASON.to_owned() };
     Ok(is_its_own.then(suspended).into_iter().collect())
 }

@@ -5,7 +5,7 @@ use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::approval::template::Template;
 
 use super::approval::ApprovalRequest;
-use super::decide::{CLIENT_TEXT_BYTES_MAX, NAMES_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
+use super::decide::{CLIENT_TEXT_BYTES_MAX, NAME_LIST_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
 use super::pre_approval;
 use crate::decide::check_length;
 use crate::refusal::Refusal;
@@ -64,13 +64,17 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
     check_size(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
     let columns =
         columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
-    check_size(NAMES_BYTES_MAX, "the names of its columns", columns.sum())?;
-    check_size(NAMES_BYTES_MAX, "the names of its objects", objects.iter().map(String::len).sum())?;
+    check_size(NAME_LIST_BYTES_MAX, "the names of its columns", columns.sum())?;
+    check_size(
+        NAME_LIST_BYTES_MAX,
+        "the names of its objects",
+        objects.iter().map(String::len).sum(),
+    )?;
     let people = on_behalf_of.iter().map(|id| id.to_string().len());
     let groups = approvers.iter().map(|group| group.as_str().len());
     let rules = rules.iter().map(|rule| rule.as_str().len());
     let others = people.chain(groups).chain(rules).chain(kinds.iter().map(String::len));
-    check_size(NAMES_BYTES_MAX, "the names of its rules and groups", others.sum())
+    check_size(NAME_LIST_BYTES_MAX, "the names of its rules and groups", others.sum())
 }
 
 /// Checks the steps, the impact report and the template.
@@ -87,7 +91,7 @@ fn check_details(request: &ApprovalRequest) -> Result<(), Refusal> {
     }
     template.as_deref().map_or(Ok(()), Template::validate).map_err(Refusal::Invalid)?;
     let details = serde_json::to_vec(&(earlier_steps, impact, template)).unwrap_or_default();
-    check_size(NAMES_BYTES_MAX, "its impact report", details.len())
+    check_size(NAME_LIST_BYTES_MAX, "its impact report", details.len())
 }
 
 pub(super) fn check_size(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {

@@ -26,9 +26,9 @@ pub const CLASSIFICATION_BYTES_PER_EVENT: usize = 4 * 1024 * 1024;
 pub const COLUMN_NAME_BYTES_MAX: usize = 256;
 /// The minimum Jaro-Winkler similarity (0 to 1) at which a column name is treated as a typo of
 /// another.
-const SLIP_LIKENESS_MIN: f64 = 0.85;
+const TYPO_SIMILARITY_MIN: f64 = 0.85;
 /// The maximum edit distance at which a tag is treated as a typo of another.
-const TAG_SLIPS_MAX: usize = 2;
+const TAG_TYPO_DISTANCE_MAX: usize = 2;
 
 /// The classifications of one database's columns. Overrides survive repeated detection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -320,7 +320,7 @@ fn check_column_exists(
         (strsim::jaro_winkler(&name, &wanted), name)
     };
     let near = known.detected.iter().map(like).max_by(|(a, _), (b, _)| a.total_cmp(b));
-    let near = near.filter(|(likeness, _)| *likeness >= SLIP_LIKENESS_MIN);
+    let near = near.filter(|(likeness, _)| *likeness >= TYPO_SIMILARITY_MIN);
     let near = near.map(|(_, name)| format!("did you mean {name}? ")).unwrap_or_default();
     Err(Refusal::NoColumn { column: wanted, database: database.to_string(), near })
 }
@@ -338,7 +338,8 @@ fn check_tag_typo(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
         return Ok(());
     }
     let slips = |name: &&str| strsim::damerau_levenshtein(name, wanted);
-    let near = known.into_iter().min_by_key(slips).filter(|name| slips(name) <= TAG_SLIPS_MAX);
+    let near =
+        known.into_iter().min_by_key(slips).filter(|name| slips(name) <= TAG_TYPO_DISTANCE_MAX);
     near.map_or(Ok(()), |near| {
         Err(Refusal::NoTag { tag: wanted.to_owned(), near: near.to_owned() })
     })

@@ -2,7 +2,7 @@
 
 use writ_model::config::{
     CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
-    SHARED_CONNECTIONS_MAX, UpstreamTls,
+    POOL_SIZE_MAX, UpstreamTls,
 };
 use writ_model::database_reference::{self, ReferenceError, qualified_name};
 use writ_model::role::ROLE_RULES_MAX;
@@ -207,10 +207,10 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         ));
     }
     if let ConnectionPooling::Transaction { connections_max } = database.pooling
-        && !(1..=SHARED_CONNECTIONS_MAX).contains(&connections_max)
+        && !(1..=POOL_SIZE_MAX).contains(&connections_max)
     {
         return Err(Refusal::Invalid(format!(
-            "sessions of database {} can share 1 to {SHARED_CONNECTIONS_MAX} connections, not {connections_max}",
+            "sessions of database {} can share 1 to {POOL_SIZE_MAX} connections, not {connections_max}",
             database.name
         )));
     }

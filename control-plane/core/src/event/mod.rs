@@ -37,19 +37,19 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LEVEL: u32 = 17;
+pub const LATEST_FORMAT_LEVEL: u32 = 17;
 /// The level that added database credentials from cloud providers and from Vault's static roles.
 const CREDENTIAL_LEVEL: u32 = 17;
 /// The level that added open groups, changes that take effect on approval, `verify-ca` and login parameters.
-pub(crate) const GATE_LEVEL: u32 = 16;
+pub(crate) const OPEN_GROUPS_LEVEL: u32 = 16;
 /// The level that made the two-administrator rule a stored setting.
-const STORED_RULE_LEVEL: u32 = 15;
+const TWO_ADMIN_SETTING_LEVEL: u32 = 15;
 /// The level that added deployments, and the limit in impact reports.
 pub(crate) const MIGRATION_LEVEL: u32 = 14;
 /// The level that added the writer role of databases.
-const WRITER_LEVEL: u32 = 13;
+const WRITER_ROLE_LEVEL: u32 = 13;
 /// The level that added the setting `protected` of environments.
-const PROTECTION_LEVEL: u32 = 12;
+const PROTECTED_ENVIRONMENT_LEVEL: u32 = 12;
 /// The level that added requests for configuration changes.
 const CONFIG_CHANGE_LEVEL: u32 = 11;
 
@@ -57,7 +57,7 @@ const CONFIG_CHANGE_LEVEL: u32 = 11;
 pub(crate) const IMPACT_LEVEL: u32 = 10;
 /// The level that added equal database names in several environments, and enrollment by workload
 /// identity.
-const DEPLOYMENT_LEVEL: u32 = 9;
+const WORKLOAD_ENROLLMENT_LEVEL: u32 = 9;
 /// The level that added delegations and `@confirm`.
 const AGENT_LEVEL: u32 = 8;
 /// The level that added notifications, `@step_up` and the details for summaries of requests.

@@ -4,8 +4,9 @@ use writ_model::ApprovalId;
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
 use super::{
-    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, DEPLOYMENT_LEVEL, Event,
-    GATE_LEVEL, IMPACT_LEVEL, MIGRATION_LEVEL, PROTECTION_LEVEL, STORED_RULE_LEVEL, WRITER_LEVEL,
+    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, Event, IMPACT_LEVEL,
+    MIGRATION_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL, TWO_ADMIN_SETTING_LEVEL,
+    WORKLOAD_ENROLLMENT_LEVEL, WRITER_ROLE_LEVEL,
 };
 use crate::federation::trust::Trust;
 use crate::notifications::message::NotificationKind;
@@ -144,26 +145,26 @@ impl Event {
                 CREDENTIAL_LEVEL
             }
             Self::DatabaseSet { database, .. } if database.tls == UpstreamTls::VerifyCa => {
-                GATE_LEVEL
+                OPEN_GROUPS_LEVEL
             }
             Self::TrustAdded { trust, .. } => match &**trust {
                 Trust::Provider { settings: it, .. }
                     if !it.omitted_scopes.is_empty() || !it.authorization_parameters.is_empty() =>
                 {
-                    GATE_LEVEL
+                    OPEN_GROUPS_LEVEL
                 }
                 _ => 0,
             },
-            Self::DatabaseSet { database, .. } if database.writer.is_some() => WRITER_LEVEL,
+            Self::DatabaseSet { database, .. } if database.writer.is_some() => WRITER_ROLE_LEVEL,
             Self::EnvironmentSet { environment } if environment.protected.is_some() => {
-                PROTECTION_LEVEL
+                PROTECTED_ENVIRONMENT_LEVEL
             }
             Self::ChannelSet { channel, .. }
                 if channel.filter.events.contains(&NotificationKind::EmergencyAccess) =>
             {
                 IMPACT_LEVEL
             }
-            Self::DatabaseSet { key: Some(_), .. } => DEPLOYMENT_LEVEL,
+            Self::DatabaseSet { key: Some(_), .. } => WORKLOAD_ENROLLMENT_LEVEL,
             Self::TokenIssued { token } if token.delegation.is_some() => AGENT_LEVEL,
             Self::ChannelSet { channel, .. }
                 if channel.filter.events.contains(&NotificationKind::ConfirmationRequested) =>
@@ -257,10 +258,10 @@ impl Event {
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => 6,
             notification_events!() => CONSOLE_LEVEL,
             Self::ApprovalConfirmed { .. } => AGENT_LEVEL,
-            Self::WorkloadAdmitted { .. } => DEPLOYMENT_LEVEL,
-            Self::TwoAdministratorRuleSet { .. } => STORED_RULE_LEVEL,
-            Self::TwoAdministratorOptionsSet { .. } => GATE_LEVEL,
-            Self::LoginNameDiffered { .. } => GATE_LEVEL,
+            Self::WorkloadAdmitted { .. } => WORKLOAD_ENROLLMENT_LEVEL,
+            Self::TwoAdministratorRuleSet { .. } => TWO_ADMIN_SETTING_LEVEL,
+            Self::TwoAdministratorOptionsSet { .. } => OPEN_GROUPS_LEVEL,
+            Self::LoginNameDiffered { .. } => OPEN_GROUPS_LEVEL,
             deployment_events!() => MIGRATION_LEVEL,
             Self::ApprovalAdvanced { .. } => IMPACT_LEVEL,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => IMPACT_LEVEL,
@@ -308,7 +309,7 @@ fn request_level(request: &crate::ApprovalRequest) -> u32 {
     let has_terms =
         request.template.is_some() || request.access.is_some() || !request.earlier_steps.is_empty();
     let levels = [
-        (request.config.as_ref().is_some_and(|it| it.proposal.is_some()), GATE_LEVEL),
+        (request.config.as_ref().is_some_and(|it| it.proposal.is_some()), OPEN_GROUPS_LEVEL),
         (request.deployment.is_some() || has_limit, MIGRATION_LEVEL),
         (request.config.is_some(), CONFIG_CHANGE_LEVEL),
         (request.impact.is_some() || has_terms, IMPACT_LEVEL),

@@ -19,8 +19,8 @@ const SUBJECT_BYTES_MAX: usize = 1_024;
 const CONDITIONS_MAX: usize = 16;
 /// The limits on `acr` and `amr`, which are copied into every token. Longer values are dropped.
 const ACR_BYTES_MAX: usize = 256;
-const METHOD_BYTES_MAX: usize = 32;
-const METHODS_MAX: usize = 8;
+const AMR_VALUE_BYTES_MAX: usize = 32;
+const AMR_VALUES_MAX: usize = 8;
 /// The time by which `auth_time` may be later than `iat`, because a provider has several clocks.
 const SKEW_SECONDS_MAX: i64 = 60;
 
@@ -142,14 +142,15 @@ impl Claims {
     #[must_use]
     pub fn authentication(&self) -> AuthenticationFacts {
         let acr = self.text("acr").filter(|acr| acr.len() <= ACR_BYTES_MAX);
-        let amr = self.values("amr").into_iter().filter(|method| method.len() <= METHOD_BYTES_MAX);
+        let amr =
+            self.values("amr").into_iter().filter(|method| method.len() <= AMR_VALUE_BYTES_MAX);
         let seconds = |claim: &str| self.0.get(claim).and_then(Value::as_i64);
         // A time in the future would satisfy every rule about a recent login.
         let latest = seconds("iat").map_or(i64::MAX, |iat| iat.saturating_add(SKEW_SECONDS_MAX));
         AuthenticationFacts {
             auth_time: seconds("auth_time").filter(|at| (0..=latest).contains(at)).unwrap_or(0),
             acr: acr.unwrap_or_default().to_owned(),
-            amr: amr.take(METHODS_MAX).collect(),
+            amr: amr.take(AMR_VALUES_MAX).collect(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::claims::Claims;
 use super::memberships::{groups_after_mapping, mappings_allowed_by_scim};
 use super::trust::WorkloadRule;
 use super::{ExternalAccount, Federation, IdentityProvider};
-use crate::event::{Event, GATE_LEVEL};
+use crate::event::{Event, OPEN_GROUPS_LEVEL};
 use crate::identity::holders::local_part;
 use crate::identity::principals;
 use crate::refusal::Refusal;
@@ -20,11 +20,11 @@ use crate::state::ControlState;
 
 /// How long an ended login stays on the revocation list. Its tokens expire much sooner, but an edge
 /// that was disconnected must still learn that it has to end the login's sessions.
-const ENDED_LOGIN_LISTED: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+const LOGIN_REVOCATION_RETENTION: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum length of a display name from a provider, in characters.
 const DISPLAY_NAME_CHARS_MAX: usize = 200;
 /// The maximum length of a claim in an error message, in characters.
-const CLAIM_CHARS_SHOWN: usize = 120;
+const SHOWN_CLAIM_CHARS_MAX: usize = 120;
 
 pub(super) fn log_in_user(
     state: &ControlState,
@@ -119,7 +119,7 @@ fn check_name_at_provider(
         )));
     }
     // C8: a login must not fail during a rolling upgrade.
-    let can_record = state.log.level >= GATE_LEVEL || state.log.nodes.is_untouched();
+    let can_record = state.log.level >= OPEN_GROUPS_LEVEL || state.log.nodes.is_untouched();
     Ok(own.filter(|_| can_record).map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
 }
 
@@ -187,8 +187,9 @@ impl Federation {
 
 fn no_workload_rule(claims: &Claims) -> Refusal {
     // The claims are not verified yet, so they are shortened and quoted.
-    let shown =
-        |claim| claims.values(claim).join(" ").chars().take(CLAIM_CHARS_SHOWN).collect::<String>();
+    let shown = |claim| {
+        claims.values(claim).join(" ").chars().take(SHOWN_CLAIM_CHARS_MAX).collect::<String>()
+    };
     let [issuer, audience, subject] = ["iss", "aud", "sub"].map(shown);
     Refusal::Login(format!(
         "no workload rule matches the token (iss {issuer:?}, aud {audience:?}, sub {subject:?}); an administrator can compare its claims with `writ identity-providers list`"
@@ -223,7 +224,7 @@ pub(super) fn end_login(
     if state.credentials.tokens.revoked.contains_key(&id) {
         return Vec::new();
     }
-    let expires_at = at.plus(ENDED_LOGIN_LISTED).max(usable_until.unwrap_or_default());
+    let expires_at = at.plus(LOGIN_REVOCATION_RETENTION).max(usable_until.unwrap_or_default());
     let delegations = crate::identity::delegations::end_with_login(state, at, login);
     [vec![Event::TokenRevoked { id, expires_at }], delegations].concat()
 }

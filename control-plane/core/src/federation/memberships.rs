@@ -9,7 +9,7 @@ use super::ExternalAccount;
 use super::trust::GroupMapping;
 use crate::GROUP_ADMINS;
 use crate::event::Event;
-use crate::gate::options::ALWAYS_GUARDED;
+use crate::gate::options::ALWAYS_GUARDED_GROUPS;
 use crate::identity::principals;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -82,7 +82,8 @@ impl ControlState {
         };
         let mut withheld = self.withheld_mappings(id).into_iter().map(|it| it.group);
         let Some(group) = withheld.find(|it| {
-            (!ALWAYS_GUARDED.contains(&it.as_str()) && selects_role(it)) || policy_restricts(it)
+            (!ALWAYS_GUARDED_GROUPS.contains(&it.as_str()) && selects_role(it))
+                || policy_restricts(it)
         }) else {
             return Ok(());
         };

@@ -16,11 +16,11 @@ use crate::refusal::Refusal;
 /// The hosts that may be reached without TLS.
 const LOOPBACK_HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 /// The scopes besides `openid` that are requested if the provider lists them.
-pub const USUAL_SCOPES: [&str; 4] = ["email", "profile", "offline_access", "groups"];
+pub const DEFAULT_SCOPES: [&str; 4] = ["email", "profile", "offline_access", "groups"];
 /// The parameters of an authorization request on which the security of the flow depends.
-const OWN_PARAMETERS: &str = "client_id code_challenge code_challenge_method nonce redirect_uri request request_uri response_mode response_type scope state";
+const RESERVED_PARAMETERS: &str = "client_id code_challenge code_challenge_method nonce redirect_uri request request_uri response_mode response_type scope state";
 /// Anyone can create an account at this issuer.
-const GOOGLE: &str = "https://accounts.google.com";
+const GOOGLE_ISSUER: &str = "https://accounts.google.com";
 
 /// A setting that lets someone outside Writ act as a principal or hold a group. Adding one needs
 /// two administrators (C7).
@@ -182,21 +182,22 @@ impl ProviderSettings {
             "the authorization parameters",
             &format!("{:?}", self.authorization_parameters),
         )?;
-        if let Some(name) =
-            OWN_PARAMETERS.split(' ').find(|it| self.authorization_parameters.contains_key(*it))
+        if let Some(name) = RESERVED_PARAMETERS
+            .split(' ')
+            .find(|it| self.authorization_parameters.contains_key(*it))
         {
             return Err(Refusal::Invalid(format!("Writ controls the parameter {name}; remove it")));
         }
         if let Some(scope) =
-            self.omitted_scopes.iter().find(|it| !USUAL_SCOPES.contains(&it.as_str()))
+            self.omitted_scopes.iter().find(|it| !DEFAULT_SCOPES.contains(&it.as_str()))
         {
             return Err(Refusal::Invalid(format!(
                 "the scope {scope:?} cannot be omitted; only these can: {}",
-                USUAL_SCOPES.join(", ")
+                DEFAULT_SCOPES.join(", ")
             )));
         }
         self.name_claim.iter().try_for_each(|claim| check_text("the name claim", claim))?;
-        if self.issuer.url == GOOGLE && self.required_claims.0.is_empty() {
+        if self.issuer.url == GOOGLE_ISSUER && self.required_claims.0.is_empty() {
             return Err(Refusal::Invalid(
                 "anyone with a Google account could log in; add --require-claim hd=YOUR_DOMAIN"
                     .to_owned(),

@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The maximum lifetime of a join token.
-pub const JOIN_TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+pub const JOIN_TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 impl FleetNode {
     /// Returns true if the node's name is bound to the key with this SHA-256. A node enrolled
@@ -77,7 +77,7 @@ pub(crate) fn issue_join_token(
     if let Some(environment) = environment {
         require_environment(state, environment)?;
     }
-    if expires_at > at.plus(JOIN_TOKEN_VALID_MAX) {
+    if expires_at > at.plus(JOIN_TOKEN_LIFETIME_MAX) {
         return Err(Refusal::Invalid("a join token is valid for at most 7 days".to_owned()));
     }
     if let Some(name) = replaces {

@@ -337,7 +337,7 @@ pub(crate) fn apply_diverged(
     name: &EdgeId,
     reason: &str,
 ) {
-    if *actor == ActorName::System && reason == crate::restore::UNDECLARED {
+    if *actor == ActorName::System && reason == crate::restore::UNDECLARED_RESTORE_REASON {
         state.log.node_ahead = Some(name.clone());
     } else if *actor == ActorName::System {
         state.log.diverged = Some(reason.to_owned());

@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The longest time that the sessions of a drained edge may continue.
-pub const DRAIN_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub const DRAIN_DURATION_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 
 /// A session to be killed, as described by its edge.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,8 +83,8 @@ pub(crate) fn drain_edge(
 ) -> Result<Vec<Event>, Refusal> {
     require_known_edge(state, name)?;
     check_length("the reason", reason)?;
-    if deadline > DRAIN_MAX {
-        let hours = DRAIN_MAX.0 / 3_600_000;
+    if deadline > DRAIN_DURATION_MAX {
+        let hours = DRAIN_DURATION_MAX.0 / 3_600_000;
         return Err(Refusal::Invalid(format!("the drain deadline must be at most {hours} hours")));
     }
     // Draining again is not a no-op: it sets a new deadline.

@@ -18,7 +18,7 @@ use crate::state::ControlState;
 
 /// How long a revocation is kept if only the token's id is known. This is the longest lifetime of a
 /// token.
-const REVOKED_FOR: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+const REVOCATION_RETENTION: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 fn is_enabled_admin(principal: &Principal) -> bool {
     !principal.disabled && principal.groups.iter().any(|group| group.as_str() == GROUP_ADMINS)
@@ -65,7 +65,7 @@ pub(super) fn revocation_events(
     }
     let revoked = &state.credentials.tokens.revoked;
     let ended = known.revoked_tokens.iter().filter(|id| !revoked.contains_key(*id));
-    let expires_at = at.plus(REVOKED_FOR);
+    let expires_at = at.plus(REVOCATION_RETENTION);
     events.extend(ended.map(|id| Event::TokenRevoked { id: id.clone(), expires_at }));
     let is_out = |(name, key): &&(EdgeId, [u8; 32])| {
         state.nodes.get(name).is_some_and(|node| node.key == Some(EventHash(*key)))

@@ -18,7 +18,7 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The lifetime of the join token. The workload uses it at once.
-const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60);
+const JOIN_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60);
 /// The staleness limit of an environment that a workload creates. It is the CLI's default.
 const STALENESS_MAX: DurationMs = DurationMs::from_seconds(60 * 60);
 
@@ -94,7 +94,7 @@ pub(super) fn admit_workload(
             "this service account token was already used to enroll {name}; recreate the pod, or wait for its next token"
         )));
     }
-    let expires_at = at.plus(JOIN_TOKEN_VALID);
+    let expires_at = at.plus(JOIN_TOKEN_LIFETIME);
     let token = |kind, environment| {
         let replaces = Some(name.clone());
         Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces }

@@ -13,7 +13,7 @@ use crate::state::ControlState;
 use crate::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
 
 /// The groups that have rights in Writ itself, whatever the policy says.
-pub(crate) const ALWAYS_GUARDED: [&str; 4] =
+pub(crate) const ALWAYS_GUARDED_GROUPS: [&str; 4] =
     [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, OBSERVE_GROUP];
 
 /// The options. This is part of the log format.
@@ -62,7 +62,8 @@ pub(crate) fn set_options(
         open_groups: open_groups.unwrap_or(&old.open_groups).clone(),
         step_up: step_up.unwrap_or(old.step_up),
     };
-    if let Some(group) = options.open_groups.iter().find(|it| ALWAYS_GUARDED.contains(&it.as_str()))
+    if let Some(group) =
+        options.open_groups.iter().find(|it| ALWAYS_GUARDED_GROUPS.contains(&it.as_str()))
     {
         return Err(Refusal::Invalid(format!(
             "{group} cannot be an open group, because it has rights in Writ itself"

@@ -12,9 +12,9 @@ use crate::state::ControlState;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// How long earlier versions counted a user as an administrator after the loss of the group or of all keys.
-pub const REMEMBERED: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub const LEGACY_ADMIN_GRACE_PERIOD: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The groups whose members make decisions for others.
-const DECIDING_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
+const PRIVILEGED_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
 /// The past status of users, with the time of the last event that may have reduced it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct UserHistory {
 }
 
 fn is_recent(since: Timestamp, at: Timestamp) -> bool {
-    since.plus(REMEMBERED) > at
+    since.plus(LEGACY_ADMIN_GRACE_PERIOD) > at
 }
 
 impl ControlState {
@@ -88,7 +88,7 @@ pub(crate) fn require_human_admin<'a>(
 
 /// Returns true if any of `groups` makes decisions for others.
 pub(crate) fn has_privileged_group<'a>(mut groups: impl Iterator<Item = &'a str>) -> bool {
-    groups.any(|group| DECIDING_GROUPS.contains(&group))
+    groups.any(|group| PRIVILEGED_GROUPS.contains(&group))
 }
 
 /// Records the current status of `id`. Call this before applying an event that may reduce it.

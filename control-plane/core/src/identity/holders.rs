@@ -16,7 +16,7 @@ use crate::persistent_map::PersistentMap;
 use crate::state::ControlState;
 
 /// How long a session is assumed to outlive the credential that opened it. The log does not record when sessions close.
-pub const SESSION_OUTLASTS: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+pub const ASSUMED_SESSION_LIFETIME: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Credential {
@@ -137,7 +137,7 @@ impl ControlState {
             .holders
             .for_owner(id)
             .iter()
-            .filter(move |it| it.ends.is_none_or(|ends| at < ends.plus(SESSION_OUTLASTS)))
+            .filter(move |it| it.ends.is_none_or(|ends| at < ends.plus(ASSUMED_SESSION_LIFETIME)))
     }
 
     /// Returns one sentence for each credential with which another person could be acting as `id`.

@@ -19,9 +19,9 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The maximum lifetime of an invitation.
-pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+pub const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 /// The lifetime of a login key.
-pub const LOGIN_KEY_VALID: DurationMs = DurationMs::from_seconds(90 * 24 * 60 * 60);
+pub const LOGIN_KEY_LIFETIME: DurationMs = DurationMs::from_seconds(90 * 24 * 60 * 60);
 /// The maximum number of login keys (machines) per user. The oldest is evicted first.
 pub const LOGIN_KEYS_MAX: usize = 8;
 /// The maximum number of outstanding invitations.
@@ -111,7 +111,7 @@ pub(crate) fn invite(
             "only users can be invited, and {id} is not a user; give it a token with `writ token issue {id}`"
         )));
     }
-    if expires_at > at.plus(INVITATION_VALID_MAX) {
+    if expires_at > at.plus(INVITATION_LIFETIME_MAX) {
         return Err(Refusal::Invalid("an invitation is valid for at most 7 days".to_owned()));
     }
     let out = state.credentials.invitations.values().filter(|known| known.expires_at > at);
@@ -158,7 +158,7 @@ pub(crate) fn redeem(
             "needs a second administrator's approval, because the two-administrator rule is now on",
         ));
     }
-    let expires_at = at.plus(LOGIN_KEY_VALID);
+    let expires_at = at.plus(LOGIN_KEY_LIFETIME);
     Ok(vec![Event::InvitationUsed {
         hash,
         key: key.clone(),

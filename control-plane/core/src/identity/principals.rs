@@ -12,12 +12,12 @@ use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, GROUPS_AT_START, confusable_names};
+use crate::{GROUP_ADMINS, INITIAL_GROUPS, confusable_names};
 
 /// The maximum number of principals.
 pub const PRINCIPALS_MAX: usize = 100_000;
 /// The maximum number of groups per principal.
-pub const GROUPS_OF_PRINCIPAL_MAX: usize = 256;
+pub const GROUPS_PER_PRINCIPAL_MAX: usize = 256;
 
 pub(crate) fn bootstrap(
     state: &ControlState,
@@ -29,7 +29,7 @@ pub(crate) fn bootstrap(
         return Err(Refusal::Conflict(format!("cluster {} already exists", state.cluster)));
     }
     let mut events = vec![Event::ClusterBootstrapped { cluster: cluster.to_owned() }];
-    for name in GROUPS_AT_START {
+    for name in INITIAL_GROUPS {
         let name: GroupName =
             name.parse().map_err(|e| Refusal::Invalid(format!("the group name {name}: {e}")))?;
         events.push(Event::GroupAdded { name });
@@ -43,9 +43,9 @@ pub(crate) fn add_missing_groups(
     state: &ControlState,
     groups: &BTreeSet<GroupName>,
 ) -> Result<Vec<Event>, Refusal> {
-    if groups.len() > GROUPS_OF_PRINCIPAL_MAX {
+    if groups.len() > GROUPS_PER_PRINCIPAL_MAX {
         return Err(Refusal::Invalid(format!(
-            "a principal can be in at most {GROUPS_OF_PRINCIPAL_MAX} groups, not {}",
+            "a principal can be in at most {GROUPS_PER_PRINCIPAL_MAX} groups, not {}",
             groups.len()
         )));
     }

@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 use crate::state::ControlState;
 
 /// The maximum number of accounts in one review. A longer list is split into several reviews.
-pub const REVIEWED_MAX: usize = 1_000;
+pub const ACCOUNTS_PER_REVIEW_MAX: usize = 1_000;
 
 /// An account as it was shown to the reviewer, with the reviewer's decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,10 +42,10 @@ pub(crate) fn decide_review(
 ) -> Result<Vec<Event>, Refusal> {
     let reviewer = super::administrators::require_human_admin(state, actor)?;
     let signs = state.actor(reviewer)?;
-    if accounts.is_empty() || accounts.len() > REVIEWED_MAX {
+    if accounts.is_empty() || accounts.len() > ACCOUNTS_PER_REVIEW_MAX {
         let count = accounts.len();
         return Err(Refusal::Invalid(format!(
-            "a review must have 1 to {REVIEWED_MAX} accounts, not {count}"
+            "a review must have 1 to {ACCOUNTS_PER_REVIEW_MAX} accounts, not {count}"
         )));
     }
     let mut seen = BTreeSet::new();

@@ -20,9 +20,9 @@ use crate::state::ControlState;
 
 /// The maximum number of outstanding tokens. Each stays listed until it ends, because evicting a
 /// token would hide it.
-pub const TOKENS_LISTED_MAX: usize = 100_000;
+pub const OUTSTANDING_TOKENS_MAX: usize = 100_000;
 /// The maximum number of outstanding tokens that one principal may have issued.
-pub const TOKENS_GIVEN_MAX: usize = 5_000;
+pub const TOKENS_PER_ISSUER_MAX: usize = 5_000;
 
 /// A token issued to a service or agent, with its issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,20 +133,20 @@ pub(super) fn check_token_limits(
 ) -> Result<(), Refusal> {
     let given = &state.credentials.tokens.given;
     // Fast path: too few tokens to reach either limit.
-    if given.len() < TOKENS_GIVEN_MAX {
+    if given.len() < TOKENS_PER_ISSUER_MAX {
         return Ok(());
     }
     let out = given.values().filter(|known| known.token.expires_at > at);
     let (all, own) =
         out.fold((0, 0), |(all, own), known| (all + 1_usize, own + usize::from(known.by == *by)));
-    if own >= TOKENS_GIVEN_MAX {
+    if own >= TOKENS_PER_ISSUER_MAX {
         return Err(Refusal::Invalid(format!(
-            "{by} has reached the limit of {TOKENS_GIVEN_MAX} outstanding tokens; revoke some (`writ token list`, `writ token revoke`), or issue shorter-lived ones"
+            "{by} has reached the limit of {TOKENS_PER_ISSUER_MAX} outstanding tokens; revoke some (`writ token list`, `writ token revoke`), or issue shorter-lived ones"
         )));
     }
-    if all >= TOKENS_LISTED_MAX {
+    if all >= OUTSTANDING_TOKENS_MAX {
         return Err(Refusal::Invalid(format!(
-            "the limit of {TOKENS_LISTED_MAX} outstanding tokens is reached; an administrator can revoke some (`writ token list`)"
+            "the limit of {OUTSTANDING_TOKENS_MAX} outstanding tokens is reached; an administrator can revoke some (`writ token list`)"
         )));
     }
     Ok(())
@@ -161,7 +161,7 @@ pub(crate) fn apply_issued(
     let (at, by) = (envelope.at, envelope.actor.clone());
     let given = &mut state.credentials.tokens.given;
     given.retain(|_, known| known.token.expires_at > at);
-    if given.len() >= TOKENS_LISTED_MAX {
+    if given.len() >= OUTSTANDING_TOKENS_MAX {
         given.pop_first();
     }
     given.insert(token.id.clone(), OutstandingToken { token: token.clone(), by, at });

@@ -35,7 +35,7 @@ pub enum NotificationKind {
     AdministratorRule,
 }
 
-const KINDS: [(NotificationKind, &str); 9] = [
+const KIND_NAMES: [(NotificationKind, &str); 9] = [
     (NotificationKind::EmergencyAccess, "access.emergency"),
     (NotificationKind::ConfirmationRequested, "confirmation.requested"),
     (NotificationKind::ApprovalRequested, "approval.requested"),
@@ -63,7 +63,7 @@ impl NotificationKind {
 
 impl fmt::Display for NotificationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = KINDS.iter().find(|(kind, _)| kind == self);
+        let known = KIND_NAMES.iter().find(|(kind, _)| kind == self);
         let other = if *self == Self::AdministratorRule {
             "two_administrators.changed"
         } else {
@@ -76,8 +76,8 @@ impl fmt::Display for NotificationKind {
 impl FromStr for NotificationKind {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = KINDS.iter().find(|(_, name)| *name == text).map(|(kind, _)| *kind);
-        let names = KINDS.map(|(_, name)| name).join(", ");
+        let known = KIND_NAMES.iter().find(|(_, name)| *name == text).map(|(kind, _)| *kind);
+        let names = KIND_NAMES.map(|(_, name)| name).join(", ");
         known.ok_or_else(|| format!("unknown event `{text}`; the events are {names}"))
     }
 }
@@ -257,16 +257,16 @@ impl Notification {
         use NotificationKind as Kind;
         let (edge, kind, title, problem, path) = match &envelope.event {
             Event::EdgeFellSilent { name } => {
-                (name, Kind::EdgeSilent, "Edge silent", SILENT, SYSTEM_PAGE)
+                (name, Kind::EdgeSilent, "Edge silent", EDGE_SILENT_TEXT, SYSTEM_PAGE)
             }
             Event::EdgeRecovered { name } => {
-                (name, Kind::EdgeRecovered, "Edge recovered", RECOVERED, SYSTEM_PAGE)
+                (name, Kind::EdgeRecovered, "Edge recovered", EDGE_RECOVERED_TEXT, SYSTEM_PAGE)
             }
             Event::AuditGapReported { name, .. } => {
-                (name, Kind::AuditGap, "Audit gap", LOST, GAPS_PAGE)
+                (name, Kind::AuditGap, "Audit gap", RECORDS_LOST_TEXT, GAPS_PAGE)
             }
             Event::RecordsDiverged { name, .. } => {
-                (name, Kind::AuditGap, "Audit gap", DIVERGED, SYSTEM_PAGE)
+                (name, Kind::AuditGap, "Audit gap", RECORDS_DIVERGED_TEXT, SYSTEM_PAGE)
             }
             _ => return None,
         };
@@ -323,10 +323,10 @@ fn message_id(envelope: &EventEnvelope) -> String {
     format!("msg_{}", hex::encode(&envelope.hash().0[..16]))
 }
 
-const RECOVERED: &str = "is reporting again";
-const LOST: &str = "may have lost audit records";
-const SILENT: &str = "has stopped reporting to the control plane";
-const DIVERGED: &str = "has audit records that differ from those in the lake";
+const EDGE_RECOVERED_TEXT: &str = "is reporting again";
+const RECORDS_LOST_TEXT: &str = "may have lost audit records";
+const EDGE_SILENT_TEXT: &str = "has stopped reporting to the control plane";
+const RECORDS_DIVERGED_TEXT: &str = "has audit records that differ from those in the lake";
 const SYSTEM_PAGE: &str = "/system";
 const GAPS_PAGE: &str = "/audit/completeness";
 

@@ -34,7 +34,7 @@ use AttributeType::{Flag, List, Object, Text};
 
 // Names are in alphabetical order, so that objects serialize identically whether or not
 // `serde_json` preserves insertion order (C1).
-const USER: &[AttributeDefinition] = &[
+const USER_ATTRIBUTES: &[AttributeDefinition] = &[
     ("active", Flag),
     ("displayName", Text),
     ("emails", List(&[("primary", Flag), ("type", Text), ("value", Text)])),
@@ -42,7 +42,7 @@ const USER: &[AttributeDefinition] = &[
     ("name", Object(&[("familyName", Text), ("formatted", Text), ("givenName", Text)])),
     ("userName", Text),
 ];
-const GROUP: &[AttributeDefinition] = &[("displayName", Text), ("externalId", Text)];
+const GROUP_ATTRIBUTES: &[AttributeDefinition] = &[("displayName", Text), ("externalId", Text)];
 
 impl ResourceKind {
     /// Both kinds.
@@ -72,8 +72,8 @@ impl ResourceKind {
 
     pub(super) fn attributes(self) -> &'static [AttributeDefinition] {
         match self {
-            Self::User => USER,
-            Self::Group => GROUP,
+            Self::User => USER_ATTRIBUTES,
+            Self::Group => GROUP_ATTRIBUTES,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Tests of changes that are approved in advance (C4).
 
-use writ_control_core::approvals::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE};
+use writ_control_core::approvals::pre_approval::{AHEAD_USABLE, PRE_APPROVAL_TIMEOUT};
 use writ_control_core::{ApprovalRequest, ApprovalStatus, Command, Refusal, approvals, identity};
 use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{ApprovalId, BindingDigest, DurationMs};
@@ -105,7 +105,7 @@ fn pre_approved_change_runs_only_between_its_grant_and_its_expiry() {
         request: Box::new(again),
     });
     assert!(world.ok(node("edge-1"), again).is_empty());
-    world.advance_ms(AHEAD_EXPIRES.0 - 1);
+    world.advance_ms(PRE_APPROVAL_TIMEOUT.0 - 1);
     world.ok(person("user:ben"), vote(&id, true));
     world.advance_ms(AHEAD_USABLE.0 - 1);
     world.ok(node("edge-1"), run_statement(&id, 0, statement_request("st-10")));

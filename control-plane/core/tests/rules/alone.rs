@@ -1,6 +1,6 @@
 //! Tests that one administrator cannot act alone by removing the other, or through an environment (C6).
 
-use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
+use writ_control_core::identity::invitation::LOGIN_KEY_LIFETIME;
 use writ_control_core::{ActorName, Command, databases, identity};
 use writ_model::DurationMs;
 use writ_model::config::Environment;
@@ -42,7 +42,7 @@ fn two_admin_rule_stays_on_when_the_other_admin_is_disabled_or_logged_out() {
             world.propose(&ada(), &world.invitation("user:ben", 1));
             world.refused(ada(), world.invitation(BOB, 2));
             world.propose(&ada(), &trust_ca("ada's own"));
-            world.advance_ms(2 * LOGIN_KEY_VALID.0);
+            world.advance_ms(2 * LOGIN_KEY_LIFETIME.0);
         }
     }
 }

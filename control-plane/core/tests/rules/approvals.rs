@@ -9,7 +9,7 @@ mod provisioning;
 mod steps;
 mod templates;
 
-use writ_control_core::approvals::decide::{PENDING_OF_EDGE_MAX, PENDING_OF_ONE_MAX};
+use writ_control_core::approvals::decide::{PENDING_PER_EDGE_MAX, PENDING_PER_USER_MAX};
 use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;
 use writ_control_core::{
     ActorName, ApprovalRequest, ApprovalStatus, Command, EventHash, NodeKind, Refusal,
@@ -293,7 +293,7 @@ fn pending_requests_are_limited_per_user_including_their_agents() {
             request: Box::new(asked),
         })
     };
-    for n in 0..PENDING_OF_ONE_MAX {
+    for n in 0..PENDING_PER_USER_MAX {
         // A person's own and those of an agent of theirs are counted together.
         let command = match n % 2 {
             0 => ask(n, "user:dana", &[]),
@@ -330,7 +330,7 @@ fn per_user_pending_limit_is_separate_for_each_environment() {
         Command::Databases(databases::DatabaseCommand::SetDatabase { database: crm }),
     );
     world.enroll("dev-1", NodeKind::Edge, Some("dev"), EventHash([8; 32])).expect("enrolled");
-    for n in 0..PENDING_OF_ONE_MAX {
+    for n in 0..PENDING_PER_USER_MAX {
         let mut asked = request("user:dana", &[]);
         asked.idempotency_key = format!("st-{n}");
         asked.environment = "dev".parse().expect("id");
@@ -351,8 +351,8 @@ fn per_user_pending_limit_is_separate_for_each_environment() {
 fn pending_requests_are_limited_per_edge() {
     let mut world = World::new();
     world.enroll("edge-2", NodeKind::Edge, Some("prod"), EventHash([8; 32])).expect("enrolled");
-    let who = |n: usize| format!("user:p{}", n / PENDING_OF_ONE_MAX);
-    for n in (0..=PENDING_OF_EDGE_MAX).step_by(PENDING_OF_ONE_MAX) {
+    let who = |n: usize| format!("user:p{}", n / PENDING_PER_USER_MAX);
+    for n in (0..=PENDING_PER_EDGE_MAX).step_by(PENDING_PER_USER_MAX) {
         let principal = principal(&who(n), &[], None);
         world.ok(
             person("user:admin"),
@@ -371,12 +371,12 @@ fn pending_requests_are_limited_per_edge() {
             }),
         )
     };
-    for n in 0..PENDING_OF_EDGE_MAX {
+    for n in 0..PENDING_PER_EDGE_MAX {
         ask("edge-1", n).expect("there is room");
     }
-    let full = ask("edge-1", PENDING_OF_EDGE_MAX);
+    let full = ask("edge-1", PENDING_PER_EDGE_MAX);
     assert!(full.expect_err("full").to_string().contains("the limit per edge"));
-    ask("edge-2", PENDING_OF_EDGE_MAX).expect("another edge");
+    ask("edge-2", PENDING_PER_EDGE_MAX).expect("another edge");
 }
 
 #[test]

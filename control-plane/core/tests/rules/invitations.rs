@@ -2,7 +2,9 @@
 
 use writ_control_core::ActorName;
 use writ_control_core::cluster::ClusterCommand;
-use writ_control_core::identity::invitation::{INVITATION_VALID_MAX, IssuedToken, LOGIN_KEY_VALID};
+use writ_control_core::identity::invitation::{
+    INVITATION_LIFETIME_MAX, IssuedToken, LOGIN_KEY_LIFETIME,
+};
 use writ_control_core::{Command, Event, EventHash, Refusal, identity};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
@@ -96,7 +98,7 @@ fn invitation_is_single_use_expires_and_is_bound_to_its_user() {
     world.invite("user:admin", "user:dana", 3);
     world.advance_ms(60_000);
     assert!(matches!(world.redeem("user:dana", 3), Err(Refusal::Invitation(_))), "too late");
-    world.advance_ms(LOGIN_KEY_VALID.0);
+    world.advance_ms(LOGIN_KEY_LIFETIME.0);
     assert_eq!(world.keys("user:dana"), [], "a key ends too");
 }
 
@@ -118,7 +120,7 @@ fn only_human_administrators_can_invite_and_only_users_can_be_invited() {
     for who in ["agent:copilot", "service:batch", "user:nobody"] {
         world.refused(person("user:admin"), invite(who, expires_at));
     }
-    let late = world.now.plus(DurationMs(INVITATION_VALID_MAX.0 + 1));
+    let late = world.now.plus(DurationMs(INVITATION_LIFETIME_MAX.0 + 1));
     world.refused(person("user:admin"), invite("user:dana", late));
 }
 

@@ -1,6 +1,6 @@
 //! Tests of operator commands: ending sessions and draining edges.
 
-use writ_control_core::fleet::operations::DRAIN_MAX;
+use writ_control_core::fleet::operations::DRAIN_DURATION_MAX;
 use writ_control_core::{
     Command, Event, EventHash, NodeKind, Refusal, SessionToEnd, databases, fleet,
 };
@@ -102,7 +102,7 @@ fn drain_requires_an_enrolled_edge_and_a_bounded_deadline() {
         let refused = world.refused(person("user:admin"), drain(name, 1_000));
         assert!(matches!(refused, Refusal::NotFound { .. }), "{refused:?}");
     }
-    let refused = world.refused(person("user:admin"), drain("edge-1", DRAIN_MAX.0 + 1));
+    let refused = world.refused(person("user:admin"), drain("edge-1", DRAIN_DURATION_MAX.0 + 1));
     assert!(matches!(refused, Refusal::Invalid(_)), "{refused:?}");
-    world.ok(person("user:admin"), drain("edge-1", DRAIN_MAX.0));
+    world.ok(person("user:admin"), drain("edge-1", DRAIN_DURATION_MAX.0));
 }

@@ -1,7 +1,7 @@
 //! Tests of access reviews: who may sign for whom, and that the signed list must be current. Also
 //! tests how refused commands are logged.
 
-use writ_control_core::identity::review::{REVIEWED_MAX, ReviewedAccount};
+use writ_control_core::identity::review::{ACCOUNTS_PER_REVIEW_MAX, ReviewedAccount};
 use writ_control_core::{ApprovalStatus, Command, Event, Refusal, identity};
 
 use crate::invitations::id;
@@ -84,7 +84,7 @@ fn stale_empty_duplicate_or_oversized_review_is_refused() {
         assert!(matches!(world.refused(admin(), review([old])), Refusal::Conflict(_)));
     }
     let now = account(&world, "user:ben", true);
-    let many = vec![now.clone(); REVIEWED_MAX + 1];
+    let many = vec![now.clone(); ACCOUNTS_PER_REVIEW_MAX + 1];
     for wrong in [review([]), review([now.clone(), now.clone()]), review(many)] {
         assert!(matches!(world.refused(admin(), wrong), Refusal::Invalid(_)));
     }

@@ -1,6 +1,6 @@
 //! Tests of how service and agent tokens are revoked, and by whom (C6).
 
-use writ_control_core::identity::tokens::TOKENS_GIVEN_MAX;
+use writ_control_core::identity::tokens::TOKENS_PER_ISSUER_MAX;
 use writ_control_core::{Command, Event, IssuedToken, Refusal, identity};
 use writ_model::DurationMs;
 use writ_model::config::PrincipalLookup;
@@ -98,13 +98,13 @@ fn revoke_all_by_an_administrator_also_removes_login_keys() {
 fn outstanding_tokens_are_limited_per_issuer() {
     let mut world = World::new();
     issue_as(&mut world, "user:admin", "tok-of-others", "service:batch");
-    for n in 0..TOKENS_GIVEN_MAX {
+    for n in 0..TOKENS_PER_ISSUER_MAX {
         issue_as(&mut world, "user:dana", &format!("tok-{n}"), "agent:copilot");
     }
     let further = issue(&world, "tok-further", "agent:copilot");
     let refused = world.refused(person("user:dana"), further.clone());
     assert!(refused.to_string().contains("writ token revoke"), "{refused}");
-    assert_eq!(outstanding_tokens(&world).len(), TOKENS_GIVEN_MAX + 1);
+    assert_eq!(outstanding_tokens(&world).len(), TOKENS_PER_ISSUER_MAX + 1);
     issue_as(&mut world, "user:admin", "tok-others-go-on", "service:batch");
     world.ok(person("user:dana"), revoke("tok-7"));
     world.ok(person("user:dana"), further);

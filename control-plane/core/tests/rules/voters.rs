@@ -1,7 +1,7 @@
 //! Tests of which votes count (C4). A vote does not count if the voter could be the requester or
 //! has lost the right to approve.
 
-use writ_control_core::identity::holders::SESSION_OUTLASTS;
+use writ_control_core::identity::holders::ASSUMED_SESSION_LIFETIME;
 use writ_control_core::{Command, Refusal, identity};
 
 use crate::invitations::{id, issue_token, set_groups};
@@ -31,7 +31,7 @@ fn issuer_of_a_service_token_cannot_approve_the_services_requests() {
     assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
     try_approve(&mut world, "user:ben").expect("control: another approver");
     // The token is over; a session that it opened may not be.
-    world.advance_ms(SESSION_OUTLASTS.0 - 1);
+    world.advance_ms(ASSUMED_SESSION_LIFETIME.0 - 1);
     assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
     world.advance_ms(1);
     try_approve(&mut world, "user:admin").expect("not for ever");
@@ -41,11 +41,11 @@ fn issuer_of_a_service_token_cannot_approve_the_services_requests() {
 fn setter_of_a_service_password_cannot_approve_the_services_requests() {
     let mut world = world_with_admin_approver();
     world.ok(person("user:admin"), set_password("service:batch", 1, b"sealed"));
-    world.advance_ms(2 * SESSION_OUTLASTS.0);
+    world.advance_ms(2 * ASSUMED_SESSION_LIFETIME.0);
     assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
     world.ok(person("user:admin"), remove("service:batch", 1));
     assert!(matches!(try_approve(&mut world, "user:admin"), Err(Refusal::NotAnApprover(..))));
-    world.advance_ms(SESSION_OUTLASTS.0);
+    world.advance_ms(ASSUMED_SESSION_LIFETIME.0);
     try_approve(&mut world, "user:admin").expect("not for ever");
 }
 

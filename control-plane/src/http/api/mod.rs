@@ -30,14 +30,14 @@ use serde_json::json;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Status, Streaming};
-use writ_node::idempotent_retry::REQUEST_HEADER;
+use writ_node::idempotent_retry::REQUEST_ID_HEADER;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 
 use crate::auth::{Authenticator, PresentedCredentials};
 use crate::ids::idempotent_request_id;
 
 /// A silent stream gets an empty line this often, because the listener and proxies close idle connections.
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 struct RouteHandler {
     endpoint: ApiEndpoint,
@@ -108,7 +108,7 @@ fn forwarded_metadata(headers: &HeaderMap) -> Result<MetadataMap, ApiProblem> {
                 "Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
             ))
         };
-        passed.insert(REQUEST_HEADER, id.ok_or_else(invalid)?);
+        passed.insert(REQUEST_ID_HEADER, id.ok_or_else(invalid)?);
     }
     Ok(MetadataMap::from_headers(passed))
 }
@@ -187,7 +187,8 @@ impl RouteHandler {
 fn stream_json_lines(messages: Streaming<DynamicMessage>) -> Response {
     let lines = futures::stream::unfold(Some(messages), async |messages| {
         let mut messages = messages?;
-        let (line, rest) = match tokio::time::timeout(KEEP_ALIVE_EVERY, messages.message()).await {
+        let (line, rest) = match tokio::time::timeout(KEEP_ALIVE_INTERVAL, messages.message()).await
+        {
             Err(_) => (String::new(), Some(messages)),
             Ok(next) => match next.transpose()?.and_then(|it| to_json(&it)) {
                 Ok(value) => (value.to_string(), Some(messages)),

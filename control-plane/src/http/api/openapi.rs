@@ -6,7 +6,7 @@ use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use serde_json::{Value, json};
 
 use super::endpoint::ApiEndpoint;
-use super::pages::{PAGE_ITEMS, PAGE_ITEMS_MAX};
+use super::pages::{DEFAULT_PAGE_ITEMS, PAGE_ITEMS_MAX};
 use super::problem;
 use crate::operations::Credential;
 
@@ -157,7 +157,7 @@ impl SchemaSet {
             );
         }
         if endpoint.route.list.is_some() {
-            let size = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": PAGE_ITEMS});
+            let size = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": DEFAULT_PAGE_ITEMS});
             all.extend([
                 parameter("query", "page_size", &size),
                 parameter("query", "page_token", &json!({"type": "string"})),

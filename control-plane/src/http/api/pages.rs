@@ -11,7 +11,7 @@ use writ_control_core::EventHash;
 use super::codec::canonical_bytes;
 use super::problem::ApiProblem;
 
-pub(super) const PAGE_ITEMS: usize = 100;
+pub(super) const DEFAULT_PAGE_ITEMS: usize = 100;
 pub(super) const PAGE_ITEMS_MAX: usize = 1_000;
 
 /// The page that a request asks for.
@@ -27,7 +27,7 @@ impl PageRequest {
     ) -> Result<Self, ApiProblem> {
         let size = query
             .remove("page_size")
-            .map_or(Some(PAGE_ITEMS), |it| it.parse().ok())
+            .map_or(Some(DEFAULT_PAGE_ITEMS), |it| it.parse().ok())
             .filter(|it| (1..=PAGE_ITEMS_MAX).contains(it));
         let token = query.remove("page_token").filter(|it| !it.is_empty());
         let after = token.map_or(Some(Vec::new()), |it| {

@@ -4,7 +4,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use serde::Serialize;
 use tonic::{Code, Status};
-use writ_proto::approvals::APPROVAL_KEY;
+use writ_proto::approvals::APPROVAL_METADATA_KEY;
 
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
@@ -34,7 +34,7 @@ impl From<Status> for ApiProblem {
     fn from(status: Status) -> Self {
         let approval = status
             .metadata()
-            .get(APPROVAL_KEY)
+            .get(APPROVAL_METADATA_KEY)
             .and_then(|it| it.to_str().ok())
             .filter(|it| !it.is_empty());
         let (http, code) = match status.code() {

@@ -7,25 +7,25 @@ const TABLE: QuestionParameter = QuestionParameter::required_text("table");
 const SCHEMA: QuestionParameter = QuestionParameter::text("schema");
 const COLUMN: QuestionParameter = QuestionParameter::text("column");
 const PERSON: QuestionParameter = QuestionParameter::person("person");
-const SOMEBODY: QuestionParameter = QuestionParameter { is_required: true, ..PERSON };
+const REQUIRED_PERSON: QuestionParameter = QuestionParameter { is_required: true, ..PERSON };
 const DATABASE: QuestionParameter = QuestionParameter::text("database");
 const ENVIRONMENT: QuestionParameter = QuestionParameter::text("environment");
 const SINCE: QuestionParameter = QuestionParameter::time("since", "30d");
 const UNTIL: QuestionParameter = QuestionParameter::time("until", "");
-const LIMIT: QuestionParameter = QuestionParameter::number(super::LIMIT, "100");
+const LIMIT: QuestionParameter = QuestionParameter::number(super::LIMIT_PARAMETER, "100");
 
-const SEEN: &str = "Who saw what";
-const CHANGED: &str = "What changed";
-const PEOPLE: &str = "People and agents";
-const APPROVED: &str = "Approvals";
-const REFUSED: &str = "What was refused, or failed";
-const RECORD: &str = "Audit log and administration";
+const READS_TOPIC: &str = "Who saw what";
+const CHANGES_TOPIC: &str = "What changed";
+const PEOPLE_TOPIC: &str = "People and agents";
+const APPROVALS_TOPIC: &str = "Approvals";
+const REFUSALS_TOPIC: &str = "What was refused, or failed";
+const AUDIT_LOG_TOPIC: &str = "Audit log and administration";
 
 /// All predefined questions.
 pub const QUESTIONS: &[AuditQuestion] = &[
     AuditQuestion {
         name: "readers",
-        group: SEEN,
+        group: READS_TOPIC,
         title: "Who read a table, or a column of it?",
         parameters: &[TABLE, COLUMN, SCHEMA, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -44,7 +44,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "unmasked",
-        group: SEEN,
+        group: READS_TOPIC,
         title: "Who saw sensitive data unmasked?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -62,9 +62,9 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "seen-by",
-        group: SEEN,
+        group: READS_TOPIC,
         title: "What sensitive data did one person see?",
-        parameters: &[SOMEBODY, SINCE, UNTIL, LIMIT],
+        parameters: &[REQUIRED_PERSON, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT database, relation_name, column_name, tag, masked, actor_user AS through, count(*) AS statements,
   max(time) AS last
@@ -81,7 +81,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "exports",
-        group: SEEN,
+        group: READS_TOPIC,
         title: "Which statements returned the most data?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, QuestionParameter::number("limit", "25")],
         sql: "
@@ -97,7 +97,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "bulk",
-        group: SEEN,
+        group: READS_TOPIC,
         title: "Who read sensitive data in bulk?",
         parameters: &[QuestionParameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
         sql: "
@@ -141,7 +141,7 @@ ORDER BY much.bytes DESC, lake_index DESC",
     },
     AuditQuestion {
         name: "changes",
-        group: CHANGED,
+        group: CHANGES_TOPIC,
         title: "What changed in a table?",
         parameters: &[TABLE, SCHEMA, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -172,7 +172,7 @@ ORDER BY time DESC, lake_index DESC",
     },
     AuditQuestion {
         name: "structure",
-        group: CHANGED,
+        group: CHANGES_TOPIC,
         title: "Who changed the structure of databases?",
         parameters: &[ENVIRONMENT, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -188,7 +188,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "deletions",
-        group: CHANGED,
+        group: CHANGES_TOPIC,
         title: "What deleted the most rows, or whole tables?",
         parameters: &[ENVIRONMENT, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -212,7 +212,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "unapproved",
-        group: CHANGED,
+        group: CHANGES_TOPIC,
         title: "Which changes ran without an approval?",
         parameters: &[ENVIRONMENT, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -231,7 +231,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "grants",
-        group: CHANGED,
+        group: CHANGES_TOPIC,
         title: "Who changed privileges and roles in databases?",
         parameters: &[ENVIRONMENT, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -247,7 +247,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "databases",
-        group: PEOPLE,
+        group: PEOPLE_TOPIC,
         title: "Which databases did each person use?",
         parameters: &[PERSON, ENVIRONMENT, SINCE, UNTIL, LIMIT],
         sql: "
@@ -264,9 +264,9 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "activity",
-        group: PEOPLE,
+        group: PEOPLE_TOPIC,
         title: "What did one person do?",
-        parameters: &[SOMEBODY, DATABASE, SINCE, UNTIL, LIMIT],
+        parameters: &[REQUIRED_PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT time, actor_user AS through, database, decision, effect, sqlstate, rows, statement_text
 FROM statements
@@ -281,7 +281,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "hours",
-        group: PEOPLE,
+        group: PEOPLE_TOPIC,
         title: "Which people worked at night or on a weekend?",
         parameters: &[
             QuestionParameter::text("zone").with_default("UTC"),
@@ -308,7 +308,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "dormant",
-        group: PEOPLE,
+        group: PEOPLE_TOPIC,
         title: "Who has access and has not used it?",
         parameters: &[QuestionParameter::time("since", "90d"), LIMIT],
         sql: "
@@ -342,7 +342,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "agents",
-        group: PEOPLE,
+        group: PEOPLE_TOPIC,
         title: "Which agents acted, and for whom?",
         parameters: &[DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -359,7 +359,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "addresses",
-        group: PEOPLE,
+        group: PEOPLE_TOPIC,
         title: "Who connected from a new address?",
         parameters: &[PERSON, SINCE, LIMIT],
         sql: "
@@ -375,7 +375,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "approvals",
-        group: APPROVED,
+        group: APPROVALS_TOPIC,
         title: "What was requested, and who decided?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -391,7 +391,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "own-approvals",
-        group: APPROVED,
+        group: APPROVALS_TOPIC,
         title: "Did anybody approve their own request?",
         parameters: &[QuestionParameter::time("since", "1y"), UNTIL, LIMIT],
         sql: "
@@ -405,7 +405,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "unused-approvals",
-        group: APPROVED,
+        group: APPROVALS_TOPIC,
         title: "What was approved and never ran?",
         parameters: &[SINCE, UNTIL, LIMIT],
         sql: "
@@ -419,7 +419,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "approvers",
-        group: APPROVED,
+        group: APPROVALS_TOPIC,
         title: "Who approves for whom, and how quickly?",
         parameters: &[QuestionParameter::time("since", "90d"), UNTIL, LIMIT],
         sql: "
@@ -435,7 +435,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "refused",
-        group: REFUSED,
+        group: REFUSALS_TOPIC,
         title: "Whose statements were refused, and by which rule?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -452,7 +452,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "failed-logins",
-        group: REFUSED,
+        group: REFUSALS_TOPIC,
         title: "Who failed to log in, and from where?",
         parameters: &[SINCE, UNTIL, LIMIT],
         sql: "
@@ -467,7 +467,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "errors",
-        group: REFUSED,
+        group: REFUSALS_TOPIC,
         title: "Whose statements failed, and how?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
@@ -484,7 +484,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "gaps",
-        group: RECORD,
+        group: AUDIT_LOG_TOPIC,
         title: "What is missing from the audit log?",
         parameters: &[SINCE, UNTIL, LIMIT],
         sql: "
@@ -502,7 +502,7 @@ LIMIT {limit}",
     },
     AuditQuestion {
         name: "administration",
-        group: RECORD,
+        group: AUDIT_LOG_TOPIC,
         title: "Who changed people, policies or databases?",
         parameters: &[PERSON, SINCE, UNTIL, LIMIT],
         sql: "

@@ -10,7 +10,7 @@ use writ_model::DurationMs;
 pub use list::QUESTIONS;
 
 /// The name of the parameter that limits the number of rows.
-pub const LIMIT: &str = "limit";
+pub const LIMIT_PARAMETER: &str = "limit";
 
 /// A question, and the SQL that answers it.
 #[derive(Debug, Clone, Copy)]
@@ -192,7 +192,7 @@ impl AuditQuestion {
     /// Returns the row limit for these values, if the question has one.
     #[must_use]
     pub fn row_limit(&self, values: &[(&str, &str)]) -> Option<u32> {
-        let limit = self.parameters.iter().find(|parameter| parameter.name == LIMIT)?;
+        let limit = self.parameters.iter().find(|parameter| parameter.name == LIMIT_PARAMETER)?;
         limit.value_or_default(values).parse().ok()
     }
 }

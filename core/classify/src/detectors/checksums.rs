@@ -74,7 +74,7 @@ pub(crate) fn has_card_format(text: &str) -> bool {
 }
 
 /// The longest IBAN, in bytes.
-pub(crate) const IBAN_MAX: usize = 34;
+pub(crate) const IBAN_BYTES_MAX: usize = 34;
 
 /// The IBAN length of each country, as a two-letter country code followed by the length.
 const IBAN_LENGTHS: &str = "AD24 AE23 AL28 AT20 AZ28 BA20 BE16 BG22 BH22 BI27 BR29 BY28 CH21 CR22 CY28 CZ24 DE22 DJ27 DK18 \
@@ -109,7 +109,7 @@ pub(crate) fn is_iban(text: &str) -> bool {
     let (Some(country), Some(digits)) = (compact.get(..2), compact.get(2..4)) else { return false };
     // New countries adopt IBANs, so any legal length is accepted for an unlisted country.
     let length = iban_length(country)
-        .map_or((15..=IBAN_MAX).contains(&compact.len()), |known| known == compact.len());
+        .map_or((15..=IBAN_BYTES_MAX).contains(&compact.len()), |known| known == compact.len());
     length
         && country.iter().all(u8::is_ascii_uppercase)
         && digits.iter().all(u8::is_ascii_digit)

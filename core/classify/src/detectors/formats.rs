@@ -176,7 +176,7 @@ pub(crate) fn is_decimal_degrees(v: &str) -> bool {
 }
 
 /// The country codes that can occur in a BIC, separated by spaces.
-const COUNTRIES: &str = " AD AE AF AG AI AL AM AO AR AT AU AW AZ BA BB BD BE BF BG BH BI BJ BM BN BO BR BS BT BW BY BZ CA \
+const BIC_COUNTRY_CODES: &str = " AD AE AF AG AI AL AM AO AR AT AU AW AZ BA BB BD BE BF BG BH BI BJ BM BN BO BR BS BT BW BY BZ CA \
 CD CF CG CH CI CL CM CN CO CR CU CV CW CY CZ DE DJ DK DM DO DZ EC EE EG ER ES ET FI FJ FK FO FR GA GB GD GE GG GH GI GL GM \
 GN GP GQ GR GT GU GW GY HK HN HR HT HU ID IE IL IM IN IQ IR IS IT JE JM JO JP KE KG KH KI KM KN KP KR KW KY KZ LA LB LC LI \
 LK LR LS LT LU LV LY MA MC MD ME MG MK ML MM MN MO MR MS MT MU MV MW MX MY MZ NA NC NE NG NI NL NO NP NR NZ OM PA PE PF PG \
@@ -186,7 +186,7 @@ TO TR TT TV TW TZ UA UG US UY UZ VA VC VE VG VN VU WS XK YE ZA ZM ZW ";
 /// Returns true if `v` is a bank identifier code (BIC).
 pub(crate) fn is_bic(v: &str) -> bool {
     BIC.captures_iter(v)
-        .any(|g| g.get(1).is_some_and(|m| COUNTRIES.contains(&format!(" {} ", m.as_str()))))
+        .any(|g| g.get(1).is_some_and(|m| BIC_COUNTRY_CODES.contains(&format!(" {} ", m.as_str()))))
 }
 
 /// Returns true if `v` is a network range rather than a host address.

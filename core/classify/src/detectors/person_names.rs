@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-const GIVEN: &str = " james john robert michael william david richard joseph thomas charles christopher daniel matthew \
+const GIVEN_NAMES: &str = " james john robert michael william david richard joseph thomas charles christopher daniel matthew \
 anthony mark donald steven paul andrew joshua kenneth kevin brian george edward ronald timothy jason jeffrey ryan jacob \
 gary nicholas eric jonathan stephen larry justin scott brandon benjamin samuel gregory frank alexander raymond patrick \
 jack dennis jerry tyler aaron jose adam henry nathan douglas zachary peter kyle walter ethan jeremy harold keith christian \
@@ -40,7 +40,7 @@ margareta elisabeth birgitta kristina eva lena kerstin karl per mikael anders jo
 amir reza leila zeinab khadija ibrahim youssef karim samir tariq noor layla zoe ines ava aarav vivaan aditya vihaan sai krishna \
 ishaan rohan kavya diya saanvi pooja suresh ramesh mahesh lakshmi meera geeta sneha nikhil vikram harish craig curtis dustin blake bradley brett cassandra cathy cindy colleen connie dawn ";
 
-const FAMILY: &str = " smith johnson williams brown jones garcia miller davis rodriguez martinez hernandez lopez gonzalez \
+const FAMILY_NAMES: &str = " smith johnson williams brown jones garcia miller davis rodriguez martinez hernandez lopez gonzalez \
 wilson anderson thomas taylor moore jackson martin lee perez thompson white harris sanchez clark ramirez lewis robinson \
 walker young allen king wright scott torres nguyen hill flores green adams nelson baker hall rivera campbell mitchell carter \
 roberts gomez phillips evans turner diaz parker cruz edwards collins reyes stewart morris morales murphy cook rogers \
@@ -79,9 +79,9 @@ pub(crate) fn is_known_name(word: &str) -> bool {
     let word = word.trim_matches(['.', ',']);
     word.chars().next().is_some_and(char::is_uppercase)
         && word.chars().all(|c| c.is_alphabetic() || matches!(c, '\'' | '-' | '’'))
-        && (is_in_word_list(GIVEN, word)
-            || is_in_word_list(FAMILY, word)
-            || word.split('-').all(|part| is_in_word_list(FAMILY, part)))
+        && (is_in_word_list(GIVEN_NAMES, word)
+            || is_in_word_list(FAMILY_NAMES, word)
+            || word.split('-').all(|part| is_in_word_list(FAMILY_NAMES, part)))
 }
 
 /// Returns the byte ranges of likely personal names in `text`.
@@ -114,7 +114,10 @@ pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
         let whole = first.start..last.end;
         let is_name = match run.len() {
             1 => word(first) == text.trim() && is_known_name(word(first)),
-            _ => is_in_word_list(GIVEN, word(first)) || is_in_word_list(FAMILY, word(last)),
+            _ => {
+                is_in_word_list(GIVEN_NAMES, word(first))
+                    || is_in_word_list(FAMILY_NAMES, word(last))
+            }
         };
         is_name.then_some(whole)
     };
@@ -153,7 +156,7 @@ pub(crate) fn is_known_full_name(value: &str) -> bool {
 }
 
 /// The most common Chinese family names.
-const HAN_FAMILY: &str = "王李张刘陈杨黄赵周吴徐孙朱马胡郭林何高梁郑罗宋谢唐韩曹许邓萧冯曾程蔡彭潘袁于董余苏叶吕魏蒋田杜丁沈姜范江傅钟卢汪戴崔任陆廖姚方金邱夏谭韦贾邹石熊孟秦阎薛侯雷白龙段郝孔邵史毛常万顾赖武康贺严尹钱施牛洪龚張劉陳楊黃趙吳孫馬鄭羅謝許鄧";
+const CHINESE_FAMILY_NAMES: &str = "王李张刘陈杨黄赵周吴徐孙朱马胡郭林何高梁郑罗宋谢唐韩曹许邓萧冯曾程蔡彭潘袁于董余苏叶吕魏蒋田杜丁沈姜范江傅钟卢汪戴崔任陆廖姚方金邱夏谭韦贾邹石熊孟秦阎薛侯雷白龙段郝孔邵史毛常万顾赖武康贺严尹钱施牛洪龚張劉陳楊黃趙吳孫馬鄭羅謝許鄧";
 
 /// Returns true if `value` has the form of a name in Chinese, Japanese or Korean script.
 pub(crate) fn is_east_asian_name(value: &str) -> bool {
@@ -165,7 +168,8 @@ pub(crate) fn is_east_asian_name(value: &str) -> bool {
     match parts.as_slice() {
         [family, given] => (1..=4).contains(family) && (1..=4).contains(given),
         [whole] => {
-            (2..=4).contains(whole) && value.chars().next().is_some_and(|c| HAN_FAMILY.contains(c))
+            (2..=4).contains(whole)
+                && value.chars().next().is_some_and(|c| CHINESE_FAMILY_NAMES.contains(c))
         }
         _ => false,
     }

@@ -5,25 +5,25 @@ use std::collections::BTreeSet;
 use phonenumber::metadata::{DATABASE, Descriptor, Metadata};
 
 /// The percentage of values that must be valid in one country.
-const VALID_PERCENT: usize = 90;
-/// The percentage of the first [`FIRST_VALUES`] values that must be valid.
-const FIRST_PERCENT: usize = 75;
+const VALID_PERCENT_MIN: usize = 90;
+/// The percentage of the first [`PREFILTER_VALUES`] values that must be valid.
+const PREFILTER_PERCENT_MIN: usize = 75;
 /// The margin, in percentage points, by which the values must beat altered numbers with the same
 /// first digit. A plan that accepts both is not evidence.
-const CHANCE_POINTS: usize = 25;
+const MARGIN_OVER_CHANCE_MIN: usize = 25;
 /// The number of values that are tested against each country before the rest.
-const FIRST_VALUES: usize = 8;
+const PREFILTER_VALUES: usize = 8;
 /// The maximum number of values tested.
 const VALUES_MAX: usize = 60;
 /// The minimum number of distinct values.
 const VALUES_MIN: usize = 20;
 /// The minimum number of digits in a mobile number that lacks its leading zero.
-const BARE_DIGITS_MIN: usize = 11;
+const UNPREFIXED_DIGITS_MIN: usize = 11;
 /// The minimum number of distinct prefixes. Values with fewer may be sequential, like order
 /// numbers.
-const BEGINNINGS_MIN: usize = 10;
+const DISTINCT_PREFIXES_MIN: usize = 10;
 /// The length of a prefix, in digits.
-const BEGINNING_DIGITS: usize = 5;
+const PREFIX_DIGITS: usize = 5;
 
 /// Returns the percentage of `values` that are phone numbers, or `None` if the evidence is
 /// insufficient. Values that `clear` does not accept must be valid in one and the same country.
@@ -32,18 +32,20 @@ pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -
     let (dialled, clear): (Vec<&str>, Vec<&str>) = tried.iter().partition(|v| !clear(v));
     let different: BTreeSet<&str> = dialled.iter().copied().collect();
     let beginnings: BTreeSet<String> =
-        dialled.iter().map(|v| extract_digits(v).take(BEGINNING_DIGITS).collect()).collect();
-    let few = different.len() < VALUES_MIN || beginnings.len() < BEGINNINGS_MIN;
+        dialled.iter().map(|v| extract_digits(v).take(PREFIX_DIGITS).collect()).collect();
+    let few = different.len() < VALUES_MIN || beginnings.len() < DISTINCT_PREFIXES_MIN;
     if few || !dialled.iter().all(|v| could_be_phone(v)) {
         return None;
     }
     let others: Vec<String> = dialled.iter().map(|v| scramble_digits(v)).collect();
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     let of = |plan| {
-        let first = dialled.get(..FIRST_VALUES).map(|first| percent_valid_in_plan(plan, first));
-        let found =
-            first.filter(|p| *p >= FIRST_PERCENT).map(|_| percent_valid_in_plan(plan, &dialled))?;
-        (found >= VALID_PERCENT && percent_valid_in_plan(plan, &others) + CHANCE_POINTS <= found)
+        let first = dialled.get(..PREFILTER_VALUES).map(|first| percent_valid_in_plan(plan, first));
+        let found = first
+            .filter(|p| *p >= PREFILTER_PERCENT_MIN)
+            .map(|_| percent_valid_in_plan(plan, &dialled))?;
+        (found >= VALID_PERCENT_MIN
+            && percent_valid_in_plan(plan, &others) + MARGIN_OVER_CHANCE_MIN <= found)
             .then_some(found)
     };
     let found = DATABASE.iter().filter_map(of).max()?;
@@ -96,7 +98,7 @@ fn is_valid_in_plan(plan: &Metadata, text: &str) -> bool {
             // Mobile numbers may omit the zero. Shorter ones are too easily confused with Unix
             // timestamps and the like.
             None => {
-                dialled.len() >= BARE_DIGITS_MIN
+                dialled.len() >= UNPREFIXED_DIGITS_MIN
                     && matches_descriptor(descriptors.mobile(), &dialled)
             }
         },

@@ -47,7 +47,7 @@ const fn token_format(prefix: &'static str, tail_min: usize, tail: TokenAlphabet
 // If one prefix starts with another, the shorter one must be listed later.
 
 /// Formats whose prefix ends in a dash.
-pub(crate) const DASHED: [TokenFormat; 17] = [
+pub(crate) const DASH_FORMATS: [TokenFormat; 17] = [
     token_format("GOCSPX-", 20, TokenAlphabet::Url),
     token_format("glpat-", 20, TokenAlphabet::Url),
     token_format("gldt-", 20, TokenAlphabet::Url),
@@ -67,7 +67,7 @@ pub(crate) const DASHED: [TokenFormat; 17] = [
     token_format("AGE-SECRET-KEY-", 40, TokenAlphabet::Capitals),
 ];
 /// Formats whose prefix ends in an underscore.
-pub(crate) const UNDERSCORED: [TokenFormat; 24] = [
+pub(crate) const UNDERSCORE_FORMATS: [TokenFormat; 24] = [
     token_format("ghp_", 30, TokenAlphabet::Plain),
     token_format("gho_", 30, TokenAlphabet::Plain),
     token_format("ghs_", 30, TokenAlphabet::Plain),
@@ -94,20 +94,20 @@ pub(crate) const UNDERSCORED: [TokenFormat; 24] = [
     token_format("sntrys_", 30, TokenAlphabet::Base64),
 ];
 /// Formats whose prefix ends in `=`.
-pub(crate) const ASSIGNED: [TokenFormat; 3] = [
+pub(crate) const EQUALS_SIGN_FORMATS: [TokenFormat; 3] = [
     token_format("AccountKey=", 40, TokenAlphabet::Base64),
     token_format("SharedAccessKey=", 40, TokenAlphabet::Base64),
     token_format("SharedAccessSignature=", 20, TokenAlphabet::Dotted),
 ];
 /// Formats whose prefix ends in a dot.
-pub(crate) const DOTTED: [TokenFormat; 4] = [
+pub(crate) const DOT_FORMATS: [TokenFormat; 4] = [
     token_format("ya29.", 20, TokenAlphabet::Dotted),
     token_format("SG.", 40, TokenAlphabet::Dotted),
     token_format("hvs.", 20, TokenAlphabet::Dotted),
     token_format("hvb.", 20, TokenAlphabet::Dotted),
 ];
 /// Formats whose prefix does not end in a trigger byte.
-pub(crate) const PLAIN: [TokenFormat; 5] = [
+pub(crate) const NO_SEPARATOR_FORMATS: [TokenFormat; 5] = [
     token_format("AKIA", 16, TokenAlphabet::Capitals),
     token_format("ASIA", 16, TokenAlphabet::Capitals),
     token_format("AIza", 30, TokenAlphabet::Url),
@@ -117,11 +117,16 @@ pub(crate) const PLAIN: [TokenFormat; 5] = [
 
 /// Returns all formats.
 fn all_formats() -> impl Iterator<Item = &'static TokenFormat> {
-    DASHED.iter().chain(&UNDERSCORED).chain(&ASSIGNED).chain(&DOTTED).chain(&PLAIN)
+    DASH_FORMATS
+        .iter()
+        .chain(&UNDERSCORE_FORMATS)
+        .chain(&EQUALS_SIGN_FORMATS)
+        .chain(&DOT_FORMATS)
+        .chain(&NO_SEPARATOR_FORMATS)
 }
 
 /// Twilio keys. The prefix is too short to search for in free text.
-const TWILIO: TokenFormat = token_format("SK", 32, TokenAlphabet::Hex);
+const TWILIO_FORMAT: TokenFormat = token_format("SK", 32, TokenAlphabet::Hex);
 
 impl TokenFormat {
     /// Returns the end offset of the token at `start`, or `None` if there is no token of this
@@ -164,7 +169,7 @@ fn has_digit_or_mixed_case(tail: &[u8]) -> bool {
 /// Returns true if the whole of `text` is a token in a known format.
 pub(crate) fn is_token(text: &str) -> bool {
     all_formats()
-        .chain([&TWILIO])
+        .chain([&TWILIO_FORMAT])
         .any(|token| token.match_end(text.as_bytes(), 0) == Some(text.len()))
         || is_azure_secret(text)
 }

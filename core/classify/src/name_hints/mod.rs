@@ -48,7 +48,7 @@ fn is_indic_or_thai(c: char) -> bool {
 }
 
 /// Final words that mark a column as metadata about a value, as in `email_verified`.
-const ABOUT: [&str; 36] = [
+const METADATA_SUFFIXES: [&str; 36] = [
     "at",
     "on",
     "by",
@@ -88,7 +88,7 @@ const ABOUT: [&str; 36] = [
 ];
 
 /// Final words of column names that suggest no personal data.
-const HARMLESS: [&str; 68] = [
+const HARMLESS_SUFFIXES: [&str; 68] = [
     "id",
     "uuid",
     "guid",
@@ -160,7 +160,7 @@ const HARMLESS: [&str; 68] = [
 ];
 
 /// Final words of the names of free-text columns.
-const PROSE: [&str; 20] = [
+const FREE_TEXT_SUFFIXES: [&str; 20] = [
     "note",
     "notes",
     "comment",
@@ -385,7 +385,7 @@ const NUMBER_PHRASES: [(&str, DataCategory); 92] = [
 ];
 
 /// Words that make a card or an address non-personal, as in `gift_card`.
-const OTHER_THINGS: [&str; 15] = [
+const NON_PERSONAL_QUALIFIERS: [&str; 15] = [
     "loyalty", "gift", "sim", "graphics", "business", "web", "wallet", "contract", "memory",
     "last4", "masked", "model", "brand", "public", "os",
 ];
@@ -406,7 +406,7 @@ fn join_normalized<W: AsRef<str>>(words: &[W]) -> String {
 pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
     let words = split_words(name);
     let last = words.iter().rfind(|w| w.parse::<u32>().is_err())?;
-    if words.iter().any(|w| OTHER_THINGS.contains(&w.as_str())) {
+    if words.iter().any(|w| NON_PERSONAL_QUALIFIERS.contains(&w.as_str())) {
         return None;
     }
     static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
@@ -423,8 +423,8 @@ pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
         .chain(translations::match_column_name(&joined))
         .max_by_key(|(phrase, _)| phrase.len())?;
     // `tax_id` holds the value itself, but `address_id` only refers to an address.
-    let says_about =
-        ABOUT.contains(&last.as_str()) && phrase.rsplit('_').next().is_some_and(|end| end != last);
+    let says_about = METADATA_SUFFIXES.contains(&last.as_str())
+        && phrase.rsplit('_').next().is_some_and(|end| end != last);
     (!says_about).then_some(kind)
 }
 
@@ -436,14 +436,14 @@ pub(crate) fn suggests_payroll(table: &str) -> bool {
 
 /// Returns true if the name suggests that the column holds no personal data.
 pub(crate) fn suggests_harmless(name: &str) -> bool {
-    split_words(name)
-        .last()
-        .is_some_and(|w| HARMLESS.contains(&w.as_str()) || ABOUT.contains(&w.as_str()))
+    split_words(name).last().is_some_and(|w| {
+        HARMLESS_SUFFIXES.contains(&w.as_str()) || METADATA_SUFFIXES.contains(&w.as_str())
+    })
 }
 
 /// Returns true if the name suggests free text.
 pub(crate) fn suggests_free_text(name: &str) -> bool {
-    split_words(name).last().is_some_and(|w| PROSE.contains(&w.as_str()))
+    split_words(name).last().is_some_and(|w| FREE_TEXT_SUFFIXES.contains(&w.as_str()))
 }
 
 /// Returns true if the name suggests that the column holds names of places, companies or things.

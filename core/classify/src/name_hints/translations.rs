@@ -8,7 +8,7 @@ use crate::tags::DataCategory;
 
 /// Phrases by category, with words joined by `_`. Phrases in scripts without spaces also match
 /// inside longer words.
-const WORDS: [(DataCategory, &str); 15] = [
+const PHRASES_BY_CATEGORY: [(DataCategory, &str); 15] = [
     (
         DataCategory::Name,
         "prenom prenoms nom_famille nom_de_famille nom_complet nom_prenom nom_usage nom_naissance apellido apellidos \
@@ -138,7 +138,7 @@ const WORDS: [(DataCategory, &str); 15] = [
 ];
 
 /// Endings of compound words, which are common in Germanic languages and Finnish.
-const ENDINGS: [(&str, DataCategory); 14] = [
+const COMPOUND_WORD_ENDINGS: [(&str, DataCategory); 14] = [
     ("adresse", DataCategory::Address),
     ("adress", DataCategory::Address),
     ("anschrift", DataCategory::Address),
@@ -156,7 +156,7 @@ const ENDINGS: [(&str, DataCategory); 14] = [
 ];
 
 /// Short words that match only as the whole column name.
-const ALONE: [(&str, DataCategory); 9] = [
+const WHOLE_NAME_WORDS: [(&str, DataCategory); 9] = [
     ("_ho_", DataCategory::Name),
     ("_luong_", DataCategory::Salary),
     ("_ber_", DataCategory::Salary),
@@ -170,7 +170,7 @@ const ALONE: [(&str, DataCategory); 9] = [
 ];
 
 /// Words for payslips.
-const PAY_SLIPS: &str = "payslip payslips pay_slip pay_slips paystub paystubs pay_stub pay_stubs paycheck paychecks pay_run pay_runs payrun payruns \
+const PAYSLIP_WORDS: &str = "payslip payslips pay_slip pay_slips paystub paystubs pay_stub pay_stubs paycheck paychecks pay_run pay_runs payrun payruns \
     compensation compensations bulletin_paie bulletins_paie bulletin_de_paie bulletins_de_paie fiche_paie fiches_paie fiche_de_paie \
     fiches_de_paie lohnabrechnung lohnabrechnungen gehaltsabrechnung gehaltsabrechnungen entgeltabrechnung entgeltabrechnungen lohnzettel \
     recibo_nomina recibos_nomina recibo_de_nomina recibos_de_nomina holerite holerites contracheque contracheques folha_pagamento \
@@ -182,17 +182,17 @@ const PAY_SLIPS: &str = "payslip payslips pay_slip pay_slips paystub paystubs pa
 /// Returns true if a table name refers to payslips. `joined` has the form `_first_second_`, without
 /// accents.
 pub(crate) fn is_pay_slip(joined: &str) -> bool {
-    PAY_SLIPS.split_whitespace().any(|phrase| joined.contains(&format!("_{phrase}_")))
+    PAYSLIP_WORDS.split_whitespace().any(|phrase| joined.contains(&format!("_{phrase}_")))
 }
 
 /// Words for products and companies, which also have names.
-const THINGS: &str = " produkt produkte produkty produktu producto productos produit produits prodotto prodotti produto produtos artikel \
+const NON_PERSON_WORDS: &str = " produkt produkte produkty produktu producto productos produit produits prodotto prodotti produto produtos artikel \
     articulo article articolo artigo termek urun barang san_pham tovar товар товара товару продукт продукта стока προιον προϊόν προϊόντος \
     المنتج منتج محصول כמותר מוצר उत्पाद สินค้า firma firmy empresa entreprise azienda bedrijf компания компании организация الشركة חברה ";
 
 /// The first code point of the scripts that are treated as having no spaces. Indic scripts come
 /// before it.
-const WITHOUT_BLANKS: char = '\u{0e00}';
+const UNSPACED_SCRIPTS_START: char = '\u{0e00}';
 
 /// Returns `letter` without its accent, or an empty string if it has no mapping.
 pub(crate) fn strip_accent(letter: char) -> &'static str {
@@ -221,7 +221,7 @@ pub(crate) fn strip_accent(letter: char) -> &'static str {
 
 /// Returns whether a phrase is in a script that separates words.
 fn is_in_spaced_script(phrase: &str) -> bool {
-    !phrase.starts_with(|first| first >= WITHOUT_BLANKS)
+    !phrase.starts_with(|first| first >= UNSPACED_SCRIPTS_START)
 }
 
 /// Returns the phrase that matches a column name, and its category. `joined` has the form
@@ -232,17 +232,20 @@ pub(crate) fn match_column_name(joined: &str) -> Option<(&'static str, DataCateg
             phrases.split_whitespace().map(|phrase| (phrase, *kind)).collect::<Vec<_>>()
         };
         // Of two phrases of the same length, the later one counts.
-        PhraseMatcher::new(WORDS.iter().flat_map(of_kind).rev().collect(), is_in_spaced_script)
+        PhraseMatcher::new(
+            PHRASES_BY_CATEGORY.iter().flat_map(of_kind).rev().collect(),
+            is_in_spaced_script,
+        )
     });
     let says = |phrase: &str| match is_in_spaced_script(phrase) {
         true => joined.contains(&format!("_{phrase}_")),
         false => joined.contains(phrase),
     };
     let found = KNOWN.longest_match(joined).into_iter();
-    let alone = ALONE.iter().copied().filter(|(whole, _)| *whole == joined);
+    let alone = WHOLE_NAME_WORDS.iter().copied().filter(|(whole, _)| *whole == joined);
     let ends = |ending: &&(&str, DataCategory)| joined.trim_end_matches('_').ends_with(ending.0);
-    let found = found.chain(alone).chain(ENDINGS.iter().filter(ends).copied());
-    let is_thing = || THINGS.split_whitespace().any(says);
+    let found = found.chain(alone).chain(COMPOUND_WORD_ENDINGS.iter().filter(ends).copied());
+    let is_thing = || NON_PERSON_WORDS.split_whitespace().any(says);
     found
         .max_by_key(|(phrase, _)| phrase.len())
         .filter(|(_, kind)| *kind != DataCategory::Name || !is_thing())

@@ -4,11 +4,12 @@ use super::{DetectorMatch, byte_before};
 use crate::tags::DataCategory;
 
 /// The longest part before the `@`, in bytes.
-const LOCAL_BYTES_MAX: usize = 64;
+const LOCAL_PART_BYTES_MAX: usize = 64;
 /// The longest domain, in bytes.
 const DOMAIN_BYTES_MAX: usize = 253;
 /// File extensions that are not top-level domains, as in `icon@2x.png`.
-const FILES: [&[u8]; 8] = [b"png", b"jpg", b"jpeg", b"gif", b"svg", b"webp", b"css", b"js"];
+const FILE_EXTENSIONS: [&[u8]; 8] =
+    [b"png", b"jpg", b"jpeg", b"gif", b"svg", b"webp", b"css", b"js"];
 
 fn is_local_part_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
@@ -18,7 +19,7 @@ fn is_local_part_byte(byte: u8) -> bool {
 
 /// Matches the address around the `@` at `at`. The match does not start before `floor`.
 pub(super) fn match_email(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
-    let first = floor.max(at.saturating_sub(LOCAL_BYTES_MAX));
+    let first = floor.max(at.saturating_sub(LOCAL_PART_BYTES_MAX));
     let local = text.get(first..at)?;
     let length = local.iter().rev().position(|b| !is_local_part_byte(*b)).unwrap_or(local.len());
     let mut start = at - length;
@@ -57,6 +58,6 @@ fn domain_length_in_charset(text: &[u8], international: bool) -> Option<usize> {
         && (top.iter().all(u8::is_ascii_alphabetic) || top.starts_with(b"xn--") || !top.is_ascii());
     let labels =
         name.split(|b| *b == b'.').all(|label| !label.is_empty() && !label.starts_with(b"-"));
-    let file = FILES.iter().any(|end| top.eq_ignore_ascii_case(end));
+    let file = FILE_EXTENSIONS.iter().any(|end| top.eq_ignore_ascii_case(end));
     (letters && labels && !name.is_empty() && !file).then_some(whole.len())
 }

@@ -14,7 +14,7 @@ use std::ops::Range;
 use aho_corasick::{AhoCorasick, MatchKind, packed};
 
 use crate::detectors::tokens;
-use crate::detectors::tokens::PLAIN;
+use crate::detectors::tokens::NO_SEPARATOR_FORMATS;
 use crate::tags::DataCategory;
 
 /// A sensitive value found in text.
@@ -42,11 +42,12 @@ enum LiteralSearcher {
 }
 
 /// Prefixes of secrets that contain no trigger byte and are not a specific service's tokens.
-const OTHERS: [&str; 5] = ["eyJ", "{SSHA", "earer ", "assword is ", "assword was "];
+const GENERIC_SECRET_PREFIXES: [&str; 5] =
+    ["eyJ", "{SSHA", "earer ", "assword is ", "assword was "];
 
 /// Returns all literals in index order.
 fn all_literals() -> impl Iterator<Item = &'static str> {
-    OTHERS.into_iter().chain(PLAIN.iter().map(|token| token.prefix))
+    GENERIC_SECRET_PREFIXES.into_iter().chain(NO_SEPARATOR_FORMATS.iter().map(|token| token.prefix))
 }
 
 impl Default for Scanner {
@@ -157,10 +158,10 @@ const fn build_trigger_table() -> [TriggerByte; 256] {
     table
 }
 
-static TRIGGERS: [TriggerByte; 256] = build_trigger_table();
+static TRIGGER_BYTE_TABLE: [TriggerByte; 256] = build_trigger_table();
 
 fn trigger_for_byte(byte: u8) -> TriggerByte {
-    TRIGGERS.get(usize::from(byte)).copied().unwrap_or(TriggerByte::Nothing)
+    TRIGGER_BYTE_TABLE.get(usize::from(byte)).copied().unwrap_or(TriggerByte::Nothing)
 }
 
 /// The number of bytes tested at once.
@@ -266,13 +267,13 @@ impl ScanMatches<'_> {
             TriggerByte::Colon => network::match_mac_or_ipv6(self.text, at, self.previous_end)
                 .or_else(|| secret::match_assigned_secret(self.text, at)),
             TriggerByte::Equals => {
-                secret::match_token(self.text, at, self.previous_end, &tokens::ASSIGNED)
+                secret::match_token(self.text, at, self.previous_end, &tokens::EQUALS_SIGN_FORMATS)
                     .or_else(|| secret::match_assigned_secret(self.text, at))
             }
             TriggerByte::Dash => network::match_dashed_mac(self.text, at, self.previous_end)
                 .or_else(|| secret::match_at_dash(self.text, at, self.previous_end)),
             TriggerByte::Dot => {
-                secret::match_token(self.text, at, self.previous_end, &tokens::DOTTED)
+                secret::match_token(self.text, at, self.previous_end, &tokens::DOT_FORMATS)
             }
             TriggerByte::Underscore => {
                 secret::match_at_underscore(self.text, at, self.previous_end)

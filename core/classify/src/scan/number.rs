@@ -5,9 +5,9 @@ use crate::detectors::{checksums, national_ids};
 use crate::tags::DataCategory;
 
 /// The maximum length of a run of digits that can match.
-const RUN_MAX: usize = 19;
+const DIGIT_RUN_MAX: usize = 19;
 /// The maximum length of an identity number, in bytes.
-const IDENTITY_BYTES_MAX: usize = 18;
+const NATIONAL_ID_BYTES_MAX: usize = 18;
 
 /// Returns the number of consecutive digits at `at`.
 pub(super) fn digit_run_length(text: &[u8], at: usize) -> usize {
@@ -66,9 +66,13 @@ pub(super) fn can_start_match(text: &[u8], at: usize, length: usize) -> bool {
         (Some((_, true)), _) => false,
         (Some((true, _)), _) => length >= 2,
         (_, Some(b'.')) => true,
-        (_, Some(b'-' | b' ' | b')' | b'/')) if text.get(at) == Some(&b'0') => length <= RUN_MAX,
-        (_, Some(b'-' | b' ' | b')' | b'+' | b'/' | b'A'..=b'Z')) => matches!(length, 3..=RUN_MAX),
-        _ => matches!(length, 8..=RUN_MAX),
+        (_, Some(b'-' | b' ' | b')' | b'/')) if text.get(at) == Some(&b'0') => {
+            length <= DIGIT_RUN_MAX
+        }
+        (_, Some(b'-' | b' ' | b')' | b'+' | b'/' | b'A'..=b'Z')) => {
+            matches!(length, 3..=DIGIT_RUN_MAX)
+        }
+        _ => matches!(length, 8..=DIGIT_RUN_MAX),
     }
 }
 
@@ -80,7 +84,7 @@ pub(super) fn match_at_digits(text: &[u8], at: usize, length: usize, floor: usiz
         _ if byte_before(text, at).is_some_and(|b| b.is_ascii_alphabetic()) => {
             match_letter_prefixed(text, at, length, floor)
         }
-        (13..=RUN_MAX, _) => {
+        (13..=DIGIT_RUN_MAX, _) => {
             match_card(text, at, end).filter(|_| secret::has_card_keyword_before(text, at))
         }
         // Most runs end here: short, and nothing that joins them to the next.
@@ -277,7 +281,7 @@ fn match_spanish_dni(text: &[u8], at: usize) -> DetectorMatch {
 /// Matches an identity number with distinctive separators or letters.
 fn match_national_id(text: &[u8], at: usize) -> DetectorMatch {
     let rest = text.get(at..)?;
-    let rest = rest.get(..IDENTITY_BYTES_MAX).unwrap_or(rest);
+    let rest = rest.get(..NATIONAL_ID_BYTES_MAX).unwrap_or(rest);
     let part = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'+');
     let length = rest.iter().position(|b| !part(b)).unwrap_or(rest.len());
     let length = length
@@ -323,7 +327,7 @@ fn match_fixed_length_id(text: &[u8], start: usize, length: usize) -> DetectorMa
 fn match_iban(text: &[u8], start: usize) -> DetectorMatch {
     let length = checksums::iban_length(text.get(start..start + 2)?)?;
     let (mut at, mut taken) = (start, 0);
-    let mut compact = [0_u8; checksums::IBAN_MAX];
+    let mut compact = [0_u8; checksums::IBAN_BYTES_MAX];
     while taken < length {
         match text.get(at) {
             Some(byte) if byte.is_ascii_alphanumeric() => {

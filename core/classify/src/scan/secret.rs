@@ -1,13 +1,15 @@
 //! Finds passwords, keys and tokens in text.
 
-use super::{DetectorMatch, OTHERS, byte_before, has_keyword_before, is_word_byte};
+use super::{
+    DetectorMatch, GENERIC_SECRET_PREFIXES, byte_before, has_keyword_before, is_word_byte,
+};
 use crate::detectors::tokens::{
-    DASHED, PLAIN, TokenFormat, UNDERSCORED, find_token_around, jwt_end,
+    DASH_FORMATS, NO_SEPARATOR_FORMATS, TokenFormat, UNDERSCORE_FORMATS, find_token_around, jwt_end,
 };
 use crate::tags::DataCategory;
 
 /// Lowercase word endings that introduce a password or a key.
-const NAMES: [&str; 16] = [
+const SECRET_KEYWORDS: [&str; 16] = [
     "password",
     "passwd",
     "passwort",
@@ -34,7 +36,7 @@ const PRIVATE_KEY_BYTES_MAX: usize = 16 * 1024;
 /// The minimum length of a password hash, in bytes.
 const HASH_BYTES_MIN: usize = 28;
 /// Prefixes of password hashes.
-const HASHES: [&[u8]; 16] = [
+const PASSWORD_HASH_PREFIXES: [&[u8]; 16] = [
     b"$2a$",
     b"$2b$",
     b"$2x$",
@@ -65,8 +67,8 @@ fn byte_run_length(text: &[u8], start: usize, test: impl Fn(u8) -> bool) -> usiz
 
 /// Matches the secret introduced by the literal with index `number`, which was found at `start`.
 pub(super) fn match_at_literal(text: &[u8], start: usize, number: usize) -> DetectorMatch {
-    let Some(literal) = OTHERS.get(number) else {
-        let token = PLAIN.get(number - OTHERS.len())?;
+    let Some(literal) = GENERIC_SECRET_PREFIXES.get(number) else {
+        let token = NO_SEPARATOR_FORMATS.get(number - GENERIC_SECRET_PREFIXES.len())?;
         let end = token.match_end(text, start)?;
         return (!is_word_byte(byte_before(text, start)))
             .then_some((DataCategory::Key, start..end));
@@ -103,7 +105,7 @@ pub(super) fn match_token(
 /// Matches a private key, password hash or token at a `-`.
 pub(super) fn match_at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     match byte_before(text, at) {
-        Some(b) if b.is_ascii_alphabetic() => match_token(text, at, floor, &DASHED)
+        Some(b) if b.is_ascii_alphabetic() => match_token(text, at, floor, &DASH_FORMATS)
             .or_else(|| match_prefixed_hash(text, at, floor, b"SCRAM-")),
         Some(b'-') => None,
         _ if text.get(at..)?.starts_with(b"-----BEGIN ") => match_private_key(text, at),
@@ -113,7 +115,7 @@ pub(super) fn match_at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMat
 
 /// Matches a token or password hash at a `_`.
 pub(super) fn match_at_underscore(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
-    match_token(text, at, floor, &UNDERSCORED)
+    match_token(text, at, floor, &UNDERSCORE_FORMATS)
         .or_else(|| match_prefixed_hash(text, at, floor, b"pbkdf2_"))
 }
 
@@ -161,7 +163,7 @@ fn match_bearer_token(text: &[u8], start: usize) -> DetectorMatch {
 /// Matches a password hash that starts with the `$` at `at`.
 pub(super) fn match_password_hash(text: &[u8], at: usize) -> DetectorMatch {
     let rest = text.get(at..)?;
-    if !HASHES.iter().any(|start| rest.starts_with(start)) {
+    if !PASSWORD_HASH_PREFIXES.iter().any(|start| rest.starts_with(start)) {
         return None;
     }
     let length = byte_run_length(text, at, is_hash_byte);
@@ -192,7 +194,7 @@ pub(super) fn match_assigned_secret(text: &[u8], at: usize) -> DetectorMatch {
     if !byte_before(text, name_end).is_some_and(|b| b.is_ascii_alphabetic()) {
         return None;
     }
-    let named = NAMES.iter().any(|name| {
+    let named = SECRET_KEYWORDS.iter().any(|name| {
         name_end.checked_sub(name.len()).is_some_and(|start| {
             text.get(start..name_end).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
                 && (name.len() > 4 || !is_word_byte(byte_before(text, start)))

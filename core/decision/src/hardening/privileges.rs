@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 /// Selects the properties that would let the role `limited` bypass its privileges.
-const FAULTS: &str = include_str!("faults.sql");
+const FAULTS_SQL: &str = include_str!("faults.sql");
 /// Selects one text value: [`RolePrivileges`] as JSON.
-const PRIVILEGES: &str = include_str!("privileges.sql");
+const PRIVILEGES_SQL: &str = include_str!("privileges.sql");
 /// A regular expression for the stored form of the constant `true`.
-const TRUE: &str =
+const TRUE_CONSTANT_PATTERN: &str =
     "'^.CONST :consttype 16 .* :constisnull false .* :constvalue 1 . 1 '::pg_catalog.text";
 /// A regular expression for the stored forms of `current_user` and its synonyms.
-const ASKS_ROLE: &str = "'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text";
+const CURRENT_USER_PATTERN: &str = "'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_catalog.text";
 
 /// Returns an SQL expression for `text`. Hexadecimal digits mean the same under every setting of a session.
 #[must_use]
@@ -39,10 +39,10 @@ fn role_lookup_query(username: &str, otherwise: &str) -> String {
 /// user name of the main login.
 #[must_use]
 pub fn privileges_query(role: &str, main: &str) -> String {
-    PRIVILEGES
-        .replace("$faults", FAULTS)
-        .replace("$true", TRUE)
-        .replace("$asks_role", ASKS_ROLE)
+    PRIVILEGES_SQL
+        .replace("$faults", FAULTS_SQL)
+        .replace("$true", TRUE_CONSTANT_PATTERN)
+        .replace("$asks_role", CURRENT_USER_PATTERN)
         .replace("$role", &role_lookup_query(role, "NULL"))
         .replace("$main", &role_lookup_query(main, "SESSION_USER::pg_catalog.text"))
 }
@@ -64,7 +64,7 @@ pub fn role_fingerprint_query(role: &str) -> String {
 #[must_use]
 pub fn faults_query() -> String {
     format!(
-        "WITH limited AS (SELECT * FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) SESSION_USER) {FAULTS}"
+        "WITH limited AS (SELECT * FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) SESSION_USER) {FAULTS_SQL}"
     )
 }
 

@@ -82,7 +82,7 @@ impl TestDefinition {
 }
 
 /// The tests that need a termination list.
-pub const OF_LEAVERS: [&str; 2] = ["leaver-disabled", "leaver-silent"];
+pub const LEAVER_TESTS: [&str; 2] = ["leaver-disabled", "leaver-silent"];
 
 /// The kind of account change that break-glass access makes.
 pub(crate) const EMERGENCY_ACCESS: &str = "emergency_access";
@@ -443,10 +443,10 @@ pub const CHECKS: &[TestDefinition] = &[
             })
         },
     },
-    sessions::ENCRYPTED,
-    sessions::SECOND_FACTOR,
-    sessions::TIME_LIMITS,
-    sessions::NOTICE,
+    sessions::ENCRYPTION_TEST,
+    sessions::SECOND_FACTOR_TEST,
+    sessions::TIME_LIMITS_TEST,
+    sessions::LOGIN_NOTICE_TEST,
     TestDefinition {
         id: "unmasked-reads",
         kind: TestKind::Review,

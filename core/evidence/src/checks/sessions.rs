@@ -40,7 +40,8 @@ impl SessionControlColumns {
     }
 }
 
-const USER_SESSIONS: &str = "SELECT count(*) AS cases FROM sessions WHERE notice_sent IS NOT NULL";
+const USER_SESSION_COUNT_SQL: &str =
+    "SELECT count(*) AS cases FROM sessions WHERE notice_sent IS NOT NULL";
 
 fn check_user_sessions(
     tables: &PopulationTables,
@@ -52,7 +53,7 @@ fn check_user_sessions(
     })
 }
 
-pub(super) const ENCRYPTED: TestDefinition = TestDefinition {
+pub(super) const ENCRYPTION_TEST: TestDefinition = TestDefinition {
     id: "encrypted",
     kind: TestKind::Exception,
     title: "Client connections are encrypted",
@@ -68,12 +69,12 @@ pub(super) const ENCRYPTED: TestDefinition = TestDefinition {
     },
 };
 
-pub(super) const SECOND_FACTOR: TestDefinition = TestDefinition {
+pub(super) const SECOND_FACTOR_TEST: TestDefinition = TestDefinition {
     id: "second-factor",
     kind: TestKind::Exception,
     title: "Users log in with a second factor",
     population: "sessions",
-    count_sql: USER_SESSIONS,
+    count_sql: USER_SESSION_COUNT_SQL,
     sql: "SELECT session_id AS item FROM sessions WHERE notice_sent IS NOT NULL AND NOT array_has_any(string_to_array(login_methods, ','), string_to_array('mfa', ',')) AND NOT (array_has_any(string_to_array(login_methods, ','), string_to_array('pwd,pin,fpt,face', ',')) AND array_has_any(string_to_array(login_methods, ','), string_to_array('otp,hwk,swk,sc,sms,tel', ',')))",
     run: |tables| {
         check_user_sessions(tables, |it| {
@@ -83,12 +84,12 @@ pub(super) const SECOND_FACTOR: TestDefinition = TestDefinition {
     },
 };
 
-pub(super) const TIME_LIMITS: TestDefinition = TestDefinition {
+pub(super) const TIME_LIMITS_TEST: TestDefinition = TestDefinition {
     id: "session-limits",
     kind: TestKind::Exception,
     title: "User sessions end automatically",
     population: "sessions",
-    count_sql: USER_SESSIONS,
+    count_sql: USER_SESSION_COUNT_SQL,
     sql: "SELECT session_id AS item FROM sessions WHERE idle_timeout_seconds = 0 OR max_session_seconds = 0 OR overrun_seconds > 60",
     run: |tables| {
         check_user_sessions(tables, |it| {
@@ -98,12 +99,12 @@ pub(super) const TIME_LIMITS: TestDefinition = TestDefinition {
     },
 };
 
-pub(super) const NOTICE: TestDefinition = TestDefinition {
+pub(super) const LOGIN_NOTICE_TEST: TestDefinition = TestDefinition {
     id: "login-notice",
     kind: TestKind::Exception,
     title: "Users get a notice at login",
     population: "sessions",
-    count_sql: USER_SESSIONS,
+    count_sql: USER_SESSION_COUNT_SQL,
     sql: "SELECT session_id AS item FROM sessions WHERE notice_sent = FALSE",
     run: |tables| check_user_sessions(tables, |it| it.notice_sent == Some(false)),
 };
@@ -111,5 +112,5 @@ pub(super) const NOTICE: TestDefinition = TestDefinition {
 /// Returns false for a test whose control `framework` does not have. SOC 2 prescribes none of these three.
 pub(crate) fn applies_to_framework(test: &TestDefinition, framework: Framework) -> bool {
     framework != Framework::Soc2
-        || ![SECOND_FACTOR.id, TIME_LIMITS.id, NOTICE.id].contains(&test.id)
+        || ![SECOND_FACTOR_TEST.id, TIME_LIMITS_TEST.id, LOGIN_NOTICE_TEST.id].contains(&test.id)
 }

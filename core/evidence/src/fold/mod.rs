@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use days::DailyResult;
 pub(crate) use streams::StreamCount;
-use writ_audit::{APART_VERSION, ControlEvent, MerkleHash, Record, RecordBody, detachable};
+use writ_audit::{ControlEvent, DETACHABLE_VERSION, MerkleHash, Record, RecordBody, detachable};
 
 use crate::checkpoints::CheckpointRange;
 use crate::framework::Framework;
@@ -184,7 +184,7 @@ impl<'s> RecordFold<'s> {
                 (0, Some(read(&record)?))
             }
             // This record version is verifiable without its text, so it never needs a separate hash.
-            RecordLine::Partial { record, .. } if record.first() == Some(&APART_VERSION) => {
+            RecordLine::Partial { record, .. } if record.first() == Some(&DETACHABLE_VERSION) => {
                 return Err(FoldError::Replaced(found));
             }
             RecordLine::Partial { record, .. } => {

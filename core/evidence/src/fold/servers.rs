@@ -13,10 +13,10 @@ use crate::tables::{PeriodSettings, ServerDay, ServerRole, SessionRow};
 use crate::text::StringInterner;
 
 /// An edge process that is silent this long without a final reading is presumed dead, in microseconds.
-const SILENT_US: i64 = 5 * 60 * 1_000_000;
+const PRESUMED_DEAD_AFTER_US: i64 = 5 * 60 * 1_000_000;
 
 /// An upper bound larger than any real count.
-const UNKNOWN: i64 = 1 << 60;
+const UNBOUNDED_COUNT: i64 = 1 << 60;
 
 /// Identifies an edge process by edge name and start time.
 type ProcessId = (String, i64);
@@ -173,7 +173,7 @@ impl ServerReadings {
         let gone: Vec<Moment> = by_process
             .values()
             .filter_map(|own| own.last().filter(|reading| !reading.is_last))
-            .filter(|reading| reading.at.micros() + SILENT_US < last)
+            .filter(|reading| reading.at.micros() + PRESUMED_DEAD_AFTER_US < last)
             .map(|reading| reading.at)
             .collect();
         let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
@@ -220,11 +220,11 @@ fn opened_count_bounds(
         let its_most = match (own.get(next), last) {
             (Some(next), _) => next.opened_max,
             // The process is still running, and its next reading is not in the pack.
-            (None, Some(last)) if !last.is_last && !gone.contains(&last.at) => UNKNOWN,
+            (None, Some(last)) if !last.is_last && !gone.contains(&last.at) => UNBOUNDED_COUNT,
             (None, last) => last.map_or(0, |last| last.opened_max),
         };
         // Eight unknown bounds would overflow.
-        most = (most + its_most).min(UNKNOWN);
+        most = (most + its_most).min(UNBOUNDED_COUNT);
     }
     (least, most)
 }
@@ -263,9 +263,9 @@ fn reconcile_day(
     let (Some((first, begin)), Some((last, end))) = (place(from), place(to)) else {
         return unknown;
     };
-    let begins_late =
-        begin.at > from.plus_micros(SILENT_US) && all().all(|(_, its)| its.at >= begin.at);
-    if begins_late || end.at < to.plus_micros(-SILENT_US) || begin.at >= to {
+    let begins_late = begin.at > from.plus_micros(PRESUMED_DEAD_AFTER_US)
+        && all().all(|(_, its)| its.at >= begin.at);
+    if begins_late || end.at < to.plus_micros(-PRESUMED_DEAD_AFTER_US) || begin.at >= to {
         return unknown;
     }
     if first != last {

@@ -10,7 +10,7 @@ use crate::moment::Moment;
 use crate::tables::{PeriodSettings, StreamRow};
 
 /// Separates an edge's name from its stream number.
-const STREAM_MARK: char = '#';
+const STREAM_SEPARATOR: char = '#';
 
 /// Statistics for one source's records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -97,7 +97,8 @@ impl StreamFold {
         settings: &PeriodSettings,
         is_day: bool,
     ) -> Vec<StreamRow> {
-        let name = |source: &str| source.split(STREAM_MARK).next().unwrap_or(source).to_owned();
+        let name =
+            |source: &str| source.split(STREAM_SEPARATOR).next().unwrap_or(source).to_owned();
         let mut latest: BTreeMap<String, i64> = BTreeMap::new();
         for (source, stream) in &self.totals {
             let known = latest.entry(name(source)).or_default();

@@ -3,7 +3,7 @@
 use sha1_smol::Sha1;
 
 /// The standard URL namespace.
-const ADDRESSES: [u8; 16] = 0x6ba7_b811_9dad_11d1_80b4_00c0_4fd4_30c8_u128.to_be_bytes();
+const URL_NAMESPACE: [u8; 16] = 0x6ba7_b811_9dad_11d1_80b4_00c0_4fd4_30c8_u128.to_be_bytes();
 
 /// A UUID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(super) struct NameUuid([u8; 16]);
 impl NameUuid {
     /// Returns the UUID of a URL.
     pub(super) fn from_url(address: &str) -> Self {
-        Self(ADDRESSES).derive_child(address)
+        Self(URL_NAMESPACE).derive_child(address)
     }
 
     /// Returns the UUID of `name` in this namespace.

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{DIRECTORY, IMPLEMENTED, VERSION, control_objectives, to_oscal_token};
+use super::{DIRECTORY, IMPLEMENTED_CONTROLS, VERSION, control_objectives, to_oscal_token};
 use crate::framework::Framework;
 
-const METHODS: [&str; 4] = ["EXAMINE", "INTERVIEW", "TEST", "UNKNOWN"];
-const HASHES: [&str; 8] =
+const ASSESSMENT_METHODS: [&str; 4] = ["EXAMINE", "INTERVIEW", "TEST", "UNKNOWN"];
+const HASH_ALGORITHMS: [&str; 8] =
     ["SHA-224", "SHA-256", "SHA-384", "SHA-512", "SHA3-224", "SHA3-256", "SHA3-384", "SHA3-512"];
 
 /// Checks the references in a pack's OSCAL documents.
@@ -110,7 +110,7 @@ impl<'p> LinkChecker<'p> {
     fn is_control(&self, id: &str) -> bool {
         let controls = self.framework.controls();
         let shown = controls.shown.iter().any(|control| to_oscal_token(&control.id) == id);
-        shown || IMPLEMENTED.iter().any(|(control, _)| *control == id)
+        shown || IMPLEMENTED_CONTROLS.iter().any(|(control, _)| *control == id)
     }
 
     fn is_objective(&self, id: &str) -> bool {
@@ -146,7 +146,7 @@ impl<'p> LinkChecker<'p> {
             Self::resolve_pack_path(&href).and_then(|file| self.files.get(file.as_str()).copied());
         for hash in link.get("hashes").and_then(Value::as_array).into_iter().flatten() {
             let (algorithm, value) = (text(hash, "algorithm"), text(hash, "value"));
-            if !HASHES.contains(&algorithm.as_str()) {
+            if !HASH_ALGORITHMS.contains(&algorithm.as_str()) {
                 self.add_error(format!("`{algorithm}` is not a valid hash algorithm; use SHA-256"));
             } else if algorithm == "SHA-256" && its.is_some_and(|its| its != value) {
                 self.add_error(format!("the hash of `{href}` does not match the file"));
@@ -156,10 +156,10 @@ impl<'p> LinkChecker<'p> {
 
     fn check_methods(&mut self, methods: &Value) {
         for method in methods.as_array().into_iter().flatten().filter_map(Value::as_str) {
-            if !METHODS.contains(&method) {
+            if !ASSESSMENT_METHODS.contains(&method) {
                 self.add_error(format!(
                     "`{method}` is not a valid method; use one of {}",
-                    METHODS.join(", ")
+                    ASSESSMENT_METHODS.join(", ")
                 ));
             }
         }

@@ -21,16 +21,16 @@ use crate::report::result_text;
 const VERSION: &str = "1.2.1";
 /// The directory of the OSCAL documents in a pack.
 pub(crate) const DIRECTORY: &str = "oscal/";
-const CATALOG: &str = "oscal/catalog.json";
-const COMPONENT: &str = "oscal/component-definition.json";
-const PLAN: &str = "oscal/assessment-plan.json";
-const RESULTS: &str = "oscal/assessment-results.json";
+const CATALOG_FILE: &str = "oscal/catalog.json";
+const COMPONENT_FILE: &str = "oscal/component-definition.json";
+const PLAN_FILE: &str = "oscal/assessment-plan.json";
+const RESULTS_FILE: &str = "oscal/assessment-results.json";
 /// The namespace of Writ's own properties.
 const NAMESPACE: &str = "https://writ.example/ns/evidence";
 const SP_800_53: &str = "https://doi.org/10.6028/NIST.SP.800-53r5";
 
 /// Controls that Writ implements regardless of the period.
-const IMPLEMENTED: &[(&str, &str)] = &[
+const IMPLEMENTED_CONTROLS: &[(&str, &str)] = &[
     ("ac-3", "Each statement is authorized by policy before it reaches the database."),
     (
         "ac-7",
@@ -51,7 +51,7 @@ const IMPLEMENTED: &[(&str, &str)] = &[
 /// Returns a framework's file names in the order of writing.
 pub(crate) fn file_names(framework: Framework) -> impl Iterator<Item = &'static str> {
     let own = framework != Framework::Nist80053;
-    own.then_some(CATALOG).into_iter().chain([COMPONENT, PLAN, RESULTS])
+    own.then_some(CATALOG_FILE).into_iter().chain([COMPONENT_FILE, PLAN_FILE, RESULTS_FILE])
 }
 
 /// Converts an identifier to an OSCAL token.
@@ -91,9 +91,9 @@ pub(crate) fn write_document(
     let namespace = NameUuid::from_url(&format!("{NAMESPACE} {namespace}"));
     let documents = DocumentBuilder { evidence, files, namespace };
     let document = match name {
-        CATALOG => documents.build_catalog(),
-        COMPONENT => documents.component_definition(),
-        PLAN => documents.assessment_plan(),
+        CATALOG_FILE => documents.build_catalog(),
+        COMPONENT_FILE => documents.component_definition(),
+        PLAN_FILE => documents.assessment_plan(),
         _ => documents.assessment_results(),
     };
     serde_json::to_writer_pretty(&mut *out, &document)?;
@@ -137,14 +137,14 @@ impl DocumentBuilder<'_> {
         let title = self.build_metadata(&format!(
             "{title}: objectives for database access, as interpreted by Writ"
         ));
-        json!({"catalog": {"uuid": self.uuid_for(CATALOG), "metadata": title, "controls": controls}})
+        json!({"catalog": {"uuid": self.uuid_for(CATALOG_FILE), "metadata": title, "controls": controls}})
     }
 
     fn component_definition(&self) -> Value {
         let requirement = |(control, does): &(&str, &str)| json!({"uuid": self.uuid_for(&format!("does {control}")), "control-id": control, "description": does});
-        let requirements: Vec<Value> = IMPLEMENTED.iter().map(requirement).collect();
+        let requirements: Vec<Value> = IMPLEMENTED_CONTROLS.iter().map(requirement).collect();
         json!({"component-definition": {
-            "uuid": self.uuid_for(COMPONENT),
+            "uuid": self.uuid_for(COMPONENT_FILE),
             "metadata": self.build_metadata("Writ"),
             "components": [{
                 "uuid": self.uuid_for("writ"),
@@ -199,7 +199,7 @@ impl DocumentBuilder<'_> {
             resources.push(json!({"uuid": id, "title": title, "rlinks": [link]}));
         }
         json!({"assessment-plan": {
-            "uuid": self.uuid_for(PLAN),
+            "uuid": self.uuid_for(PLAN_FILE),
             "metadata": self.build_metadata("Assessment plan"),
             "import-ssp": {"href": format!("#{ssp}")},
             "local-definitions": {"activities": activities},
@@ -249,7 +249,7 @@ impl DocumentBuilder<'_> {
         let is_evidence = |file: &&ManifestEntry| !file.name.starts_with(DIRECTORY);
         let resources = self.files.iter().filter(is_evidence).map(|file| self.file_resource(file));
         json!({"assessment-results": {
-            "uuid": self.uuid_for(RESULTS),
+            "uuid": self.uuid_for(RESULTS_FILE),
             "metadata": self.build_metadata("Assessment results"),
             "import-ap": {"href": "assessment-plan.json"},
             "results": [result],

@@ -16,11 +16,11 @@ use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult, TestStatus};
 
 /// The HTML report.
-pub(crate) const HTML: &str = "report.html";
+pub(crate) const HTML_FILE: &str = "report.html";
 /// The PDF report.
-pub(crate) const PDF: &str = "report.pdf";
+pub(crate) const PDF_FILE: &str = "report.pdf";
 /// The workbook, which also has the first rows of each population.
-pub(crate) const WORKBOOK: &str = "report.xlsx";
+pub(crate) const WORKBOOK_FILE: &str = "report.xlsx";
 
 /// The style of a span of text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,8 +176,8 @@ impl TestStatus {
 pub(crate) fn write_report(evidence: &Evidence, name: &str, out: &mut dyn Write) -> io::Result<()> {
     let report = Report::new(evidence);
     match name {
-        HTML => out.write_all(html::render_page(&report).as_bytes()),
-        PDF => out.write_all(&pdf::render_pdf(&report, &evidence.options)),
+        HTML_FILE => out.write_all(html::render_page(&report).as_bytes()),
+        PDF_FILE => out.write_all(&pdf::render_pdf(&report, &evidence.options)),
         _ => out.write_all(&sheets::build_workbook(&report, evidence)?),
     }
 }

@@ -12,8 +12,8 @@ use crate::evidence::{Evidence, TestResult};
 use crate::framework::{Control, ControlCatalog};
 
 /// The standalone verifier, whose hash the report states.
-const SCRIPT: &[u8] = include_bytes!("../../../../deploy/verify-evidence.py");
-const COMMANDS: &str = "writ evidence verify DIR --key checkpoint.pub\npython3 verify-evidence.py DIR --key checkpoint.pub\nduckdb -init queries/load.sql";
+const VERIFIER_SCRIPT: &[u8] = include_bytes!("../../../../deploy/verify-evidence.py");
+const VERIFY_COMMANDS: &str = "writ evidence verify DIR --key checkpoint.pub\npython3 verify-evidence.py DIR --key checkpoint.pub\nduckdb -init queries/load.sql";
 /// Maximum number of items listed per test. `results.json` has all of them.
 const ITEMS_SHOWN_MAX: usize = 20;
 
@@ -266,7 +266,7 @@ fn verification_section(evidence: &Evidence) -> Section {
         say("Obtain ".to_owned()),
         code("verify-evidence.py"),
         say(" from the Writ project, not from the preparer; its SHA-256 is ".to_owned()),
-        code(&hex::encode(Sha256::digest(SCRIPT))),
+        code(&hex::encode(Sha256::digest(VERIFIER_SCRIPT))),
         say(". Obtain the public key from the organization through a separate channel.".to_owned()),
     ];
     let made =
@@ -275,7 +275,7 @@ fn verification_section(evidence: &Evidence) -> Section {
         title: "How to verify this report".to_owned(),
         blocks: vec![
             ContentBlock::Paragraph(records),
-            ContentBlock::Commands(COMMANDS),
+            ContentBlock::Commands(VERIFY_COMMANDS),
             ContentBlock::Paragraph(script),
             muted_paragraph(made),
         ],

@@ -9,7 +9,7 @@ use super::xlsx::{Sheet, SheetCell, build_xlsx};
 use super::{Report, result_text, strip_styling};
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult};
-use crate::tables::{SHAPES, TableShape};
+use crate::tables::{TABLE_SCHEMAS, TableShape};
 
 /// Maximum number of rows per sheet, which keeps the workbook small enough to send.
 const ROWS_MAX: usize = 5_000;
@@ -39,7 +39,7 @@ pub(super) fn build_workbook(report: &Report, evidence: &Evidence) -> io::Result
         findings_sheet(evidence),
         not_covered_sheet(evidence),
     ];
-    for shape in SHAPES {
+    for shape in TABLE_SCHEMAS {
         sheets.push(population_sheet(evidence, shape)?);
     }
     build_xlsx(&report.title, evidence.options.made_at, &sheets)

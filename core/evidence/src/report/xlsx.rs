@@ -10,15 +10,16 @@ use super::formatting::escape_invisible;
 use crate::moment::{DAY_US, Moment};
 
 /// Maximum number of characters per cell. Spreadsheets allow 32,767.
-const CHARS_MAX: usize = 1_000;
+const CELL_CHARS_MAX: usize = 1_000;
 /// Days from a spreadsheet's day 0 to 1970.
 const DAYS_BEFORE_1970: i64 = 25_569;
-const COMPRESSION: u8 = 6;
-const XML: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\" standalone=\"yes\"?>\n";
-const MAIN: &str = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
-const RELATIONS: &str = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
-const PACKAGE: &str = "http://schemas.openxmlformats.org/package/2006";
-const OF_SHEETS: &str = "application/vnd.openxmlformats-officedocument.spreadsheetml";
+const COMPRESSION_LEVEL: u8 = 6;
+const XML_DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\" standalone=\"yes\"?>\n";
+const SPREADSHEET_NS: &str = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
+const RELATIONSHIPS_NS: &str =
+    "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
+const PACKAGE_NS: &str = "http://schemas.openxmlformats.org/package/2006";
+const CONTENT_TYPE_PREFIX: &str = "application/vnd.openxmlformats-officedocument.spreadsheetml";
 
 /// The value of a cell.
 #[derive(Debug, Clone)]
@@ -58,7 +59,7 @@ pub(super) struct Sheet {
 
 /// Truncates and escapes text for XML.
 fn escape_xml(text: &str) -> String {
-    let mut short: String = text.chars().take(CHARS_MAX).collect();
+    let mut short: String = text.chars().take(CELL_CHARS_MAX).collect();
     if short.len() < text.len() {
         short.push('…');
     }
@@ -143,7 +144,7 @@ impl Sheet {
             String::new()
         };
         format!(
-            "{XML}<worksheet xmlns=\"{MAIN}\"><sheetViews><sheetView workbookViewId=\"0\">{pane}</sheetView></sheetViews><cols>{widths}</cols><sheetData>{}</sheetData>{filter}</worksheet>",
+            "{XML_DECLARATION}<worksheet xmlns=\"{SPREADSHEET_NS}\"><sheetViews><sheetView workbookViewId=\"0\">{pane}</sheetView></sheetViews><cols>{widths}</cols><sheetData>{}</sheetData>{filter}</worksheet>",
             self.rows_xml
         )
     }
@@ -156,35 +157,35 @@ pub(super) fn build_xlsx(title: &str, made_at: Moment, sheets: &[Sheet]) -> io::
     let all = |line: fn((usize, &Sheet)) -> String| numbers().map(line).collect::<String>();
     let types = all(|(at, _)| {
         format!(
-            "<Override PartName=\"/xl/worksheets/sheet{at}.xml\" ContentType=\"{OF_SHEETS}.worksheet+xml\"/>"
+            "<Override PartName=\"/xl/worksheets/sheet{at}.xml\" ContentType=\"{CONTENT_TYPE_PREFIX}.worksheet+xml\"/>"
         )
     });
     zip.add_zip_entry("[Content_Types].xml", &format!(
-        "{XML}<Types xmlns=\"{PACKAGE}/content-types\"><Default Extension=\"rels\" ContentType=\"application/vnd.openxmlformats-package.relationships+xml\"/><Default Extension=\"xml\" ContentType=\"application/xml\"/><Override PartName=\"/xl/workbook.xml\" ContentType=\"{OF_SHEETS}.sheet.main+xml\"/>{types}<Override PartName=\"/xl/styles.xml\" ContentType=\"{OF_SHEETS}.styles+xml\"/><Override PartName=\"/docProps/core.xml\" ContentType=\"application/vnd.openxmlformats-package.core-properties+xml\"/></Types>"
+        "{XML_DECLARATION}<Types xmlns=\"{PACKAGE_NS}/content-types\"><Default Extension=\"rels\" ContentType=\"application/vnd.openxmlformats-package.relationships+xml\"/><Default Extension=\"xml\" ContentType=\"application/xml\"/><Override PartName=\"/xl/workbook.xml\" ContentType=\"{CONTENT_TYPE_PREFIX}.sheet.main+xml\"/>{types}<Override PartName=\"/xl/styles.xml\" ContentType=\"{CONTENT_TYPE_PREFIX}.styles+xml\"/><Override PartName=\"/docProps/core.xml\" ContentType=\"application/vnd.openxmlformats-package.core-properties+xml\"/></Types>"
     ))?;
     zip.add_zip_entry("_rels/.rels", &format!(
-        "{XML}<Relationships xmlns=\"{PACKAGE}/relationships\"><Relationship Id=\"rId1\" Type=\"{RELATIONS}/officeDocument\" Target=\"xl/workbook.xml\"/><Relationship Id=\"rId2\" Type=\"{PACKAGE}/relationships/metadata/core-properties\" Target=\"docProps/core.xml\"/></Relationships>"
+        "{XML_DECLARATION}<Relationships xmlns=\"{PACKAGE_NS}/relationships\"><Relationship Id=\"rId1\" Type=\"{RELATIONSHIPS_NS}/officeDocument\" Target=\"xl/workbook.xml\"/><Relationship Id=\"rId2\" Type=\"{PACKAGE_NS}/relationships/metadata/core-properties\" Target=\"docProps/core.xml\"/></Relationships>"
     ))?;
     let made = made_at.to_string();
     let made = made.get(..19).unwrap_or_default();
     zip.add_zip_entry("docProps/core.xml", &format!(
-        "{XML}<cp:coreProperties xmlns:cp=\"{PACKAGE}/metadata/core-properties\" xmlns:dc=\"http://purl.org/dc/elements/1.1/\" xmlns:dcterms=\"http://purl.org/dc/terms/\" xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\"><dc:title>{}</dc:title><dcterms:created xsi:type=\"dcterms:W3CDTF\">{made}Z</dcterms:created></cp:coreProperties>",
+        "{XML_DECLARATION}<cp:coreProperties xmlns:cp=\"{PACKAGE_NS}/metadata/core-properties\" xmlns:dc=\"http://purl.org/dc/elements/1.1/\" xmlns:dcterms=\"http://purl.org/dc/terms/\" xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\"><dc:title>{}</dc:title><dcterms:created xsi:type=\"dcterms:W3CDTF\">{made}Z</dcterms:created></cp:coreProperties>",
         escape_xml(title)
     ))?;
     let names = all(|(at, sheet)| {
         format!("<sheet name=\"{}\" sheetId=\"{at}\" r:id=\"rId{at}\"/>", sheet.name)
     });
     zip.add_zip_entry("xl/workbook.xml", &format!(
-        "{XML}<workbook xmlns=\"{MAIN}\" xmlns:r=\"{RELATIONS}\"><sheets>{names}</sheets></workbook>"
+        "{XML_DECLARATION}<workbook xmlns=\"{SPREADSHEET_NS}\" xmlns:r=\"{RELATIONSHIPS_NS}\"><sheets>{names}</sheets></workbook>"
     ))?;
     let links = all(|(at, _)| {
         format!(
-            "<Relationship Id=\"rId{at}\" Type=\"{RELATIONS}/worksheet\" Target=\"worksheets/sheet{at}.xml\"/>"
+            "<Relationship Id=\"rId{at}\" Type=\"{RELATIONSHIPS_NS}/worksheet\" Target=\"worksheets/sheet{at}.xml\"/>"
         )
     });
     let styles = sheets.len() + 1;
     zip.add_zip_entry("xl/_rels/workbook.xml.rels", &format!(
-        "{XML}<Relationships xmlns=\"{PACKAGE}/relationships\">{links}<Relationship Id=\"rId{styles}\" Type=\"{RELATIONS}/styles\" Target=\"styles.xml\"/></Relationships>"
+        "{XML_DECLARATION}<Relationships xmlns=\"{PACKAGE_NS}/relationships\">{links}<Relationship Id=\"rId{styles}\" Type=\"{RELATIONSHIPS_NS}/styles\" Target=\"styles.xml\"/></Relationships>"
     ))?;
     zip.add_zip_entry("xl/styles.xml", &styles_xml())?;
     for (at, sheet) in numbers() {
@@ -213,7 +214,7 @@ fn styles_xml() -> String {
         look(49, 2, 0, ""),
     ];
     format!(
-        "{XML}<styleSheet xmlns=\"{MAIN}\"><numFmts count=\"1\"><numFmt numFmtId=\"164\" formatCode=\"yyyy\\-mm\\-dd\\ hh:mm:ss\"/></numFmts><fonts count=\"3\">{plain}{bold}{title}</fonts><fills count=\"3\"><fill><patternFill patternType=\"none\"/></fill><fill><patternFill patternType=\"gray125\"/></fill><fill><patternFill patternType=\"solid\"><fgColor rgb=\"FFF2F4F7\"/></patternFill></fill></fills><borders count=\"1\"><border><left/><right/><top/><bottom/><diagonal/></border></borders><cellStyleXfs count=\"1\"><xf numFmtId=\"0\" fontId=\"0\" fillId=\"0\" borderId=\"0\"/></cellStyleXfs><cellXfs count=\"5\">{}</cellXfs><cellStyles count=\"1\"><cellStyle name=\"Normal\" xfId=\"0\" builtinId=\"0\"/></cellStyles></styleSheet>",
+        "{XML_DECLARATION}<styleSheet xmlns=\"{SPREADSHEET_NS}\"><numFmts count=\"1\"><numFmt numFmtId=\"164\" formatCode=\"yyyy\\-mm\\-dd\\ hh:mm:ss\"/></numFmts><fonts count=\"3\">{plain}{bold}{title}</fonts><fills count=\"3\"><fill><patternFill patternType=\"none\"/></fill><fill><patternFill patternType=\"gray125\"/></fill><fill><patternFill patternType=\"solid\"><fgColor rgb=\"FFF2F4F7\"/></patternFill></fill></fills><borders count=\"1\"><border><left/><right/><top/><bottom/><diagonal/></border></borders><cellStyleXfs count=\"1\"><xf numFmtId=\"0\" fontId=\"0\" fillId=\"0\" borderId=\"0\"/></cellStyleXfs><cellXfs count=\"5\">{}</cellXfs><cellStyles count=\"1\"><cellStyle name=\"Normal\" xfId=\"0\" builtinId=\"0\"/></cellStyles></styleSheet>",
         looks.concat()
     )
 }
@@ -227,10 +228,10 @@ struct Zip {
 }
 
 /// 1 January 1980, the earliest ZIP date.
-const NO_DATE: u32 = 0x0021_0000;
+const ZIP_EPOCH_DATE: u32 = 0x0021_0000;
 const DEFLATE: u16 = 8;
-const VERSION: u16 = 20;
-const UTF8: u16 = 1 << 11;
+const ZIP_VERSION: u16 = 20;
+const ZIP_UTF8_FLAG: u16 = 1 << 11;
 
 fn len_as_u32(of: &[u8]) -> io::Result<u32> {
     u32::try_from(of.len()).map_err(|_| io::Error::other("a workbook has no room for so much"))
@@ -238,13 +239,15 @@ fn len_as_u32(of: &[u8]) -> io::Result<u32> {
 
 impl Zip {
     fn add_zip_entry(&mut self, name: &str, text: &str) -> io::Result<()> {
-        let (mut crc, packed) = (Crc::new(), compress_to_vec(text.as_bytes(), COMPRESSION));
+        let (mut crc, packed) = (Crc::new(), compress_to_vec(text.as_bytes(), COMPRESSION_LEVEL));
         crc.update(text.as_bytes());
         let at = len_as_u32(&self.out)?;
         // These fields appear in both the local header and the central directory.
         let mut common = Vec::new();
-        [VERSION, UTF8, DEFLATE].iter().for_each(|part| common.extend(part.to_le_bytes()));
-        let sizes = [NO_DATE, crc.sum(), len_as_u32(&packed)?, len_as_u32(text.as_bytes())?];
+        [ZIP_VERSION, ZIP_UTF8_FLAG, DEFLATE]
+            .iter()
+            .for_each(|part| common.extend(part.to_le_bytes()));
+        let sizes = [ZIP_EPOCH_DATE, crc.sum(), len_as_u32(&packed)?, len_as_u32(text.as_bytes())?];
         sizes.iter().for_each(|part| common.extend(part.to_le_bytes()));
         common.extend(u16::try_from(name.len()).map_err(io::Error::other)?.to_le_bytes());
         common.extend([0; 2]);
@@ -253,7 +256,7 @@ impl Zip {
         self.out.extend(name.as_bytes());
         self.out.extend(packed);
         self.central_directory.extend(b"PK\x01\x02");
-        self.central_directory.extend(VERSION.to_le_bytes());
+        self.central_directory.extend(ZIP_VERSION.to_le_bytes());
         self.central_directory.extend(common);
         self.central_directory.extend([0; 10]);
         self.central_directory.extend(at.to_le_bytes());

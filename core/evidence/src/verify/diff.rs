@@ -7,7 +7,7 @@ use super::LineReader;
 /// Maximum number of characters shown.
 const SHOWN_CHARS_MAX: usize = 160;
 /// Maximum number of differences reported per file.
-const NAMED_MAX: usize = 5;
+const DIFFERENCES_SHOWN_MAX: usize = 5;
 
 /// A writer that compares its input with a stored file.
 pub(super) struct FileComparer<'f> {
@@ -92,7 +92,7 @@ impl<'f> FileComparer<'f> {
                 self.report_missing_lines();
             }
         }
-        self.differences.truncate(NAMED_MAX);
+        self.differences.truncate(DIFFERENCES_SHOWN_MAX);
         self.differences
     }
 }

@@ -10,9 +10,9 @@ use std::io::{self, Read};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{PackFiles, VerificationReport, WHOLE_BYTES_MAX};
-use crate::evidence::{Evidence, RESULTS};
-use crate::pack::{MANIFEST, Manifest};
+use super::{IN_MEMORY_FILE_BYTES_MAX, PackFiles, VerificationReport};
+use crate::evidence::{Evidence, RESULTS_FILE};
+use crate::pack::{MANIFEST_FILE, Manifest};
 use crate::tables::PopulationTables;
 
 /// The digests of the SQL of formats 1 to 5. Equal to `EARLIER_SQL` in `deploy/verify-evidence.py`.
@@ -78,17 +78,17 @@ pub(super) fn verify_legacy_files(
     let digest = hex::encode(Sha256::digest(sql));
     if !(1..).zip(SQL_DIGESTS).any(|known| known == (*format, digest.as_str())) {
         verdict.add_failure(
-            MANIFEST,
+            MANIFEST_FILE,
             format!("the listed SQL files are not those of format {format}"),
         );
     }
-    if let Ok(file) = files.open(RESULTS) {
+    if let Ok(file) = files.open(RESULTS_FILE) {
         let mut text = Vec::new();
-        file.take(WHOLE_BYTES_MAX).read_to_end(&mut text)?;
+        file.take(IN_MEMORY_FILE_BYTES_MAX).read_to_end(&mut text)?;
         if !serde_json::from_slice(&text)
             .is_ok_and(|stored| results_match(&stored, evidence, *format))
         {
-            verdict.add_failure(RESULTS, "the test results do not match the records");
+            verdict.add_failure(RESULTS_FILE, "the test results do not match the records");
         }
     }
     let is_population = |name: &String| name.starts_with("populations/");

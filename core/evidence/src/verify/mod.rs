@@ -22,7 +22,8 @@ use crate::evidence::Evidence;
 use crate::fold::RecordFold;
 use crate::oscal;
 use crate::pack::{
-    FORMAT, MANIFEST, MANIFEST_HASH, Manifest, ManifestEntry, RECORDS, manifest_hash,
+    FORMAT_VERSION, MANIFEST_FILE, MANIFEST_HASH_FILE, Manifest, ManifestEntry, RECORDS_FILE,
+    manifest_hash,
 };
 use crate::record_line::{HashedLine, RecordLine};
 use crate::report::escape_invisible;
@@ -30,10 +31,10 @@ use crate::report::escape_invisible;
 /// Maximum line length in bytes, enough for any Base64-encoded record.
 const LINE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Maximum size of a file that is read into memory, in bytes.
-const WHOLE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const IN_MEMORY_FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const BLOCK_BYTES: usize = 64 * 1024;
 /// Approximate size of the batches that the reader thread sends to the fold, in bytes.
-const PART_BYTES: usize = 256 * 1024;
+const BATCH_BYTES: usize = 256 * 1024;
 
 /// Read access to the files of a pack.
 pub trait PackFiles: Sync {
@@ -91,36 +92,41 @@ impl VerificationReport {
 pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<VerificationReport> {
     let mut verdict = VerificationReport::default();
     let mut text = String::new();
-    files.open(MANIFEST)?.take(WHOLE_BYTES_MAX).read_to_string(&mut text)?;
+    files.open(MANIFEST_FILE)?.take(IN_MEMORY_FILE_BYTES_MAX).read_to_string(&mut text)?;
     let mut its_hash = String::new();
-    if files.open(MANIFEST_HASH).and_then(|f| f.take(1_024).read_to_string(&mut its_hash)).is_err()
+    if files
+        .open(MANIFEST_HASH_FILE)
+        .and_then(|f| f.take(1_024).read_to_string(&mut its_hash))
+        .is_err()
         || its_hash != manifest_hash(&text)
     {
-        verdict
-            .add_failure(MANIFEST, format!("file was changed: it does not match {MANIFEST_HASH}"));
+        verdict.add_failure(
+            MANIFEST_FILE,
+            format!("file was changed: it does not match {MANIFEST_HASH_FILE}"),
+        );
     }
     let manifest = match Manifest::parse(&text) {
         Ok(manifest) => manifest,
         Err(error) => {
-            verdict.add_failure(MANIFEST, error);
+            verdict.add_failure(MANIFEST_FILE, error);
             return Ok(verdict);
         }
     };
     if let Some(fault) = manifest.setup.first_invalid_option() {
-        verdict.add_failure(MANIFEST, fault);
+        verdict.add_failure(MANIFEST_FILE, fault);
     }
     let listed: BTreeSet<&String> = manifest.files.iter().map(|file| &file.name).collect();
     if manifest.render() != text
         || !manifest.has_expected_tables()
         || listed.len() < manifest.files.len()
     {
-        verdict.add_failure(MANIFEST, "file is not in canonical form");
+        verdict.add_failure(MANIFEST_FILE, "file is not in canonical form");
     }
     check_file_hashes(files, &manifest.files, &mut verdict)?;
     let seals = match manifest.decode_checkpoints() {
         Ok(seals) => seals,
         Err(error) => {
-            verdict.add_failure(MANIFEST, error);
+            verdict.add_failure(MANIFEST_FILE, error);
             return Ok(verdict);
         }
     };
@@ -130,12 +136,12 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     };
     let mut names = evidence.file_names();
     for ManifestEntry { name, .. } in &manifest.files {
-        if name != RECORDS && !names.contains(name) {
+        if name != RECORDS_FILE && !names.contains(name) {
             let why = "file is listed in the manifest but does not belong to the pack";
             verdict.add_failure(name, why);
         }
     }
-    if manifest.format < FORMAT {
+    if manifest.format < FORMAT_VERSION {
         earlier_formats::verify_legacy_files(
             files,
             &manifest,
@@ -150,7 +156,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     if theirs != ours && !verdict.findings.is_empty() {
         let why = "Reports differ between versions; verify with the version that exported the pack";
         verdict.add_failure(
-            MANIFEST,
+            MANIFEST_FILE,
             format!("the pack was exported by {theirs}, but this is {ours}. {why}"),
         );
     }
@@ -211,7 +217,7 @@ fn check_file_hashes(
             );
         }
     }
-    let own = [MANIFEST, MANIFEST_HASH];
+    let own = [MANIFEST_FILE, MANIFEST_HASH_FILE];
     let is_listed = |name: &&String| {
         own.contains(&name.as_str()) || listed.iter().any(|entry| entry.name == **name)
     };
@@ -257,7 +263,7 @@ pub(crate) fn for_each_record(
     mut take: impl FnMut(RecordLine) -> Result<(), String>,
 ) -> Result<(), String> {
     for (number, line) in
-        (1_u64..).zip(open_line_reader(files, RECORDS).map_err(|e| e.to_string())?)
+        (1_u64..).zip(open_line_reader(files, RECORDS_FILE).map_err(|e| e.to_string())?)
     {
         let wrong = |error: &dyn fmt::Display| format!("line {number}: {error}");
         let line = line.map_err(|error| wrong(&error))?;
@@ -276,7 +282,7 @@ fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Res
         let read = for_each_record(files, |line| {
             bytes += size_of::<HashedLine>() + line.record_bytes().len();
             part.push(HashedLine::from(line));
-            if bytes < PART_BYTES {
+            if bytes < BATCH_BYTES {
                 return Ok(());
             }
             bytes = 0;
@@ -306,22 +312,22 @@ fn fold_and_verify_records(
     let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
     let mut fold = RecordFold::new(&manifest.setup, seals, anchored);
     if let Err(error) = feed_records_to_fold(files, &mut fold) {
-        verdict.add_failure(RECORDS, error);
+        verdict.add_failure(RECORDS_FILE, error);
         return None;
     }
     let mut folded = fold.finish();
     earlier_formats::remove_newer_columns(&mut folded.tables, manifest.format);
     let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), folded);
-    evidence.integrity_errors.iter().for_each(|doubt| verdict.add_failure(RECORDS, doubt));
+    evidence.integrity_errors.iter().for_each(|doubt| verdict.add_failure(RECORDS_FILE, doubt));
     if !trusted.keys.is_empty() {
         seals
             .check_signatures(trusted.keys)
             .iter()
-            .for_each(|doubt| verdict.add_failure(MANIFEST, doubt));
+            .for_each(|doubt| verdict.add_failure(MANIFEST_FILE, doubt));
     }
     for anchor in trusted.anchors {
         if let Some(what) = anchor_mismatch(&evidence, anchor) {
-            verdict.add_failure(RECORDS, what);
+            verdict.add_failure(RECORDS_FILE, what);
         }
     }
     Some(evidence)
@@ -363,7 +369,7 @@ fn diff_generated_file(
     if name.ends_with(".pdf") || name.ends_with(".xlsx") {
         let (mut expected, mut bytes) = (Vec::new(), Vec::new());
         evidence.write_file(name, listed, &mut expected)?;
-        stored.take(WHOLE_BYTES_MAX).read_to_end(&mut bytes)?;
+        stored.take(IN_MEMORY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
         let other = (bytes != expected).then(|| "report does not match the records".to_owned());
         return Ok(Some(other.into_iter().collect()));
     }
@@ -386,7 +392,7 @@ fn check_oscal_links(
     for name in oscal::file_names(manifest.setup.framework) {
         let Ok(file) = files.open(name) else { continue };
         let mut text = Vec::new();
-        file.take(WHOLE_BYTES_MAX).read_to_end(&mut text)?;
+        file.take(IN_MEMORY_FILE_BYTES_MAX).read_to_end(&mut text)?;
         match serde_json::from_slice::<serde_json::Value>(&text) {
             Ok(document) => documents.push((name, document)),
             Err(error) => verdict.add_failure(name, format!("invalid JSON: {error}")),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use writ_audit::merkle::leaf_hash;
 use writ_audit::{BindValues, LakeQuery, Record, RecordBody, SigningKey, TextValue};
 use writ_evidence::record_line::RecordLine;
-use writ_evidence::tables::SHAPES;
+use writ_evidence::tables::TABLE_SCHEMAS;
 use writ_evidence::verify::{TrustRoots, verify};
 use writ_evidence::{Anchor, Moment};
 
@@ -452,7 +452,7 @@ fn a_forged_value_in_any_column_of_any_table_is_detected() {
     let (lake, first, last) = lake_with_all_events();
     let (whole, _) = Pack::export(&lake, (&first, &last), &export_options(true), [].into());
     let (mut pack, mut changed) = (whole.clone(), Vec::new());
-    for shape in SHAPES {
+    for shape in TABLE_SCHEMAS {
         let file = format!("populations/{}.jsonl.gz", shape.name);
         let mut text = whole.read_text(&file);
         let first = text.lines().next().expect(shape.name).to_owned();

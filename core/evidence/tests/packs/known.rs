@@ -6,8 +6,8 @@ use std::process::Command;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use writ_evidence::checks::{CHECKS, OF_LEAVERS};
-use writ_evidence::tables::{PopulationTables, SHAPES};
+use writ_evidence::checks::{CHECKS, LEAVER_TESTS};
+use writ_evidence::tables::{PopulationTables, TABLE_SCHEMAS};
 
 use crate::pack::Pack;
 
@@ -57,7 +57,7 @@ fn every_check_finds_exactly_the_fixtures_expected_items() {
 #[test]
 fn declared_table_columns_match_the_serialized_rows_in_order() {
     let tables = fixture_tables();
-    for shape in SHAPES {
+    for shape in TABLE_SCHEMAS {
         let mut text = Vec::new();
         tables.write_table(shape.name, &mut text).expect(shape.name);
         let text = String::from_utf8(text).expect("a text");
@@ -88,7 +88,7 @@ fn the_scripts_pinned_sql_hash_matches_the_packs_sql_files() {
     assert!(SCRIPT.contains(&known), "write this into deploy/verify-evidence.py: {known}");
     // The script lets these be missing where no list of leavers was given.
     let of_leavers = CHECKS.iter().map(|check| check.id).filter(|id| id.starts_with("leaver-"));
-    assert_eq!(of_leavers.collect::<Vec<_>>(), OF_LEAVERS);
+    assert_eq!(of_leavers.collect::<Vec<_>>(), LEAVER_TESTS);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::io::Write;
 use flate2::{Compression, GzBuilder};
 use sha2::{Digest, Sha256};
 use writ_evidence::ExportOptions;
-use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, RECORDS, manifest_hash};
+use writ_evidence::pack::{MANIFEST_FILE, MANIFEST_HASH_FILE, RECORDS_FILE, manifest_hash};
 
 use crate::attacks::{assert_detected, run_script};
 use crate::lake::{Lake, hours_after};
@@ -14,25 +14,25 @@ use crate::pack::{Pack, export_options};
 use crate::words::with_file;
 
 fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
-    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST));
+    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST_FILE));
     assert!(text.contains(old), "the manifest has no `{old}`");
     let text = text.replacen(old, new, 1);
-    pack.set_file(MANIFEST_HASH, &manifest_hash(&text));
-    pack.set_file(MANIFEST, &text);
+    pack.set_file(MANIFEST_HASH_FILE, &manifest_hash(&text));
+    pack.set_file(MANIFEST_FILE, &text);
     pack
 }
 
 #[test]
 fn malformed_or_altered_manifest_fields_are_rejected() {
     let (whole, evidence) = Pack::sample_quarter(false);
-    let bytes = format!("\"bytes\": {},", whole.0[RECORDS].len());
+    let bytes = format!("\"bytes\": {},", whole.0[RECORDS_FILE].len());
     let signature = hex::encode(&evidence.checkpoints.last.signature);
     let key = evidence.checkpoints.key.expect("a key").to_string();
     let other_key =
         writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public().to_string();
     let entry = format!(
-        "\"files\": [\n    {{\n      \"name\": \"{RECORDS}\",\n      {bytes}\n      \"sha256\": \"{}\"\n    }},",
-        hex::encode(Sha256::digest(&whole.0[RECORDS]))
+        "\"files\": [\n    {{\n      \"name\": \"{RECORDS_FILE}\",\n      {bytes}\n      \"sha256\": \"{}\"\n    }},",
+        hex::encode(Sha256::digest(&whole.0[RECORDS_FILE]))
     );
     for (old, new) in [
         ("\"format\": 6", "\"format\": 7"),
@@ -77,7 +77,7 @@ fn a_pack_built_with_invalid_export_options_is_rejected() {
         let mut setup = export_options(false);
         change(&mut setup);
         let pack = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
-        assert_detected(&format!("change {number}"), &pack, MANIFEST, "");
+        assert_detected(&format!("change {number}"), &pack, MANIFEST_FILE, "");
     }
 }
 
@@ -102,7 +102,7 @@ fn ambiguous_gzip_framing_and_duplicate_json_fields_are_rejected() {
         packed.write_all(text.as_bytes()).expect("packed");
         packed.finish().expect("packed")
     };
-    for file in [RECORDS, "populations/statements.jsonl.gz"] {
+    for file in [RECORDS_FILE, "populations/statements.jsonl.gz"] {
         let (text, plain) = (whole.read_text(file), |text: &str| packed(GzBuilder::new(), text));
         let (first, rest) = text.split_at(text.find('\n').expect("a line") + 1);
         let same = with_file(&whole, file, plain(&text));

@@ -11,7 +11,7 @@ use flate2::read::{DeflateDecoder, GzDecoder};
 use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 use writ_audit::SignedCheckpoint;
-use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, Manifest, manifest_hash};
+use writ_evidence::pack::{MANIFEST_FILE, MANIFEST_HASH_FILE, Manifest, manifest_hash};
 use writ_evidence::verify::{PackFiles, TrustRoots, VerificationReport, verify};
 use writ_evidence::{CheckpointRange, Evidence, ExportOptions, PackWriter};
 
@@ -144,7 +144,7 @@ impl Pack {
 
     /// Rebuilds the manifest's file list, so that the file hashes no longer reveal a change.
     pub(crate) fn rehash_manifest(&mut self) {
-        let mut manifest = Manifest::parse(&self.read_text(MANIFEST)).expect("a manifest");
+        let mut manifest = Manifest::parse(&self.read_text(MANIFEST_FILE)).expect("a manifest");
         manifest.files.retain(|entry| self.0.contains_key(&entry.name));
         for entry in &mut manifest.files {
             let bytes = &self.0[&entry.name];
@@ -152,8 +152,8 @@ impl Pack {
             entry.sha256 = hex::encode(Sha256::digest(bytes));
         }
         let text = manifest.render();
-        self.set_file(MANIFEST_HASH, &manifest_hash(&text));
-        self.set_file(MANIFEST, &text);
+        self.set_file(MANIFEST_HASH_FILE, &manifest_hash(&text));
+        self.set_file(MANIFEST_FILE, &text);
     }
 
     pub(crate) fn write_to(&self, directory: &Path) {

@@ -166,7 +166,7 @@ fn parse_version_4_line(line: &str) -> Option<(&str, Vec<u8>)> {
     let value: serde_json::Value = serde_json::from_str(line).expect("a line");
     let bytes = base64::engine::general_purpose::STANDARD.decode(value["record"].as_str()?);
     let bytes = bytes.expect("Base64");
-    (bytes.first() == Some(&writ_audit::APART_VERSION)).then_some((line, bytes))
+    (bytes.first() == Some(&writ_audit::DETACHABLE_VERSION)).then_some((line, bytes))
 }
 
 #[test]

@@ -1,18 +1,18 @@
 //! Tests that the verification script runs only SQL that it recognizes, and that no other pack
 //! content can be injected as SQL.
 
-use writ_evidence::pack::{MANIFEST, MANIFEST_HASH, manifest_hash};
+use writ_evidence::pack::{MANIFEST_FILE, MANIFEST_HASH_FILE, manifest_hash};
 
 use crate::attacks::{assert_detected, run_script};
 use crate::pack::Pack;
 
 /// Replaces `old` with `new` in the manifest, and updates the manifest's hash.
 fn with_edited_manifest(whole: &Pack, old: &str, new: &str) -> Pack {
-    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST));
+    let (mut pack, text) = (whole.clone(), whole.read_text(MANIFEST_FILE));
     assert!(text.contains(old), "{old}");
     let text = text.replacen(old, new, 1);
-    pack.set_file(MANIFEST_HASH, &manifest_hash(&text));
-    pack.set_file(MANIFEST, &text);
+    pack.set_file(MANIFEST_HASH_FILE, &manifest_hash(&text));
+    pack.set_file(MANIFEST_FILE, &text);
     pack
 }
 
@@ -68,7 +68,7 @@ fn manifest_table_and_column_names_cannot_inject_sql() {
         let text = assert_detected(
             new,
             &with_edited_manifest(&whole, old, new),
-            MANIFEST,
+            MANIFEST_FILE,
             "not in canonical form",
         );
         assert_eq!(text.lines().count(), 2, "nothing else fails of it: {text}");
@@ -80,5 +80,5 @@ fn a_non_canonical_period_timestamp_in_the_manifest_is_rejected() {
     // The same moment for Python, and as a text later than every record of that year.
     let (whole, _) = Pack::sample_quarter(false);
     let pack = with_edited_manifest(&whole, "2026-04-01T00:00:00.000000", "20260401");
-    assert_detected("another way to write it", &pack, MANIFEST, "");
+    assert_detected("another way to write it", &pack, MANIFEST_FILE, "");
 }

@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
-use writ_evidence::pack::{MANIFEST, Manifest, ManifestEntry};
+use writ_evidence::pack::{MANIFEST_FILE, Manifest, ManifestEntry};
 
 use crate::attacks::{SCRIPT, assert_detected, run_script};
 use crate::lake::{Lake, hours_after, intent};
@@ -140,9 +140,9 @@ fn content_added_to_or_hidden_in_a_report_is_detected() {
 fn an_extra_file_is_rejected_even_if_the_manifest_lists_it() {
     let whole = Pack::sample_quarter(false).0;
     let (mut pack, file) = (whole.clone(), "oscal/note.html");
-    let mut manifest = Manifest::parse(&pack.read_text(MANIFEST)).expect("a manifest");
+    let mut manifest = Manifest::parse(&pack.read_text(MANIFEST_FILE)).expect("a manifest");
     manifest.files.push(ManifestEntry { name: file.to_owned(), bytes: 0, sha256: String::new() });
-    pack.set_file(MANIFEST, &manifest.render());
+    pack.set_file(MANIFEST_FILE, &manifest.render());
     pack.set_file(file, "No exceptions");
     pack.rehash_manifest();
     assert!(

@@ -25,7 +25,7 @@ pub const COMMAND_FAILED: &str = "the command failed";
 
 /// The tables in which migration tools keep their versions and locks.
 #[rustfmt::skip]
-const VERSION_TABLES: &[&str] = &[
+const MIGRATION_HISTORY_TABLES: &[&str] = &[
     "SequelizeMeta", "__EFMigrationsHistory", "__diesel_schema_migrations", "__drizzle_migrations", "_prisma_migrations",
     "_sqlx_migrations", "alembic_version", "ar_internal_metadata", "atlas_schema_revisions", "databasechangelog",
     "databasechangeloglock", "django_migrations", "flyway_schema_history", "goose_db_version", "knex_migrations",
@@ -56,7 +56,7 @@ impl DeploymentAllowance {
             starts(&parts, path.get(1..).unwrap_or_default())
                 || (parts.len() > 1 && starts(&parts, &path))
         };
-        VERSION_TABLES.contains(&table) || self.may_drop.iter().any(names)
+        MIGRATION_HISTORY_TABLES.contains(&table) || self.may_drop.iter().any(names)
     }
 }
 

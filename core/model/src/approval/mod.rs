@@ -20,11 +20,11 @@ pub const SHOWN_TEXT_BYTES_MAX: usize = 64 * 1024;
 /// The hint for a statement that exceeded a limit and was rolled back, if policy holds its next run.
 pub const RUN_AGAIN_HINT: &str = "nothing was changed; narrow the WHERE clause, or run it again in this session to request approval";
 /// The reason for cancelling a request that the edge may replace with a new one.
-pub const BASIS_CHANGED: &str = "the basis of the decision changed";
+pub const BASIS_CHANGED_REASON: &str = "the basis of the decision changed";
 
 /// The reason for cancelling a granted request whose statement would now change more rows. The edge
 /// replaces it with a new one.
-pub const EFFECT_GREW: &str = "the statement would now change more rows than were approved";
+pub const MORE_ROWS_REASON: &str = "the statement would now change more rows than were approved";
 
 /// Everything that an approval covers. A grant is checked against its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,14 +8,14 @@ use crate::pre_approval::DigestList;
 use crate::{Actor, DurationMs, GroupName, Principal, PrincipalId};
 
 /// The start of the Query that proposes a template to an edge. The template follows as JSON with its
-/// quotes doubled, and then [`crate::pre_approval::REQUEST_END`].
-pub const PROPOSAL_START: &str = "CALL writ.propose_template('";
+/// quotes doubled, and then [`crate::pre_approval::REQUEST_SQL_SUFFIX`].
+pub const PROPOSAL_SQL_PREFIX: &str = "CALL writ.propose_template('";
 
 /// The prefix of the rule id with which an audit record names a template.
 pub const RULE_PREFIX: &str = "template.";
 
 /// The reason with which a suspended template's request ends.
-pub const SUSPENDED: &str = "suspended, because objects that it uses have changed";
+pub const SUSPENDED_REASON: &str = "suspended, because objects that it uses have changed";
 
 /// The highest rate that a template can have. The control plane keeps each run for an hour.
 pub const RUNS_PER_HOUR_MAX: u32 = 1_000;
@@ -24,7 +24,7 @@ pub const RUNS_PER_HOUR_MAX: u32 = 1_000;
 pub const LIFETIME_MAX: DurationMs = DurationMs::from_seconds(365 * 24 * 60 * 60);
 
 /// The names that the MCP server already uses for tools and for their common argument.
-const RESERVED: [&str; 7] =
+const RESERVED_NAMES: [&str; 7] =
     ["databases", "describe", "query", "propose_change", "wait", "cancel", "idempotency_key"];
 
 const NAME_BYTES_MAX: usize = 48;
@@ -82,7 +82,7 @@ impl Template {
         [&self.name].into_iter().chain(&self.parameters).try_for_each(|name| check_name(name))?;
         let users = self.groups.len() + self.principals.len();
         let distinct: BTreeSet<&String> = self.parameters.iter().collect();
-        let problem = if RESERVED.contains(&self.name.as_str()) {
+        let problem = if RESERVED_NAMES.contains(&self.name.as_str()) {
             format!("the name {} belongs to a built-in MCP tool; choose another", self.name)
         } else if distinct.len() < self.parameters.len()
             || self.parameters.iter().any(|name| name == "idempotency_key")

@@ -80,9 +80,9 @@ pub enum DelegationMeter<'a> {
     Read(&'a Tag),
 }
 
-const ROWS_CHANGED: &str = "/rows-changed";
-const STATEMENTS: &str = "/statements";
-const READ: &str = "/read/";
+const ROWS_CHANGED_SUFFIX: &str = "/rows-changed";
+const STATEMENTS_SUFFIX: &str = "/statements";
+const TAG_READ_INFIX: &str = "/read/";
 
 impl DelegationId {
     /// Returns the counter behind `meter`.
@@ -90,9 +90,9 @@ impl DelegationId {
     pub fn counter(&self, meter: DelegationMeter<'_>) -> UsageCounter {
         let rule = match meter {
             DelegationMeter::Output => self.budget_rule_id(&[]),
-            DelegationMeter::RowsChanged => self.budget_rule_id(&[ROWS_CHANGED]),
-            DelegationMeter::Statements => self.budget_rule_id(&[STATEMENTS]),
-            DelegationMeter::Read(tag) => self.budget_rule_id(&[READ, tag.as_str()]),
+            DelegationMeter::RowsChanged => self.budget_rule_id(&[ROWS_CHANGED_SUFFIX]),
+            DelegationMeter::Statements => self.budget_rule_id(&[STATEMENTS_SUFFIX]),
+            DelegationMeter::Read(tag) => self.budget_rule_id(&[TAG_READ_INFIX, tag.as_str()]),
         };
         UsageCounter::Budget { rule, span: BudgetWindow::Delegation }
     }
@@ -100,7 +100,7 @@ impl DelegationId {
     /// Returns true if a counter with this name records that a delegation has read a tag.
     #[must_use]
     pub fn is_read_counter(name: &str) -> bool {
-        name.contains(READ)
+        name.contains(TAG_READ_INFIX)
     }
 }
 
@@ -146,9 +146,11 @@ impl DelegationUsage {
                 add(&mut self.used.rows, usage.rows);
                 add(&mut self.used.bytes, usage.bytes);
             }
-            ROWS_CHANGED => add(&mut self.used.rows_changed, usage.rows),
-            STATEMENTS => add(&mut self.used.statements, usage.rows),
-            _ => self.has_read.extend(meter.strip_prefix(READ).and_then(|tag| tag.parse().ok())),
+            ROWS_CHANGED_SUFFIX => add(&mut self.used.rows_changed, usage.rows),
+            STATEMENTS_SUFFIX => add(&mut self.used.statements, usage.rows),
+            _ => self
+                .has_read
+                .extend(meter.strip_prefix(TAG_READ_INFIX).and_then(|tag| tag.parse().ok())),
         }
         true
     }

@@ -11,15 +11,15 @@ pub const UNTRUSTED_TEXT: &str = "untrusted.text";
 pub const TRUSTED_TEXT: &str = "trusted.text";
 
 /// Words for content that outsiders submit, in the singular. They apply to tables and to columns.
-const SUBMISSIONS: &str = "answer chat comment complaint conversation enquiry feedback inbox inquiry \
+const USER_CONTENT_WORDS: &str = "answer chat comment complaint conversation enquiry feedback inbox inquiry \
     issue message post question reply review submission survey testimonial ticket webhook";
 /// Words for tables of such content that would be ambiguous as column names.
-const OTHER_TABLES: &str = "case email mail sms thread";
+const USER_CONTENT_TABLES: &str = "case email mail sms thread";
 /// Words for the text columns of such a table.
 const TEXT_COLUMNS: &str = "body content description detail header headline html markdown note \
     payload reason request response subject summary text title transcript";
 /// Words for columns that outsiders write in any table.
-const OTHER_COLUMNS: &str = "about bio biography instruction referer referrer useragent";
+const ALWAYS_UNTRUSTED_COLUMNS: &str = "about bio biography instruction referer referrer useragent";
 
 /// Returns true if `tag` says who writes a column, and not what the column holds.
 #[must_use]
@@ -36,13 +36,14 @@ pub fn is_untrusted(table: &str, column: &str, marker: Option<&Tag>) -> bool {
         _ => {
             let (table, column) = (split_words(table), split_words(column));
             let is_inbound = |word: &String| {
-                is_in_word_list(word, SUBMISSIONS) || is_in_word_list(word, OTHER_TABLES)
+                is_in_word_list(word, USER_CONTENT_WORDS)
+                    || is_in_word_list(word, USER_CONTENT_TABLES)
             };
             // The last word names the content: `comment_text` is text, and `comment_id` is not.
             let Some((last, before)) = column.split_last() else { return false };
-            is_in_word_list(last, SUBMISSIONS)
-                || is_in_word_list(last, OTHER_COLUMNS)
-                || is_in_word_list(&column.concat(), OTHER_COLUMNS)
+            is_in_word_list(last, USER_CONTENT_WORDS)
+                || is_in_word_list(last, ALWAYS_UNTRUSTED_COLUMNS)
+                || is_in_word_list(&column.concat(), ALWAYS_UNTRUSTED_COLUMNS)
                 || (is_in_word_list(last, TEXT_COLUMNS)
                     && table.iter().chain(before).any(is_inbound))
         }

@@ -11,7 +11,7 @@ use crate::ids::{GroupName, PrincipalKind};
 /// Members of any of these may read the whole lake.
 pub const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
 /// The prefix of groups whose members may read one environment, such as `auditors-prod`.
-pub const OF_ENVIRONMENT: &str = "auditors-";
+pub const ENVIRONMENT_READER_PREFIX: &str = "auditors-";
 
 /// The records that a restricted principal may read: the union of these sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ impl PrincipalReach {
         if groups().any(|group| READER_GROUPS.contains(&group)) {
             return None;
         }
-        let audits = groups().filter_map(|group| group.strip_prefix(OF_ENVIRONMENT));
+        let audits = groups().filter_map(|group| group.strip_prefix(ENVIRONMENT_READER_PREFIX));
         let owns = principal.groups.iter().filter_map(|group| config.owners.get(group)).flatten();
         let is_person = principal.id.kind() == PrincipalKind::User;
         Some(Self {

@@ -6,7 +6,7 @@ use writ_model::{Denial, Limits, OpaqueReason, StatementFacts, StatementKind};
 /// The rule ID reported for a denial in a read-only session.
 const READ_ONLY_RULE: &str = "read-only-session";
 /// The rule ID reported when a limit on affected rows cannot be enforced.
-const BOUND_RULE: &str = "bounded-changes";
+const BOUNDED_CHANGES_RULE: &str = "bounded-changes";
 
 /// Returns the rule ID and denial if the statement must be rejected regardless of other policies.
 pub(crate) fn session_limit_denial(
@@ -24,7 +24,7 @@ pub(crate) fn session_limit_denial(
             next_step: "send the INSERT, UPDATE, DELETE or MERGE as a separate statement, not inside WITH, COPY or EXPLAIN ANALYZE; use DELETE instead of TRUNCATE"
                 .into(),
         };
-        (BOUND_RULE, denial)
+        (BOUNDED_CHANGES_RULE, denial)
     })
 }
 

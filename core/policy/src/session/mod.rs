@@ -89,4 +89,4 @@ pub fn builtin_denial(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
 }
 
 /// The rule that the record of a statement names if policy allowed it, and a budget was used up.
-pub const EXHAUSTED_RULE: &str = "budget.exhausted";
+pub const BUDGET_EXHAUSTED_RULE: &str = "budget.exhausted";

@@ -31,7 +31,7 @@ pub(crate) const VIEW_DEPTH_MAX: usize = 16;
 
 /// The maximum number of comparisons between names and range entries for one query string. This
 /// bounds the work for hostile input.
-pub(crate) const COMPARISONS_MAX: usize = 300_000;
+pub(crate) const NAME_COMPARISONS_MAX: usize = 300_000;
 
 /// The state of one pass over one query string.
 pub(crate) struct Analyzer<'a> {

@@ -69,7 +69,7 @@ const fn unsupported_spec(name: &'static str) -> EncodingSpec {
     EncodingSpec { name, decoder: EncodingDecoder::Unknown, aliases: &[] }
 }
 
-static TABLES: &[EncodingSpec] = &[
+static ENCODINGS: &[EncodingSpec] = &[
     UTF8,
     supported_spec("LATIN1", rs::WINDOWS_1252, &["iso88591"]),
     supported_spec("LATIN2", rs::ISO_8859_2, &["iso88592"]),
@@ -118,21 +118,22 @@ static TABLES: &[EncodingSpec] = &[
 ];
 
 /// The first byte above ASCII that single-byte encodings use for characters and not for controls.
-const FIRST_GRAPHIC: u8 = 0xa0;
+const FIRST_PRINTABLE_HIGH_BYTE: u8 = 0xa0;
 
 /// A range of characters in which PostgreSQL differs: the first code, the last code, and the
 /// character of the first.
 type OverrideRange = (u32, u32, Option<char>);
 
-static DIFFERENCES: LazyLock<BTreeMap<&'static str, Vec<OverrideRange>>> = LazyLock::new(|| {
-    let mut all = BTreeMap::<_, Vec<_>>::new();
-    for line in include_str!("differences.txt").lines() {
-        if let Some((name, run)) = parse_override_range(line) {
-            all.entry(name).or_default().push(run);
+static DECODING_OVERRIDES: LazyLock<BTreeMap<&'static str, Vec<OverrideRange>>> =
+    LazyLock::new(|| {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for line in include_str!("differences.txt").lines() {
+            if let Some((name, run)) = parse_override_range(line) {
+                all.entry(name).or_default().push(run);
+            }
         }
-    }
-    all
-});
+        all
+    });
 
 fn parse_override_range(line: &'static str) -> Option<(&'static str, OverrideRange)> {
     let hex = |text| u32::from_str_radix(text, 16).ok();
@@ -160,7 +161,7 @@ impl Charset {
         let is = |table: &&EncodingSpec| {
             normalize_name(table.name) == name || table.aliases.contains(&name.as_str())
         };
-        TABLES.iter().find(is).map(Self)
+        ENCODINGS.iter().find(is).map(Self)
     }
 
     /// Returns true if input is decoded as UTF-8.
@@ -178,7 +179,7 @@ impl Charset {
     /// Returns the names of the supported encodings, for error messages.
     #[must_use]
     pub fn supported_names() -> String {
-        let known = TABLES.iter().filter(|table| table.decoder != EncodingDecoder::Unknown);
+        let known = ENCODINGS.iter().filter(|table| table.decoder != EncodingDecoder::Unknown);
         known.map(|table| table.name).collect::<Vec<_>>().join(", ")
     }
 
@@ -255,7 +256,7 @@ impl EncodingSpec {
         let bytes = bytes.get(..length)?;
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
         let of = |(first, last, _): &&OverrideRange| (*first..=*last).contains(&code);
-        let runs = DIFFERENCES.get(self.name).map(Vec::as_slice).unwrap_or_default();
+        let runs = DECODING_OVERRIDES.get(self.name).map(Vec::as_slice).unwrap_or_default();
         if let Some((first, _, character)) = runs.iter().find(of) {
             let character = char::from_u32(u32::from((*character)?) + code - first)?;
             return Some((character, length));
@@ -274,8 +275,9 @@ impl EncodingSpec {
         let character = characters.next().filter(|_| characters.next().is_none())?;
         // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
         // gaps.
-        let control =
-            self.name.starts_with("WIN") && last < FIRST_GRAPHIC && character.is_control();
+        let control = self.name.starts_with("WIN")
+            && last < FIRST_PRINTABLE_HIGH_BYTE
+            && character.is_control();
         (!control).then_some((character, length))
     }
 }

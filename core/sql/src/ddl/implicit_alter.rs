@@ -15,7 +15,7 @@ use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
 /// Operators that never fail on values of built-in types.
-const TOTAL_OPERATORS: [&str; 13] =
+const INFALLIBLE_OPERATORS: [&str; 13] =
     ["=", "<>", "!=", "<", "<=", ">", ">=", "||", "->", "->>", "#>", "#>>", "@>"];
 
 impl DdlAnalyzer<'_, '_> {
@@ -335,7 +335,7 @@ pub(crate) fn is_infallible(node: &Node) -> bool {
         }
         Some(NodeEnum::AExpr(expression)) => {
             let names = parse::strings(&expression.name);
-            names.iter().all(|name| TOTAL_OPERATORS.contains(&name.as_str()))
+            names.iter().all(|name| INFALLIBLE_OPERATORS.contains(&name.as_str()))
                 && part(&expression.lexpr)
                 && part(&expression.rexpr)
         }

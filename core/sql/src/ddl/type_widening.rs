@@ -12,8 +12,9 @@ use crate::syntax_tree::parse;
 
 /// The integer types from narrow to wide, each with its name in the grammar and its name from
 /// `format_type`.
-const INTEGERS: [(&str, &str); 3] = [("int2", "smallint"), ("int4", "integer"), ("int8", "bigint")];
-const VARYING: &str = "character varying";
+const INTEGER_TYPES_BY_WIDTH: [(&str, &str); 3] =
+    [("int2", "smallint"), ("int4", "integer"), ("int8", "bigint")];
+const VARCHAR_TYPE_NAME: &str = "character varying";
 
 impl ScriptEffects {
     /// Returns true if `definition` gives `column` a type that holds all of its current values
@@ -62,11 +63,12 @@ impl ScriptEffects {
             _ => return false,
         };
         let (base, most) = split_type(from);
-        let integer =
-            |name: &str| INTEGERS.iter().position(|(g, printed)| name == *g || name == *printed);
+        let integer = |name: &str| {
+            INTEGER_TYPES_BY_WIDTH.iter().position(|(g, printed)| name == *g || name == *printed)
+        };
         match (base, name.as_str(), to.typmods.as_slice()) {
-            (VARYING | "text", "text" | "varchar", []) => true,
-            (VARYING, "varchar", [length]) => {
+            (VARCHAR_TYPE_NAME | "text", "text" | "varchar", []) => true,
+            (VARCHAR_TYPE_NAME, "varchar", [length]) => {
                 matches!((most, integer_constant(length)), (Some(most), Some(length)) if most <= length)
             }
             (from, to, []) => integer(from).zip(integer(to)).is_some_and(|(from, to)| from <= to),

@@ -24,10 +24,10 @@ use crate::syntax_tree::{limits, parse};
 use crate::{NameContext, builtin_functions, masks_of};
 
 /// The most tables and functions that are checked for one statement.
-const CHECKED_MAX: usize = 10_000;
+const CHECKED_OBJECTS_MAX: usize = 10_000;
 
 /// The statement kinds whose effects a rollback undoes and whose changes the server counts.
-const ROW_KINDS: [Kind; 6] =
+const ROLLBACK_SAFE_KINDS: [Kind; 6] =
     [Kind::Select, Kind::Insert, Kind::Update, Kind::Delete, Kind::Merge, Kind::Notify];
 
 /// The data on which the result of a dry run depends.
@@ -97,7 +97,7 @@ pub fn dry_run_scope(
     facts: &StatementFacts,
     context: ImpactContext<'_>,
 ) -> Result<DryRunScope, String> {
-    let is_plain = facts.kinds.iter().all(|kind| ROW_KINDS.contains(kind));
+    let is_plain = facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind));
     if facts.statements != 1 || !is_plain || facts.writes.is_empty() {
         return Err(
             "only a single INSERT, UPDATE, DELETE or MERGE on permanent tables is measured"
@@ -139,7 +139,10 @@ pub fn is_undone_by_rollback(
         Ok((!check.is_too_deep).then_some(is_undone))
     };
     facts.opaque.is_empty()
-        && facts.kinds.iter().all(|kind| ROW_KINDS.contains(kind) || others.contains(kind))
+        && facts
+            .kinds
+            .iter()
+            .all(|kind| ROLLBACK_SAFE_KINDS.contains(kind) || others.contains(kind))
         && facts.writes.iter().all(|write| catalog.relation_by_oid(write.oid).is_some())
         && parse::with_enough_stack("", 0, check).unwrap_or(false)
 }
@@ -315,7 +318,7 @@ impl<'c> RollbackCheck<'c> {
         }
         let unknown =
             || format!("Writ cannot analyze the function {}", function_display_name(function));
-        let text = body.filter(|_| self.seen.len() < CHECKED_MAX).ok_or_else(unknown)?;
+        let text = body.filter(|_| self.seen.len() < CHECKED_OBJECTS_MAX).ok_or_else(unknown)?;
         self.is_too_deep |= !parse::fits_on_stack(limits::check(text).map_err(|_| unknown())?);
         let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));
         let facts = analyzed.flatten().ok_or_else(unknown)?;
@@ -325,7 +328,7 @@ impl<'c> RollbackCheck<'c> {
             why => matches!(why, OpaqueReason::UnknownColumn(_)),
         };
         if !facts.opaque.iter().all(is_followed)
-            || !facts.kinds.iter().all(|it| ROW_KINDS.contains(it))
+            || !facts.kinds.iter().all(|it| ROLLBACK_SAFE_KINDS.contains(it))
             || self.may_declare_checked_domain(text)
         {
             return Err(unknown());

@@ -11,7 +11,7 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 /// The most nodes that are visited in one statement. Subqueries are visited several times.
-const VISITS_MAX: usize = 100_000;
+const NODE_VISITS_MAX: usize = 100_000;
 
 /// Returns the assignments in `text` whose values come from columns, in order. SQL that cannot be parsed has none.
 #[must_use]
@@ -135,7 +135,7 @@ impl NameCollector {
 impl Visitor for NameCollector {
     fn node(&mut self, node: &mut Node) {
         self.visits += 1;
-        match node.node.as_mut().filter(|_| self.visits < VISITS_MAX) {
+        match node.node.as_mut().filter(|_| self.visits < NODE_VISITS_MAX) {
             None => {}
             Some(NodeEnum::ColumnRef(it)) => self.columns.extend(parse::strings(&it.fields).pop()),
             Some(NodeEnum::ResTarget(it)) => {

@@ -22,7 +22,7 @@ use crate::syntax_tree::parse;
 /// The functions that only nest, select or format values, so that the masks stay visible in their result. A name
 /// that starts with `jsonb` is listed with `json`.
 #[rustfmt::skip]
-const SHOWING_MASKS: &[&str] = &[
+const MASK_PRESERVING_FUNCTIONS: &[&str] = &[
     "json_agg", "json_object_agg", "to_json", "to_jsonb", "row_to_json", "array_to_json", "json_build_array", "json_build_object",
     "json_object", "json_extract_path", "json_extract_path_text", "json_insert", "json_populate_record", "json_pretty",
     "json_set", "json_strip_nulls", "array_to_string", "unnest", "first_value", "lag", "last_value", "lead", "nth_value",
@@ -186,7 +186,7 @@ pub(super) fn trace_call<'a>(
 ) {
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
     let listed = name.replacen("jsonb_", "json_", 1);
-    let computes = !SHOWING_MASKS.contains(&listed.as_str()) || call.agg_distinct;
+    let computes = !MASK_PRESERVING_FUNCTIONS.contains(&listed.as_str()) || call.agg_distinct;
     let mut part = LineageAccumulator::new();
     match call.args.as_slice() {
         // `count(t.*)` and `count(t)` count rows.

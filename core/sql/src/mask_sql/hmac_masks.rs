@@ -13,14 +13,14 @@ pub const MASK_KEY_SETTINGS: [&str; 2] = ["writ.mask_key_inner", "writ.mask_key_
 
 /// The minimum length of a hash, in characters. Shorter columns are redacted, because their hashes
 /// would collide.
-const HASH_ROOM_MIN: usize = writ_model::mask::HASH_CHARACTERS_MIN as usize;
+const HASH_COLUMN_LENGTH_MIN: usize = writ_model::mask::HASH_CHARACTERS_MIN as usize;
 /// The maximum length of a tokenised string, in characters. Longer strings are redacted, which
 /// bounds the work.
 const TOKEN_CHARACTERS_MAX: usize = 1_024;
 /// The magnitude from which numbers of an unbounded type are redacted instead of getting noise.
-const NOISE_MAX: &str = "1e30";
+const NOISE_INPUT_MAX: &str = "1e30";
 /// Floating-point numbers closer to zero than this are redacted: noise could underflow.
-const NOISE_MIN: &str = "1e-30";
+const NOISE_INPUT_MIN: &str = "1e-30";
 const SECONDS_PER_DAY: u32 = 86_400;
 /// The number of noise steps in each direction.
 const NOISE_STEPS: u32 = 1_000_000;
@@ -104,7 +104,7 @@ pub(crate) fn hash_mask(column: &MaskInput<'_>, characters: u8) -> Option<String
         _ if column.is_text() => {
             let length = usize::from(characters);
             let length = column.length_max().map_or(length, |max| max.min(length));
-            if length < HASH_ROOM_MIN {
+            if length < HASH_COLUMN_LENGTH_MIN {
                 return None;
             }
             format!("pg_catalog.left(pg_catalog.encode({hmac}, 'hex'), {length})")
@@ -222,7 +222,7 @@ pub(crate) fn noise_mask(column: &MaskInput<'_>, percent: u8) -> Option<String> 
         format!(
             "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} OR ({} AND {}) THEN {some} ELSE {} END",
             op(wide, "=", "0"),
-            op(&size, "<", NOISE_MAX),
+            op(&size, "<", NOISE_INPUT_MAX),
             op(&size, ">", min),
             column.redacted_sql()
         )
@@ -242,7 +242,7 @@ pub(crate) fn noise_mask(column: &MaskInput<'_>, percent: u8) -> Option<String> 
         "real" | "double precision" => {
             let wide = format!("({value})::pg_catalog.float8");
             let changed = op(&wide, "*", &format!("{factor}::pg_catalog.float8"));
-            Some(in_bounds(&wide, NOISE_MIN, &format!("{changed}::{type_name}")))
+            Some(in_bounds(&wide, NOISE_INPUT_MIN, &format!("{changed}::{type_name}")))
         }
         _ => None,
     }

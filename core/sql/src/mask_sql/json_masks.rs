@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use crate::mask_sql::mask_expressions::{MaskInput, op, quote_literal};
 
 /// The JSON value that replaces a masked value.
-const HIDDEN: &str = "'\"***\"'";
+const REDACTED_JSON: &str = "'\"***\"'";
 /// The maximum length of a document, in characters. Longer documents are redacted, which bounds the
 /// work.
 const DOCUMENT_CHARACTERS_MAX: usize = 1 << 20;
 /// Matches JSON tokens. The first group is kept: keys with their colon, punctuation and null. The
 /// second is masked: strings, numbers and booleans. The longest match wins, so a key never matches
 /// as a string.
-const PIECES: &str = r#"("(?:[^"\\]|\\.)*"[[:space:]]*:|[][{},[:space:]]+|null)|("(?:[^"\\]|\\.)*"|[^][{},"[:space:]]+)"#;
+const JSON_TOKEN_PATTERN: &str = r#"("(?:[^"\\]|\\.)*"[[:space:]]*:|[][{},[:space:]]+|null)|("(?:[^"\\]|\\.)*"|[^][{},"[:space:]]+)"#;
 
 /// Masks the values at `paths`, or all values if `paths` is empty.
 pub(crate) fn json_mask(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> Option<String> {
@@ -28,12 +28,12 @@ pub(crate) fn json_mask(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -
 /// again.
 fn mask_all_values(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
-    let pieces = literal_with_backslashes(PIECES);
+    let pieces = literal_with_backslashes(JSON_TOKEN_PATTERN);
     let length = "pg_catalog.length(writ_document.document)";
     let long = op(length, ">", &DOCUMENT_CHARACTERS_MAX.to_string());
     format!(
         "CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE (SELECT CASE WHEN {long} THEN {} ELSE \
-         (SELECT (pg_catalog.string_agg(COALESCE(writ_pieces.piece[1], {HIDDEN}), '' ORDER BY \
+         (SELECT (pg_catalog.string_agg(COALESCE(writ_pieces.piece[1], {REDACTED_JSON}), '' ORDER BY \
          writ_pieces.place))::{type_name} FROM pg_catalog.regexp_matches(writ_document.document, {pieces}, 'g') WITH \
          ORDINALITY AS writ_pieces(piece, place)) END FROM (SELECT ({value})::pg_catalog.text AS document OFFSET 0) \
          writ_document) END",
@@ -52,8 +52,9 @@ fn mask_paths(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
     let mut masked = (*value).to_owned();
     for path in paths {
         let place = masked_path_sql(value, path);
-        masked =
-            format!("pg_catalog.jsonb_set({masked}, {place}, {HIDDEN}::pg_catalog.jsonb, false)");
+        masked = format!(
+            "pg_catalog.jsonb_set({masked}, {place}, {REDACTED_JSON}::pg_catalog.jsonb, false)"
+        );
     }
     let object = op(&format!("pg_catalog.jsonb_typeof({value})"), "=", "'object'");
     format!(

@@ -178,7 +178,7 @@ pub(crate) fn quote_literal(text: &str) -> String {
 }
 
 /// The redacted constants of the types that are not strings.
-const CONSTANTS: [(&[&str], &str); 16] = [
+const REDACTIONS_BY_TYPE: [(&[&str], &str); 16] = [
     (&["\"char\""], "*"),
     (
         &[
@@ -211,7 +211,7 @@ const CONSTANTS: [(&[&str], &str); 16] = [
 ];
 
 /// The redacted strings, by the last part of a tag. Every other tag gets `***`.
-const LOOKS: [(&[&str], &str); 5] = [
+const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
     (&["email", "e_mail"], "***@***.***"),
     (&["ssn", "national_id", "tax_id"], "***-**-****"),
     (&["phone", "phone_number"], "***-***-****"),
@@ -224,7 +224,10 @@ fn redacted_constant(base: &str, length: Option<usize>, tag: &str) -> Option<Str
     if matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext") {
         return Some(redaction_for_tag(tag).chars().take(length.unwrap_or(usize::MAX)).collect());
     }
-    CONSTANTS.iter().find(|(types, _)| types.contains(&base)).map(|(_, text)| (*text).to_owned())
+    REDACTIONS_BY_TYPE
+        .iter()
+        .find(|(types, _)| types.contains(&base))
+        .map(|(_, text)| (*text).to_owned())
 }
 
 /// Returns true if a redacted constant is also an ordinary value, such as 0.
@@ -236,8 +239,8 @@ pub(crate) fn is_ordinary_value(text: &str) -> bool {
 /// string column has only the beginning of its tag's string.
 pub(crate) fn is_redacted_constant(text: &str) -> bool {
     let text = trim_padding(text);
-    let is_constant = CONSTANTS.iter().any(|(_, constant)| *constant == text);
-    (is_constant || LOOKS.iter().any(|(_, look)| look.starts_with(text)))
+    let is_constant = REDACTIONS_BY_TYPE.iter().any(|(_, constant)| *constant == text);
+    (is_constant || REDACTIONS_BY_TAG.iter().any(|(_, look)| look.starts_with(text)))
         && !is_ordinary_value(text)
 }
 
@@ -268,5 +271,5 @@ pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
 /// Returns the redacted string for a tag.
 fn redaction_for_tag(tag: &str) -> &'static str {
     let leaf = tag.rsplit('.').next().unwrap_or(tag);
-    LOOKS.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
+    REDACTIONS_BY_TAG.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
 }

@@ -5,7 +5,7 @@ use writ_model::mask::{BucketSize, VisiblePart};
 use crate::mask_sql::mask_expressions::{MaskInput, op, quote_literal};
 
 /// The number of stars that replace the hidden part. It is fixed, so that the length is hidden too.
-const STARS: usize = 4;
+const ASTERISK_COUNT: usize = 4;
 /// The characters of a host name. They are tried in this order, so frequent ones come first.
 const HOST_CHARACTERS: &str = ".eaoincmtrslhdugpykfbwv-xzjq0123456789EAOINCMTRSLHDUGPYKFBWVXZJQ";
 /// The largest magnitude of a floating-point number that is bucketed. Beyond it, adjacent values
@@ -30,7 +30,9 @@ pub(crate) fn partial_mask(column: &MaskInput<'_>, part: VisiblePart) -> Option<
 fn mask_except_ends(column: &MaskInput<'_>, first: usize, last: usize) -> Option<String> {
     let MaskInput { type_name, .. } = column;
     let shown = first + last;
-    let room = column.length_max().map_or(STARS, |max| max.saturating_sub(shown).min(STARS));
+    let room = column
+        .length_max()
+        .map_or(ASTERISK_COUNT, |max| max.saturating_sub(shown).min(ASTERISK_COUNT));
     let mut parts = Vec::new();
     let text = column.cast_to_text();
     if first > 0 {

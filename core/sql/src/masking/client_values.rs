@@ -8,11 +8,11 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The first parameter number that is used as a placeholder. No client has this many parameters.
-const PLACE: i32 = 1_000_000;
+const FIRST_PLACEHOLDER: i32 = 1_000_000;
 
 /// Returns the placeholder parameter number for value `n`.
 pub(crate) fn placeholder_number(n: usize) -> i32 {
-    i32::try_from(n).map_or(PLACE, |n| PLACE.saturating_add(n))
+    i32::try_from(n).map_or(FIRST_PLACEHOLDER, |n| FIRST_PLACEHOLDER.saturating_add(n))
 }
 
 /// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
@@ -124,7 +124,7 @@ struct PlaceholderFiller<'v> {
 impl Visitor for PlaceholderFiller<'_> {
     fn node(&mut self, node: &mut Node) {
         if let Some(NodeEnum::ParamRef(parameter)) = &node.node
-            && let Some(at) = parameter.number.checked_sub(PLACE)
+            && let Some(at) = parameter.number.checked_sub(FIRST_PLACEHOLDER)
             && let Some(value) = usize::try_from(at).ok().and_then(|at| self.values.get(at))
         {
             self.is_refused |= self.sees_table;

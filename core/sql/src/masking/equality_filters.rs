@@ -15,7 +15,7 @@ use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 
 /// The longest list of `IN (…)` that is matched.
-const VALUES_MAX: usize = 1_000;
+const IN_LIST_VALUES_MAX: usize = 1_000;
 
 /// A type with built-in equality that reveals nothing but the result of the comparison.
 struct ComparableType {
@@ -39,7 +39,7 @@ const fn comparable(
     ComparableType { columns, as_type, casts, fractions: false }
 }
 
-const TYPES: [ComparableType; 13] = [
+const COMPARABLE_TYPES: [ComparableType; 13] = [
     comparable(&["text", "character varying"], "text", &["text", "varchar"]),
     comparable(&["character", "bpchar"], "bpchar", &["text", "varchar", "bpchar"]),
     comparable(&["uuid"], "uuid", &["uuid", "text", "varchar"]),
@@ -62,7 +62,7 @@ const TYPES: [ComparableType; 13] = [
 
 fn comparable_type(type_name: &str) -> Option<&'static ComparableType> {
     let base = mask_expressions::split_type(type_name).0;
-    TYPES.iter().find(|comparable| comparable.columns.contains(&base))
+    COMPARABLE_TYPES.iter().find(|comparable| comparable.columns.contains(&base))
 }
 
 /// A condition on a column that may be matched.
@@ -168,11 +168,11 @@ impl MaskRewriter<'_> {
             (K::AexprOp, _) => equal(value)?,
             // An array parameter could hold every possible value, which would amount to a range
             // query.
-            (K::AexprOpAny, _) if max_array_elements(value)? <= VALUES_MAX => {
+            (K::AexprOpAny, _) if max_array_elements(value)? <= IN_LIST_VALUES_MAX => {
                 let all = cast_to_builtin(value, &format!("{}[]", comparable.as_type));
                 build_equality(K::AexprOpAny, qualifier, &name, all)
             }
-            (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= VALUES_MAX => {
+            (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= IN_LIST_VALUES_MAX => {
                 let each: Option<Vec<Node>> = list.items.iter().map(equal).collect();
                 join_conditions(pb::BoolExprType::OrExpr, each?)?
             }

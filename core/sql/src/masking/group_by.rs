@@ -19,7 +19,7 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 /// Types without an equality operator, which PostgreSQL cannot group by.
-const UNGROUPABLE: [&str; 10] =
+const UNGROUPABLE_TYPES: [&str; 10] =
     ["json", "xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "txid_snapshot"];
 
 impl MaskRewriter<'_> {
@@ -219,7 +219,7 @@ fn aggregate_outputs(targets: &mut [Node], entry: &RangeEntry, column: &Column, 
 
 fn is_groupable(column: &Column) -> bool {
     let element = column.type_name.split('[').next().unwrap_or_default();
-    !UNGROUPABLE.contains(&element)
+    !UNGROUPABLE_TYPES.contains(&element)
 }
 
 fn column_ref_node(alias: &str, column: &str) -> Node {

@@ -22,7 +22,7 @@ use crate::names::scope::all_columns;
 use crate::syntax_tree::parse;
 
 /// The built-in trigger function that skips updates which do not change the row.
-const SUPPRESSING: &str = "suppress_redundant_updates_trigger";
+const SUPPRESS_UPDATES_TRIGGER: &str = "suppress_redundant_updates_trigger";
 
 impl FactCollector {
     fn record_compared_columns(
@@ -106,7 +106,7 @@ impl FactCollector {
         let Some(last) = name.last() else { return };
         let catalog = resolver.catalog;
         let mut own = catalog.functions_named(last).filter(|f| is_system_schema(&f.schema));
-        if last != SUPPRESSING && own.next().is_none() {
+        if last != SUPPRESS_UPDATES_TRIGGER && own.next().is_none() {
             return;
         }
         if let Some(found) = self.record_relation_use(relation, resolver, script, clause) {
@@ -182,11 +182,13 @@ pub(crate) fn update_suppress_triggers(
         let Some(relation) = catalog.relation_by_oid(write.oid) else { return false };
         let suppresses = catalog.hooks(write.oid).any(|hook| {
             let function = catalog.function_by_oid(hook.function);
-            hook.event == HookEvent::Trigger && function.is_some_and(|f| f.name == SUPPRESSING)
+            hook.event == HookEvent::Trigger
+                && function.is_some_and(|f| f.name == SUPPRESS_UPDATES_TRIGGER)
         });
         let masked = mask::for_relation(catalog.into(), masks, relation, false);
         suppresses && write.columns.iter().any(|column| masked.contains_key(column))
     };
-    let named = |write: &RelationUse| format!("{}.{}.{SUPPRESSING}", write.schema, write.name);
+    let named =
+        |write: &RelationUse| format!("{}.{}.{SUPPRESS_UPDATES_TRIGGER}", write.schema, write.name);
     facts.writes.iter().filter(answers).map(named).collect()
 }

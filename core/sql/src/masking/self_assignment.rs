@@ -18,7 +18,7 @@ use crate::syntax_tree::visitor::Children;
 
 /// The location that marks a temporary placeholder for the column's own value. No real location is
 /// negative like this.
-const ASIDE: i32 = -9;
+const PLACEHOLDER_LOCATION: i32 = -9;
 
 /// Finds the parts of an expression that can become its result unchanged.
 struct PassThroughParts<'c> {
@@ -76,7 +76,8 @@ impl DmlAnalyzer<'_, '_> {
         let mut aside = Vec::new();
         self.for_each_pass_through(targets, relation, &mut |node, column| {
             if is_target_column(node, column, entry) {
-                let nothing = pb::AConst { isnull: true, location: ASIDE, val: None };
+                let nothing =
+                    pb::AConst { isnull: true, location: PLACEHOLDER_LOCATION, val: None };
                 let nothing = Node { node: Some(NodeEnum::AConst(nothing)) };
                 aside.push(std::mem::replace(node, nothing));
             }
@@ -84,7 +85,7 @@ impl DmlAnalyzer<'_, '_> {
         targets.iter_mut().for_each(|target| target.children(self.walk));
         let mut aside = aside.into_iter();
         self.for_each_pass_through(targets, relation, &mut |node, _| {
-            let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == ASIDE);
+            let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == PLACEHOLDER_LOCATION);
             if let Some(own) = is_aside.then(|| aside.next()).flatten() {
                 *node = own;
             }

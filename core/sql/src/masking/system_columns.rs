@@ -9,14 +9,14 @@ use std::rc::Rc;
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::analyzer::{DmlAnalyzer, FactCollector, MaskRewriter, NameResolver};
-use crate::names::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
+use crate::names::scope::{EMITTED_COLUMN_COST, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
 
 /// The system columns that are passed through: a row's location and version. SECURITY.md describes
 /// what they reveal about masked values. `xmax` is excluded, because it reveals which row a new
 /// foreign key value refers to.
-pub(crate) const SHOWN: [&str; 3] = ["ctid", "xmin", "tableoid"];
+pub(crate) const EXPOSED_SYSTEM_COLUMNS: [&str; 3] = ["ctid", "xmin", "tableoid"];
 
 /// A visitor that collects the system columns that a query names, at any depth.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Visitor for SystemColumnFinder {
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(column)) => {
                 let last = column.fields.last().and_then(parse::as_string).unwrap_or_default();
-                let known = SHOWN.into_iter().find(|name| *name == last);
+                let known = EXPOSED_SYSTEM_COLUMNS.into_iter().find(|name| *name == last);
                 self.0.extend(known.filter(|name| !self.0.contains(name)));
             }
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
@@ -123,7 +123,7 @@ impl MaskRewriter<'_> {
                 continue;
             }
             if !resolver.charge_budget(
-                covered.iter().map(|entry| entry.column_count() * WRITTEN_COLUMN_COST).sum(),
+                covered.iter().map(|entry| entry.column_count() * EMITTED_COLUMN_COST).sum(),
                 collector,
                 self,
             ) {

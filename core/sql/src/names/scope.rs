@@ -8,9 +8,9 @@ use writ_model::Relation;
 use crate::names::overlay::CatalogOverlay;
 
 /// The number of names that can be searched for one unit of the analysis budget.
-pub(crate) const NAMES_PER_COMPARISON: usize = 64;
+pub(crate) const NAMES_PER_BUDGET_UNIT: usize = 64;
 /// The budget cost of writing one column into the rewritten SQL.
-pub(crate) const WRITTEN_COLUMN_COST: usize = 8;
+pub(crate) const EMITTED_COLUMN_COST: usize = 8;
 
 /// The alias of a FROM item such as `coalesce(…)`, which PostgreSQL names by its own rules. Any qualifier may mean it.
 pub(crate) const UNKNOWN_ALIAS: &str = "\0";
@@ -138,7 +138,7 @@ impl RangeEntry {
 
     /// Returns the budget cost of looking up a name in the entry.
     pub(crate) fn lookup_cost(&self) -> usize {
-        1 + self.column_count() / NAMES_PER_COMPARISON
+        1 + self.column_count() / NAMES_PER_BUDGET_UNIT
     }
 
     /// Looks up the column `name` in the entry.

@@ -73,7 +73,7 @@ pub(crate) enum ResolvedRelation<'a> {
 }
 
 /// The alias that every session has for its temporary schema.
-const TEMPORARY: &str = "pg_temp";
+const TEMP_SCHEMA_ALIAS: &str = "pg_temp";
 
 fn is_temporary(schema: &str) -> bool {
     schema == "pg_temp" || schema.starts_with("pg_temp_")
@@ -113,7 +113,7 @@ impl NameContext {
     /// none.
     pub(crate) fn creation_schema(&self) -> &str {
         match self.search_path.first() {
-            Some(first) if first == TEMPORARY => TEMPORARY,
+            Some(first) if first == TEMP_SCHEMA_ALIAS => TEMP_SCHEMA_ALIAS,
             _ => self
                 .effective_path()
                 .find(|s| !is_temporary(s) && *s != "pg_catalog")

@@ -16,7 +16,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
 
 use crate::analyzer::{
-    Analyzer, COMPARISONS_MAX, ClauseContext, FactCollector, MaskRewriter, NameResolver,
+    Analyzer, ClauseContext, FactCollector, MaskRewriter, NAME_COMPARISONS_MAX, NameResolver,
 };
 use crate::mask_sql::mask;
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
@@ -296,7 +296,7 @@ impl NameResolver<'_> {
         rewriter: &mut MaskRewriter<'_>,
     ) -> bool {
         self.comparisons = self.comparisons.saturating_add(work);
-        let affordable = self.comparisons <= COMPARISONS_MAX;
+        let affordable = self.comparisons <= NAME_COMPARISONS_MAX;
         if !affordable {
             let reason =
                 OpaqueReason::Limit("too many column references across too many relations".into());

@@ -41,7 +41,7 @@ impl Analyzer<'_> {
             )));
         }
         let levels = crate::syntax_tree::limits::check(definition)?;
-        if !parse::fits_on_stack(levels + crate::REWRITE_LEVELS) {
+        if !parse::fits_on_stack(levels + crate::REWRITE_EXTRA_DEPTH) {
             resolver.too_deep = true;
             return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
         }

@@ -21,7 +21,7 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
 /// Functions that build values of a row type from documents.
-const POPULATING: &[&str] = &[
+const POPULATE_RECORD_FUNCTIONS: &[&str] = &[
     "json_populate_record",
     "json_populate_recordset",
     "jsonb_populate_record",
@@ -31,7 +31,7 @@ const POPULATING: &[&str] = &[
 
 /// Returns true if a function builds rows of the type of its first argument.
 pub(crate) fn is_record_populator(name: &str) -> bool {
-    POPULATING.contains(&name)
+    POPULATE_RECORD_FUNCTIONS.contains(&name)
 }
 
 impl Analyzer<'_> {

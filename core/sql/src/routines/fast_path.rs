@@ -8,7 +8,7 @@ use crate::mask_sql::mask::quote_ident;
 
 /// The large object functions, which client libraries call with this message. Built-in oids never
 /// change (see PostgreSQL's `pg_proc.dat`).
-const LARGE_OBJECTS: [(u32, &str); 13] = [
+const LARGE_OBJECT_FUNCTIONS: [(u32, &str); 13] = [
     (715, "lo_create"),
     (952, "lo_open"),
     (953, "lo_close"),
@@ -30,7 +30,7 @@ const LARGE_OBJECTS: [(u32, &str); 13] = [
 /// Returns `None` unless the function is user-defined or a large object function.
 #[must_use]
 pub fn function_call_text(catalog: &Catalog, oid: u32, arguments: u32) -> Option<String> {
-    let system = LARGE_OBJECTS.iter().find(|(known, _)| *known == oid);
+    let system = LARGE_OBJECT_FUNCTIONS.iter().find(|(known, _)| *known == oid);
     let function = || {
         catalog
             .function_by_oid(oid)

@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 63;
 const STRING_DEPTH_MAX: usize = 3;
 
 /// The keywords that a relation's name, or a list of them, can follow.
-const LIST_STARTS: [&str; 12] = [
+const RELATION_LIST_START_WORDS: [&str; 12] = [
     "from",
     "join",
     "using",
@@ -36,7 +36,8 @@ const LIST_STARTS: [&str; 12] = [
     "exists",
 ];
 /// The keywords that end such a list. They are reserved, so none of them can be an alias.
-const LIST_ENDS: [&str; 7] = ["select", "where", "group", "order", "having", "returning", "into"];
+const RELATION_LIST_END_WORDS: [&str; 7] =
+    ["select", "where", "group", "order", "having", "returning", "into"];
 
 /// Returns a description of each function, trigger and row security policy that names one of `relations`.
 pub(crate) fn code_naming_relations(
@@ -218,8 +219,10 @@ impl ListPosition {
             // Any other INTO assigns variables.
             "into" if matches!(previous, "insert" | "merge") => self.expects_name = true,
             "update" => self.expects_name = true,
-            _ if LIST_STARTS.contains(&word) => (self.in_list, self.expects_name) = (true, true),
-            _ if LIST_ENDS.contains(&word) => self.in_list = false,
+            _ if RELATION_LIST_START_WORDS.contains(&word) => {
+                (self.in_list, self.expects_name) = (true, true)
+            }
+            _ if RELATION_LIST_END_WORDS.contains(&word) => self.in_list = false,
             _ => {}
         }
     }

@@ -14,10 +14,11 @@ use crate::syntax_tree::limits;
 /// The maximum number of block-opening keywords in a body. The parser's JSON printer recurses for
 /// each nested block.
 const BLOCKS_MAX: usize = 400;
-const BLOCK_WORDS: [&str; 8] = ["begin", "if", "elsif", "elseif", "case", "loop", "while", "for"];
+const BLOCK_OPENING_KEYWORDS: [&str; 8] =
+    ["begin", "if", "elsif", "elseif", "case", "loop", "while", "for"];
 
 /// The PL/pgSQL statements that have no effect beyond that of their SQL.
-const PLAIN: [&str; 22] = [
+const ANALYZABLE_STATEMENTS: [&str; 22] = [
     "PLpgSQL_stmt_assert",
     "PLpgSQL_stmt_assign",
     "PLpgSQL_stmt_block",
@@ -44,7 +45,7 @@ const PLAIN: [&str; 22] = [
 
 /// The special variables of a trigger function. They are declared as parameters, because the parser
 /// cannot print them otherwise.
-const OF_TRIGGERS: &str = "new record, old record, tg_name text, tg_when text, tg_level text, tg_op text, tg_relid oid, \
+const TRIGGER_VARIABLES: &str = "new record, old record, tg_name text, tg_when text, tg_level text, tg_op text, tg_relid oid, \
      tg_relname text, tg_table_name text, tg_table_schema text, tg_nargs int, tg_argv text[]";
 
 /// A piece of SQL in a body.
@@ -75,7 +76,8 @@ pub(crate) struct PlpgsqlBody {
 /// Parses a body. `arguments` holds the argument names, or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
     limits::check(text).ok()?;
-    let opens = |word: &&str| BLOCK_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
+    let opens =
+        |word: &&str| BLOCK_OPENING_KEYWORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
     if split_words(text).filter(opens).count() > BLOCKS_MAX {
         return None;
     }
@@ -86,7 +88,7 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
     // The return type determines which RETURN forms parse, and an argument's type which assignments
     // do.
     let forms: Vec<(String, &str)> = match arguments {
-        None => vec![(OF_TRIGGERS.to_owned(), "record")],
+        None => vec![(TRIGGER_VARIABLES.to_owned(), "record")],
         Some(names) => {
             let given = |type_name: &str| {
                 let named = names.iter().filter(|name| !name.is_empty());
@@ -184,7 +186,8 @@ fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
             Json::Array(all) => open.extend(all),
             Json::Object(fields) => {
                 for (name, value) in fields {
-                    if name.starts_with("PLpgSQL_stmt_") && !PLAIN.contains(&name.as_str())
+                    if name.starts_with("PLpgSQL_stmt_")
+                        && !ANALYZABLE_STATEMENTS.contains(&name.as_str())
                         || name == "dynquery"
                     {
                         return None;

@@ -6,10 +6,10 @@ use writ_model::OpaqueReason;
 use writ_model::catalog::FIRST_USER_OID;
 
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver};
-use crate::statements::query::LOCKS_MAX;
+use crate::statements::query::ADVISORY_LOCKS_MAX;
 
 /// The first PostgreSQL version in which all of these constructs are syntax.
-const FIRST_WITH_ALL: u32 = 170_000;
+const FULL_SYNTAX_VERSION_MIN: u32 = 170_000;
 
 /// Returns the names of the functions that an older server calls for this syntax.
 fn legacy_function_names(node: &NodeEnum) -> Option<&'static [&'static str]> {
@@ -34,7 +34,7 @@ impl Analyzer<'_> {
     /// syntax.
     pub(crate) fn record_legacy_call(&mut self, node: &NodeEnum) {
         let catalog = self.resolver.catalog;
-        if catalog.base().server_version_num >= FIRST_WITH_ALL {
+        if catalog.base().server_version_num >= FULL_SYNTAX_VERSION_MIN {
             return;
         }
         for name in legacy_function_names(node).unwrap_or_default() {
@@ -84,7 +84,7 @@ impl FactCollector {
 
     fn refuse_per_row_locks(&mut self) {
         let why = format!(
-            "that takes an advisory lock for each row (take locks one at a time, or use LIMIT {LOCKS_MAX} or less without ORDER BY)"
+            "that takes an advisory lock for each row (take locks one at a time, or use LIMIT {ADVISORY_LOCKS_MAX} or less without ORDER BY)"
         );
         self.mark_opaque(OpaqueReason::UntrustedFunction(why));
     }

@@ -11,13 +11,13 @@ use std::collections::HashSet;
 use crate::mask_sql::mask_expressions::is_redacted_constant;
 
 /// The length in bytes below which a statement is always analysed in full.
-const WHOLE_BYTES_MAX: usize = 256 << 10;
+const FULL_ANALYSIS_BYTES_MAX: usize = 256 << 10;
 /// The number of rows that are always retained. It exceeds the row limit of a bounded write.
-const KEPT_ROWS: usize = 128;
+const RETAINED_ROWS_MIN: usize = 128;
 /// The maximum length of a statement that can be shortened, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 64 << 20;
 /// The built-in types that drivers cast string literals to.
-const CASTS: [&str; 16] = [
+const LITERAL_CAST_TYPES: [&str; 16] = [
     "bool",
     "date",
     "float8",
@@ -51,7 +51,7 @@ enum BulkValueClass<'t> {
 /// Returns `text` without the VALUES rows that have the same form as earlier ones. Returns `None`
 /// if there is nothing to remove, or if the rows are not plain.
 pub(crate) fn remove_similar_rows(text: &str) -> Option<String> {
-    if !(WHOLE_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
+    if !(FULL_ANALYSIS_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
         return None;
     }
     let bytes = text.as_bytes();
@@ -60,7 +60,7 @@ pub(crate) fn remove_similar_rows(text: &str) -> Option<String> {
     let (mut at, mut kept, mut seen) = (list, 0, HashSet::new());
     loop {
         let (end, looks) = scan_row(bytes, at)?;
-        if seen.insert(looks) || kept < KEPT_ROWS {
+        if seen.insert(looks) || kept < RETAINED_ROWS_MIN {
             kept += 1;
             if out.len() > list {
                 out.push(',');
@@ -141,7 +141,7 @@ fn scan_value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
                 return Some((end, BulkValueClass::Text { cast: None, mask }));
             }
             let cast = word_at(text, end + 2);
-            let known = CASTS.into_iter().find(|known| known.as_bytes() == cast)?;
+            let known = LITERAL_CAST_TYPES.into_iter().find(|known| known.as_bytes() == cast)?;
             Some((end + 2 + cast.len(), BulkValueClass::Text { cast: Some(known), mask }))
         }
         sign @ (b'-' | b'0'..=b'9') => {
@@ -195,7 +195,7 @@ mod tests {
         );
         let short = remove_similar_rows(&text).expect("shorter");
         assert!(short.len() < 12_000 && short.ends_with(") ON CONFLICT DO NOTHING"), "{short}");
-        assert_eq!(short.matches("it''s").count(), KEPT_ROWS);
+        assert_eq!(short.matches("it''s").count(), RETAINED_ROWS_MIN);
         assert!(writ_sql_tree::parse(&short).is_ok());
         // The one that looks otherwise stays.
         let other =

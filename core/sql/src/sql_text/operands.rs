@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use crate::syntax_tree::parse;
 
 /// The types that an operand may be cast to. Their input functions look up no names.
-pub(super) const VALUE_TYPES: [&str; 11] = [
+pub(super) const OPERAND_CAST_TYPES: [&str; 11] = [
     "date",
     "int2",
     "int4",
@@ -165,7 +165,7 @@ fn is_pg_settings(item: &Node) -> bool {
 }
 
 fn is_value_type(type_name: &pb::TypeName) -> bool {
-    let is_listed = |name: &String| VALUE_TYPES.contains(&name.as_str());
+    let is_listed = |name: &String| OPERAND_CAST_TYPES.contains(&name.as_str());
     type_name.array_bounds.is_empty()
         && parse::strings(&type_name.names).last().is_some_and(is_listed)
 }

@@ -1,7 +1,7 @@
 //! Removes the literals from SQL for the audit record. The result shows which columns were queried,
 //! but not about whom.
 //!
-//! Every constant is replaced by [`VALUE`]. Comments are emptied, because people mention the
+//! Every constant is replaced by [`LITERAL_PLACEHOLDER`]. Comments are emptied, because people mention the
 //! subjects of their queries there. Names, parameters, ORDER BY positions and row limits are kept.
 //! Code in dollar quotes (DO, CREATE FUNCTION) is redacted recursively.
 
@@ -10,11 +10,11 @@ use pg_query::protobuf::{ScanToken, Token};
 use crate::syntax_tree::limits;
 
 /// The placeholder for a constant. It is a constant itself, so that the SQL still parses.
-pub const VALUE: &str = "'…'";
+pub const LITERAL_PLACEHOLDER: &str = "'…'";
 /// The maximum nesting depth of code that is redacted recursively.
 const CODE_DEPTH_MAX: usize = 2;
 /// The languages that use PostgreSQL's own tokens.
-const READ_LANGUAGES: [&str; 2] = ["plpgsql", "sql"];
+const REDACTABLE_LANGUAGES: [&str; 2] = ["plpgsql", "sql"];
 
 /// Returns `text` without its literals, or `None` if it cannot be tokenised.
 #[must_use]
@@ -47,7 +47,8 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
             Token::Iconst if seen.is_count_or_position() => out.push_str(piece),
             Token::Sconst if reads_code && seen.expects_code_string() && piece.starts_with('$') => {
                 out.push_str(
-                    &redact_quoted_code(piece, depth + 1).unwrap_or_else(|| VALUE.to_owned()),
+                    &redact_quoted_code(piece, depth + 1)
+                        .unwrap_or_else(|| LITERAL_PLACEHOLDER.to_owned()),
                 );
             }
             _ if is_literal(kind) => push_placeholder(&mut out),
@@ -82,7 +83,7 @@ fn push_placeholder(out: &mut String) {
     if out.ends_with(|c: char| c.is_alphanumeric() || c == '_') {
         out.push(' ');
     }
-    out.push_str(VALUE);
+    out.push_str(LITERAL_PLACEHOLDER);
 }
 
 /// Redacts the code inside `$tag$ … $tag$`.
@@ -102,7 +103,7 @@ fn are_languages_supported(text: &str, tokens: &[ScanToken]) -> bool {
         }
         let name = words.next().and_then(token_span).and_then(|(start, end)| text.get(start..end));
         let name = name.unwrap_or_default().trim_matches(['\'', '"']);
-        if !READ_LANGUAGES.iter().any(|language| name.eq_ignore_ascii_case(language)) {
+        if !REDACTABLE_LANGUAGES.iter().any(|language| name.eq_ignore_ascii_case(language)) {
             return false;
         }
     }

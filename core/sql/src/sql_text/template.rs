@@ -10,7 +10,7 @@ use pg_query::protobuf::{KeywordKind, Token};
 
 use writ_model::{Catalog, RelationUse, StatementFacts, StatementKind};
 
-use super::operands::VALUE_TYPES;
+use super::operands::OPERAND_CAST_TYPES;
 
 /// A token without its white space and comments.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +103,7 @@ fn leading_value_tokens<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<
     };
     let is_added = |name: String| {
         let is_doubled = || rest.get(length + 2..).and_then(cast_of) == cast_of(after);
-        VALUE_TYPES.contains(&name.as_str()) && (cast_of(after).is_none() || is_doubled())
+        OPERAND_CAST_TYPES.contains(&name.as_str()) && (cast_of(after).is_none() || is_doubled())
     };
     rest.get(..length + if cast_of(rest.get(length..)?).is_some_and(is_added) { 2 } else { 0 })
 }

@@ -10,7 +10,7 @@ use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
 use crate::mask_sql::mask::{self, MaskedSource};
 use crate::mask_sql::splice::Splice;
 use crate::names::scope::{
-    NAMES_PER_COMPARISON, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST,
+    EMITTED_COLUMN_COST, NAMES_PER_BUDGET_UNIT, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS,
 };
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::output_names;
@@ -308,7 +308,7 @@ impl Analyzer<'_> {
         let Self { resolver, collector, rewriter, .. } = self;
         let (alias, renames) = alias_and_columns(relation.alias.as_ref());
         let alias = alias.to_owned();
-        if !resolver.charge_budget(resolver.ctes.len() / NAMES_PER_COMPARISON, collector, rewriter)
+        if !resolver.charge_budget(resolver.ctes.len() / NAMES_PER_BUDGET_UNIT, collector, rewriter)
         {
             return None;
         }
@@ -419,7 +419,7 @@ impl Analyzer<'_> {
         if masked.is_empty() && stored {
             return None;
         }
-        if !resolver.charge_budget(found.columns.len() * WRITTEN_COLUMN_COST, collector, rewriter) {
+        if !resolver.charge_budget(found.columns.len() * EMITTED_COLUMN_COST, collector, rewriter) {
             return None;
         }
         let inner = match (&found.definition, reaches && !stored) {
@@ -549,7 +549,7 @@ fn function_name(functions: &[Node]) -> String {
 pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
     let few = |limit: &Node| match &limit.node {
         Some(NodeEnum::AConst(value)) => {
-            matches!(&value.val, Some(pb::a_const::Val::Ival(n)) if (0..=LOCKS_MAX).contains(&n.ival))
+            matches!(&value.val, Some(pb::a_const::Val::Ival(n)) if (0..=ADVISORY_LOCKS_MAX).contains(&n.ival))
         }
         _ => false,
     };
@@ -586,4 +586,4 @@ pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
 
 /// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
 /// few thousand for all sessions together.
-pub(crate) const LOCKS_MAX: i32 = 100;
+pub(crate) const ADVISORY_LOCKS_MAX: i32 = 100;

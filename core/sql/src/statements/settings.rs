@@ -12,13 +12,13 @@ use crate::names::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
 
 /// The name prefix of the gateway's own settings.
-pub(crate) const SETTINGS_PREFIX: &str = "writ.";
+pub(crate) const GATEWAY_SETTINGS_PREFIX: &str = "writ.";
 /// The name prefix of the settings that no client may read.
 const MASK_KEY_PREFIX: &str = "writ.mask";
 
 /// The name prefixes of settings that print parse trees, plans or sort statistics. Plans reveal the
 /// planner's estimates for masked values (E3).
-const TELLING_PREFIXES: [&str; 7] = [
+const DEBUG_OUTPUT_PREFIXES: [&str; 7] = [
     "debug_print_",
     "auto_explain.",
     "trace_",
@@ -68,7 +68,7 @@ pub(crate) fn classify_setting(name: &str) -> SettingEffect {
         "transaction" | "transaction snapshot" | "session characteristics" => SettingEffect::Harmless,
         // No setting has such a name, so fail closed.
         _ if !is_valid_name(name) => SettingEffect::Server,
-        _ if TELLING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => SettingEffect::Server,
+        _ if DEBUG_OUTPUT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => SettingEffect::Server,
         _ => SettingEffect::Harmless,
     }
 }
@@ -79,7 +79,7 @@ pub(crate) fn classify_setting(name: &str) -> SettingEffect {
 pub fn is_startup_setting_allowed(name: &str) -> bool {
     name.split('.').count() <= 2
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.'))
-        && !name.starts_with(SETTINGS_PREFIX)
+        && !name.starts_with(GATEWAY_SETTINGS_PREFIX)
         && classify_setting(name) == SettingEffect::Harmless
 }
 
@@ -115,7 +115,7 @@ impl FactCollector {
     /// Marks a change of one of the gateway's own settings as opaque. They hold the mask key and
     /// the principal's identity, so a client must not choose them. `name` must be in lower case.
     pub(crate) fn guard_gateway_setting(&mut self, name: &str) {
-        if name.starts_with(SETTINGS_PREFIX) {
+        if name.starts_with(GATEWAY_SETTINGS_PREFIX) {
             self.mark_opaque(OpaqueReason::Session(format!("only the gateway sets {name}")));
         }
     }

@@ -10,7 +10,7 @@ use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// Built-in functions that are common in upserts and return one value per row. Any other function
 /// may return a set.
-pub(crate) const ONE_VALUE: &[&str] = &[
+pub(crate) const KNOWN_SCALAR_FUNCTIONS: &[&str] = &[
     "abs",
     "array_append",
     "btrim",
@@ -90,7 +90,7 @@ impl Visitor for SetReturningFinder<'_> {
                             self.catalog.function_body(f.oid).and_then(|b| b.extension.as_ref());
                         f.oid >= FIRST_USER_OID && extension.is_none()
                     };
-                    let is_one = ONE_VALUE.contains(&name.as_str())
+                    let is_one = KNOWN_SCALAR_FUNCTIONS.contains(&name.as_str())
                         && !self.catalog.functions_named(&name).any(of_users);
                     self.may_be_many |= !is_one;
                 }

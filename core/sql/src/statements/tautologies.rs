@@ -12,7 +12,7 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The maximum number of OR arms that are compared with each other.
-const ARMS_MAX: usize = 64;
+const OR_OPERANDS_MAX: usize = 64;
 
 /// The target relation of a write, as its conditions refer to it.
 #[derive(Clone, Copy)]
@@ -110,7 +110,7 @@ fn is_boolean_tautology(expression: &pb::BoolExpr, target: WriteTarget<'_>) -> b
 
 /// Returns true if two of the arms are a condition and its negation.
 fn has_complementary_arms(arms: &[Node]) -> bool {
-    let arms = arms.get(..ARMS_MAX).unwrap_or(arms);
+    let arms = arms.get(..OR_OPERANDS_MAX).unwrap_or(arms);
     let pairs =
         arms.iter().enumerate().flat_map(|(at, a)| arms.iter().skip(at + 1).map(move |b| (a, b)));
     pairs.into_iter().any(|(a, b)| is_negation_of(a, b) || is_negation_of(b, a))

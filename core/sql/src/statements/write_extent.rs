@@ -27,7 +27,7 @@ use crate::syntax_tree::visitor::Visitor;
 
 /// The maximum number of rows that a bounded write selects. It must not exceed what the default
 /// policy pack lets anyone change without review.
-const NAMED_ROWS_MAX: usize = 100;
+const BOUNDED_WRITE_ROWS_MAX: usize = 100;
 
 /// The effect of a write on the rows that it selects.
 #[derive(Debug, Clone, Copy)]
@@ -228,7 +228,7 @@ impl FactCollector {
                 Some(Some(NodeEnum::SelectStmt(select)))
                     if resolver.unnests_given_arrays(select) =>
                 {
-                    Some(NAMED_ROWS_MAX)
+                    Some(BOUNDED_WRITE_ROWS_MAX)
                 }
                 _ => None,
             };
@@ -296,7 +296,7 @@ impl NameResolver<'_> {
                 (&list.values_lists, values.all(|value| is_one(value, Some(&columns))))
             }
         };
-        let few = (1..=NAMED_ROWS_MAX).contains(&rows.len());
+        let few = (1..=BOUNDED_WRITE_ROWS_MAX).contains(&rows.len());
         (few && one_each && rows.iter().all(|row| is_one(row, None))).then_some(rows.len())
     }
 
@@ -337,7 +337,7 @@ fn has_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
 /// each.
 fn bounded_row_limit(along: u32) -> usize {
     let along = usize::try_from(along).unwrap_or(usize::MAX);
-    NAMED_ROWS_MAX / along.saturating_add(1)
+    BOUNDED_WRITE_ROWS_MAX / along.saturating_add(1)
 }
 
 /// Checks whether a write's condition selects few rows of its target.

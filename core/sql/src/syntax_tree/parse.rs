@@ -11,9 +11,9 @@ use crate::syntax_tree::visitor::ClearLocations;
 const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// The maximum stack use per tree level, in bytes: the measured value, doubled.
-const LEVEL_BYTES: usize = if cfg!(debug_assertions) { 128 << 10 } else { 8 << 10 };
+const STACK_BYTES_PER_LEVEL: usize = if cfg!(debug_assertions) { 128 << 10 } else { 8 << 10 };
 /// The stack use per actual tree level without the margin, in bytes.
-const NODE_BYTES: usize = if cfg!(debug_assertions) { 32 << 10 } else { 4 << 10 };
+const STACK_BYTES_PER_NODE: usize = if cfg!(debug_assertions) { 32 << 10 } else { 4 << 10 };
 /// The stack reserved for work that does not grow with the tree, in bytes. The C parser needs half
 /// of it.
 const STACK_RESERVE_BYTES: usize = 768 << 10;
@@ -22,7 +22,7 @@ const STACK_RESERVE_BYTES: usize = 768 << 10;
 pub(crate) fn fits_on_stack(levels: usize) -> bool {
     stacker::remaining_stack()
         .and_then(|left| left.checked_sub(STACK_RESERVE_BYTES))
-        .is_some_and(|left| left / LEVEL_BYTES >= levels)
+        .is_some_and(|left| left / STACK_BYTES_PER_LEVEL >= levels)
 }
 
 /// Runs `work` on the caller's stack if that can hold the tree of `text` plus `more` levels.
@@ -62,7 +62,8 @@ pub(crate) fn on_large_stack<T: Send>(work: impl Fn() -> T + Sync) -> Result<T, 
 /// Parses `text` with PostgreSQL's grammar. The caller must have checked the limits. Fails if the
 /// tree is too deep to traverse on this stack, even if the depth estimate was wrong.
 pub(crate) fn parse(text: &str) -> Result<pb::ParseResult, OpaqueReason> {
-    let depth_max = stacker::remaining_stack().unwrap_or(STACK_RESERVE_BYTES) / NODE_BYTES;
+    let depth_max =
+        stacker::remaining_stack().unwrap_or(STACK_RESERVE_BYTES) / STACK_BYTES_PER_NODE;
     writ_sql_tree::parse_within(text, depth_max).map_err(|error| match error {
         writ_sql_tree::ParseError::TooDeep => OpaqueReason::Limit(error.to_string()),
         _ => OpaqueReason::Syntax(error.to_string()),

@@ -2,7 +2,7 @@
 
 use writ_model::ColumnMasks;
 use writ_model::mask::ColumnMask;
-use writ_sql::{MASKS_AS_DATA, NameContext, Rewrite, analyze};
+use writ_sql::{MASK_INSERT_ERROR, NameContext, Rewrite, analyze};
 use writ_testkit::PostgresServer;
 
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
@@ -167,7 +167,7 @@ fn saving_a_row_with_masks_preserves_the_real_values() {
         ["paid = false, tier = 'gold'", "pay = 0, name = 'Di'", "pay = abs(0), tier = 'gold'"]
     {
         let out = run(&server, &format!("UPDATE people SET {set} WHERE id = 1"));
-        assert!(out.contains(writ_sql::MASK_NOT_OMITTED), "{set}: {out}");
+        assert!(out.contains(writ_sql::MASK_OVERWRITE_ERROR), "{set}: {out}");
     }
     let twice = "UPDATE people SET pay = NULL, tier = 'x' WHERE id = 1;".repeat(2);
     assert_eq!(run(&server, &twice), format!("1|Ann|113-17-1017|1980-02-03||t|x\n{BO}"));
@@ -208,7 +208,7 @@ fn mask_write_back_is_detected_for_citext_json_and_xml() {
         "INSERT INTO people VALUES (2, '***@***.***')",
         "INSERT INTO people (id, doc) VALUES (2, '\"***\"')",
     ] {
-        assert!(run(text).contains(MASKS_AS_DATA), "{text}");
+        assert!(run(text).contains(MASK_INSERT_ERROR), "{text}");
     }
 }
 
@@ -290,7 +290,7 @@ fn inserting_or_copying_masks_as_data_fails() {
         "INSERT INTO people (id, name) SELECT id, p1::varchar FROM (VALUES (3, 'Eve', 0), (4, '***', 1)) AS v(id, p1, n) ORDER BY n",
     ] {
         let out = run(&server, text);
-        assert!(out.contains(MASKS_AS_DATA), "{text}: {out}");
+        assert!(out.contains(MASK_INSERT_ERROR), "{text}: {out}");
     }
     // A dump that is restored, and a row of its own values.
     let copied = run(
@@ -333,7 +333,7 @@ fn updates_through_views_preserve_masked_values_and_cannot_read_them() {
     }
     assert_eq!(run(&server, "DELETE FROM cards WHERE id = 1"), BO);
     let new = run(&server, "INSERT INTO cards VALUES (3, '***', 'gold')");
-    assert!(new.contains(MASKS_AS_DATA), "{new}");
+    assert!(new.contains(MASK_INSERT_ERROR), "{new}");
     // Which rows are changed tells nothing of what is masked.
     for text in [
         "UPDATE cards SET tier = 'gold' WHERE called = 'Ann'",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use writ_audit::{ProtocolKind, StatementEffect};
 use writ_model::{ApprovalId, Denial, Verdict};
-use writ_policy::session::EXHAUSTED_RULE;
+use writ_policy::session::BUDGET_EXHAUSTED_RULE;
 
 use super::{PendingAdmission, messages};
 use crate::admission::AdmissionOutcome;
@@ -212,7 +212,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     #[cold]
     fn deny_by_budget(&mut self, number: u64, error: DiagnosticMessage) -> Outcome<E> {
         let denial = Denial { reason: error.message.clone(), next_step: error.hint.clone() };
-        let denied = self.decision.overridden_by(EXHAUSTED_RULE, Verdict::Deny(denial));
+        let denied = self.decision.overridden_by(BUDGET_EXHAUSTED_RULE, Verdict::Deny(denial));
         AdmissionOutcome::Refuse(self.record_refusal(
             number,
             denied.as_ref().unwrap_or(self.decision),

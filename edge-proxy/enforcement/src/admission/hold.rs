@@ -6,7 +6,7 @@ use std::sync::Arc;
 use writ_model::{ApprovalId, BasisDigest, Verdict};
 
 use super::messages;
-use crate::admission::messages::{CHANGED, approval_ended_error};
+use crate::admission::messages::{BASIS_CHANGED_MESSAGE, approval_ended_error};
 use crate::approval::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate};
 use crate::decision::{DecisionVersion, EngineDecision, StatementDecision};
 use crate::diagnostic::DiagnosticMessage;
@@ -198,7 +198,7 @@ impl<D: EngineDecision> HeldStatement<D> {
             }
             (_, Some(id), HoldKind::Change) => messages::change_requested_error(decision, id),
             (_, Some(id), _) => messages::run_later_error(decision, id),
-            (_, None, _) => approval_ended_error(decision, None, CHANGED),
+            (_, None, _) => approval_ended_error(decision, None, BASIS_CHANGED_MESSAGE),
         }
     }
 }

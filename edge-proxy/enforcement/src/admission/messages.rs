@@ -6,7 +6,7 @@ use crate::decision::StatementDecision;
 use crate::diagnostic::DiagnosticMessage;
 
 /// The reason given when an approval is void because its basis changed.
-pub(super) const CHANGED: &str =
+pub(super) const BASIS_CHANGED_MESSAGE: &str =
     "the statement's effect or its rules changed after approval was requested; run it again";
 
 pub(super) fn waiting_notice(

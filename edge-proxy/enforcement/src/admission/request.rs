@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};
 use writ_model::approval::template::RULE_PREFIX;
-use writ_model::approval::{BASIS_CHANGED, EFFECT_GREW, GrantBinding};
+use writ_model::approval::{BASIS_CHANGED_REASON, GrantBinding, MORE_ROWS_REASON};
 use writ_model::{BasisDigest, HoldTerms, StatementFacts, StatementKind, Verdict};
 use writ_policy::session::deployment::APPROVED_RULE;
 
@@ -20,7 +20,7 @@ use crate::metering::row_limit::RowLimit;
 use crate::recording::BindValues;
 
 /// The most times that approval is requested again for a held statement because its basis or its effect changed.
-const REPEATS_MAX: u32 = 16;
+const REPEATED_REQUESTS_MAX: u32 = 16;
 
 type Held<E> = HeldStatement<<E as Engine>::Decision>;
 
@@ -258,13 +258,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             held.version = version;
             return None;
         }
-        self.cancel_request(held, BASIS_CHANGED);
+        self.cancel_request(held, BASIS_CHANGED_REASON);
         self.engine.emit(AdmissionEvent::AbandonDryRun);
-        held.stage = HoldStage::Ended(messages::CHANGED.to_owned());
+        held.stage = HoldStage::Ended(messages::BASIS_CHANGED_MESSAGE.to_owned());
         // Do not wait for a new approval while holding locks that block other sessions.
         let can_repeat = matches!(self.decision.policy.verdict, Verdict::Hold(_))
             && held.recheck == RecheckState::Open
-            && held.voided_requests < REPEATS_MAX;
+            && held.voided_requests < REPEATED_REQUESTS_MAX;
         can_repeat.then(|| self.request_again(true, held.voided_requests + 1, None))
     }
 
@@ -274,15 +274,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let (id, binding) = (held.id.clone()?, self.grant_binding(held.basis));
         // This check only spares the client an error. The run itself is checked before it commits.
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
-            && held.voided_requests < REPEATS_MAX
+            && held.voided_requests < REPEATED_REQUESTS_MAX
         {
             let result =
                 self.engine.dry_run(self.decision, binding.digest_without_session(), true)?;
             if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
-                self.cancel_request(held, EFFECT_GREW);
+                self.cancel_request(held, MORE_ROWS_REASON);
                 let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
                 self.notify(
-                    DiagnosticMessage::notice(format!("{EFFECT_GREW}; asking again"), hint)
+                    DiagnosticMessage::notice(format!("{MORE_ROWS_REASON}; asking again"), hint)
                         .with_decision(self.decision, Some(&id)),
                 );
                 return Some(self.request_again(false, held.voided_requests + 1, Some(result)));

@@ -6,7 +6,7 @@ use writ_model::ids::PrincipalKind;
 use writ_model::login::CertificateNames;
 
 /// The prefix of a certificate URI that contains a principal id.
-pub const URI_PREFIX: &str = "writ://principal/";
+pub const PRINCIPAL_URI_PREFIX: &str = "writ://principal/";
 
 /// The names in a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl CertificateSubjectNames {
     /// Returns true if a URI names a principal. Common names are then ignored.
     #[must_use]
     pub fn has_principal_uri(&self) -> bool {
-        self.uris.iter().any(|uri| uri.starts_with(URI_PREFIX))
+        self.uris.iter().any(|uri| uri.starts_with(PRINCIPAL_URI_PREFIX))
     }
 
     /// Returns the principal that the certificate identifies.
@@ -50,7 +50,7 @@ impl CertificateSubjectNames {
         rule: CertificateNames,
         config: &EdgeConfig,
     ) -> Result<PrincipalId, CertificateNameError> {
-        let mut ids = self.uris.iter().filter_map(|uri| uri.strip_prefix(URI_PREFIX));
+        let mut ids = self.uris.iter().filter_map(|uri| uri.strip_prefix(PRINCIPAL_URI_PREFIX));
         match (ids.next(), ids.next()) {
             (Some(id), None) => id.parse().map_err(|_| CertificateNameError::NoId(id.to_owned())),
             (Some(_), Some(_)) => Err(CertificateNameError::Several),

@@ -11,7 +11,7 @@ use writ_model::{Denial, Timestamp};
 use crate::throttle::rate_limit::{DELAY_MAX_US, RateLimitOutcome, TokenBucket};
 
 /// configuration_limit_exceeded.
-const TOO_FAST: SqlState = SqlState("53400");
+const RATE_LIMIT_SQLSTATE: SqlState = SqlState("53400");
 
 /// The rate limit state of the message at the front of the client's buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -107,7 +107,10 @@ impl StatementThrottle {
             DELAY_MAX_US / 1_000_000
         );
         let next_step = "send fewer statements at once, or ask the edge's operator to raise statements_per_second";
-        ThrottleOutcome::Refuse(TOO_FAST, Denial { reason, next_step: next_step.to_owned() })
+        ThrottleOutcome::Refuse(
+            RATE_LIMIT_SQLSTATE,
+            Denial { reason, next_step: next_step.to_owned() },
+        )
     }
 
     /// Resets the state after the front message is consumed.

@@ -11,7 +11,7 @@ pub const DELAY_MAX_US: i64 = 5_000_000;
 /// The burst size, in seconds' worth of statements.
 pub const BURST_SECONDS: i64 = 1;
 /// The highest rate, in statements a second.
-pub const PER_SECOND_MAX: u32 = 1_000_000;
+pub const STATEMENTS_PER_SECOND_MAX: u32 = 1_000_000;
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
@@ -35,10 +35,13 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Creates a full bucket. `per_second` is clamped to between 1 and [`PER_SECOND_MAX`].
+    /// Creates a full bucket. `per_second` is clamped to between 1 and [`STATEMENTS_PER_SECOND_MAX`].
     #[must_use]
     pub fn new(per_second: u32) -> Self {
-        Self { per_second: per_second.clamp(1, PER_SECOND_MAX), full_at: AtomicI64::new(i64::MIN) }
+        Self {
+            per_second: per_second.clamp(1, STATEMENTS_PER_SECOND_MAX),
+            full_at: AtomicI64::new(i64::MIN),
+        }
     }
 
     /// Statements a second.
@@ -161,8 +164,8 @@ mod tests {
         assert_eq!(drain_bucket(&slow, NOW), (1, 5));
         assert_eq!(TokenBucket::new(0).per_second(), 1);
         let fast = TokenBucket::new(u32::MAX);
-        assert_eq!(fast.per_second(), PER_SECOND_MAX);
-        for _ in 0..PER_SECOND_MAX {
+        assert_eq!(fast.per_second(), STATEMENTS_PER_SECOND_MAX);
+        for _ in 0..STATEMENTS_PER_SECOND_MAX {
             assert_eq!(fast.take(NOW), RateLimitOutcome::Now);
         }
         assert_ne!(fast.take(NOW), RateLimitOutcome::Now);

@@ -9,7 +9,7 @@ use writ_model::{
     Usage,
 };
 
-use crate::usage::ledger::{BITS_PER_HOUR_MAX, UsageAccount, UsageLedger};
+use crate::usage::ledger::{LEAKED_BITS_PER_HOUR_MAX, UsageAccount, UsageLedger};
 use crate::usage::{BudgetBalance, Budgets, LeakBudgetBalance, RemainingBudgets};
 
 /// The accounts that one session's usage is charged to.
@@ -100,7 +100,7 @@ impl Budgets for UsageAccounts {
     fn bits_left(&self, limits: &Limits, now: Timestamp) -> Option<LeakBudgetBalance> {
         let of_account = |(id, account): &(PrincipalId, Arc<UsageAccount>)| {
             let configured = limits.bits.iter().find(|limit| limit.principal == *id);
-            let max = configured.map_or(BITS_PER_HOUR_MAX, |limit| limit.bits_max);
+            let max = configured.map_or(LEAKED_BITS_PER_HOUR_MAX, |limit| limit.bits_max);
             LeakBudgetBalance {
                 principal: id.clone(),
                 max,

@@ -17,7 +17,7 @@ pub const ACCOUNTS_MAX: usize = 65_536;
 
 /// The default hourly limit on bits of masked values that one principal's rolled-back changes may
 /// leak. Policy can override it.
-pub const BITS_PER_HOUR_MAX: u64 = 1_000;
+pub const LEAKED_BITS_PER_HOUR_MAX: u64 = 1_000;
 
 /// Usage per window step, keyed by the minute in which the step began.
 pub type UsageByStep = BTreeMap<i64, Usage>;

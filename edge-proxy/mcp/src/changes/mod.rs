@@ -27,16 +27,16 @@ use crate::Refusal;
 use crate::gateway::{Caller, Failed, Gateway, HeldRequest, RequestStage, SessionRequest};
 
 /// The time for which a result is kept, and for which the same call does not run again.
-const RESULT_KEPT: DurationMs = DurationMs::from_seconds(60 * 60);
+const RESULT_TTL: DurationMs = DurationMs::from_seconds(60 * 60);
 /// The maximum number of unfinished changes per delegation. Each has a session.
 const OPEN_PER_DELEGATION_MAX: usize = 10;
 /// The maximum number of attempts in memory. The outcome of an evicted one is still on disk, without
 /// its rows.
-const IN_MEMORY_MAX: usize = 4_096;
+const ATTEMPTS_IN_MEMORY_MAX: usize = 4_096;
 /// The longest wait for one answer from the control plane. A call may need three.
-const CONTROL_PLANE_WAIT: Duration = Duration::from_millis(1_200);
+const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// The interval at which a cancel request is repeated. One that arrives too early has no effect.
-const CANCEL_EVERY: Duration = Duration::from_millis(500);
+const CANCEL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An attempt that this process started.
 struct Attempt {
@@ -78,7 +78,7 @@ impl Changes {
         if !is_in_memory && let Some(SavedAttempt { session, done }) = self.load_attempt(&key)? {
             let handle = Handle { key: key.clone(), session };
             let stands = match done {
-                Some((_, at)) => at.plus(RESULT_KEPT) > self.gateway.now(),
+                Some((_, at)) => at.plus(RESULT_TTL) > self.gateway.now(),
                 None => !self.recover_state(caller, &handle).await.did_not_run(),
             };
             if stands {
@@ -96,7 +96,7 @@ impl Changes {
                 format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
             return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
         }
-        if attempts.len() >= IN_MEMORY_MAX {
+        if attempts.len() >= ATTEMPTS_IN_MEMORY_MAX {
             let finished =
                 attempts.iter().filter_map(|(key, it)| Some(((*it.finished_at.lock())?, key)));
             let oldest = finished.min_by_key(|(at, _)| *at).map(|(_, key)| key.clone());
@@ -138,7 +138,7 @@ impl Changes {
             attempt.cancelled.cancelled().await;
             loop {
                 cancel();
-                tokio::time::sleep(CANCEL_EVERY).await;
+                tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
             }
         };
         let on_held = |id: &str| drop(attempt.state.send_replace(ChangeState::Held(id.to_owned())));
@@ -221,7 +221,7 @@ impl Changes {
         session: &SessionId,
     ) -> Vec<HeldRequest> {
         let found =
-            timeout(CONTROL_PLANE_WAIT, self.gateway.approval_requests(caller, session)).await;
+            timeout(CONTROL_PLANE_TIMEOUT, self.gateway.approval_requests(caller, session)).await;
         found.ok().flatten().unwrap_or_default()
     }
 
@@ -248,7 +248,7 @@ impl Changes {
         // The grant is bound to the session, so nobody could use it. Approvers are spared the request.
         let reason = "its session ended while it waited";
         let _elapsed =
-            timeout(CONTROL_PLANE_WAIT, self.gateway.cancel_approval(orphan, reason)).await;
+            timeout(CONTROL_PLANE_TIMEOUT, self.gateway.cancel_approval(orphan, reason)).await;
         ChangeState::from_requests(&self.approval_requests(caller, session).await)
     }
 
@@ -281,11 +281,11 @@ impl Changes {
             .map_err(|error| disk_failure_refusal(&error))
     }
 
-    /// Drops the results that are older than [`RESULT_KEPT`].
+    /// Drops the results that are older than [`RESULT_TTL`].
     pub(crate) fn drop_expired_results(&self) {
         let now = self.gateway.now();
         let is_kept =
-            |it: &Attempt| it.finished_at.lock().is_none_or(|at| at.plus(RESULT_KEPT) > now);
+            |it: &Attempt| it.finished_at.lock().is_none_or(|at| at.plus(RESULT_TTL) > now);
         self.attempts.lock().retain(|_, attempt| is_kept(attempt));
     }
 

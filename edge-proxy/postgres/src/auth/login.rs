@@ -22,7 +22,7 @@ const SASL_CONTINUE: i32 = 11;
 /// AuthenticationSASLFinal.
 const SASL_FINAL: i32 = 12;
 /// The length that marks an absent response.
-const NO_RESPONSE: i32 = -1;
+const NO_RESPONSE_LENGTH: i32 = -1;
 
 /// The authentication request to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl<'a> SaslInitial<'a> {
         let mechanism = std::str::from_utf8(take_cstr(&mut rest)?).ok()?;
         let length = i32::from_be_bytes(take_array(&mut rest)?);
         let whole = match length {
-            NO_RESPONSE => rest.is_empty(),
+            NO_RESPONSE_LENGTH => rest.is_empty(),
             length => usize::try_from(length) == Ok(rest.len()),
         };
         whole.then_some(Self { mechanism, response: rest })

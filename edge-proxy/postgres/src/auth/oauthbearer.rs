@@ -11,14 +11,14 @@ use writ_model::{Secret, sqlstate};
 /// The mechanism's name.
 pub const OAUTHBEARER: &str = "OAUTHBEARER";
 /// The client's acknowledgement of a failure response.
-const UNDERSTOOD: &[u8] = b"\x01";
+const FAILURE_ACK: &[u8] = b"\x01";
 /// Separates the fields of a message and terminates it.
 const SEPARATOR: char = '\x01';
 /// The authentication scheme, matched case-insensitively.
 const BEARER: &str = "bearer";
 /// The path of the discovery document, relative to the issuer's URL (OpenID Connect Discovery,
 /// section 4).
-const WELL_KNOWN: &str = "/.well-known/openid-configuration";
+const OIDC_DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// Parses the client's first message and returns its token. `None` means that the client has no
 /// token and asks for the issuer.
@@ -83,7 +83,7 @@ pub fn failure_response(issuer: &OauthIssuer) -> String {
     let OauthIssuer { url, scope } = issuer;
     json!({
         "status": "invalid_token",
-        "openid-configuration": format!("{}{WELL_KNOWN}", url.trim_end_matches('/')),
+        "openid-configuration": format!("{}{OIDC_DISCOVERY_PATH}", url.trim_end_matches('/')),
         "scope": scope,
     })
     .to_string()
@@ -93,7 +93,7 @@ pub fn failure_response(issuer: &OauthIssuer) -> String {
 /// connection.
 #[must_use]
 pub fn final_error(user: &str, message: &[u8]) -> DiagnosticMessage {
-    if message != UNDERSTOOD {
+    if message != FAILURE_ACK {
         return malformed_error("Client did not send a kvsep response.");
     }
     DiagnosticMessage::fatal(

@@ -80,7 +80,7 @@ struct ForeignKeyStats {
 
 /// Without statistics, a row is assumed to have this many times the average number of referencing
 /// rows.
-const UNKNOWN_SPREAD_TIMES: f64 = 10.0;
+const DEFAULT_SKEW_FACTOR: f64 = 10.0;
 
 impl ForeignKeyStats {
     /// Estimates the maximum number of rows that reference a single row.
@@ -93,9 +93,7 @@ impl ForeignKeyStats {
         };
         let share = match (self.frequency, on_average) {
             (Some(most), Some(average)) => most.max(average),
-            (one, other) => {
-                one.or(other).unwrap_or(UNKNOWN_SPREAD_TIMES / self.referenced.max(1.0))
-            }
+            (one, other) => one.or(other).unwrap_or(DEFAULT_SKEW_FACTOR / self.referenced.max(1.0)),
         };
         // The cast saturates.
         (rows * share.min(1.0)).ceil() as u32

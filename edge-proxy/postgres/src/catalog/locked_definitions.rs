@@ -20,15 +20,15 @@ use super::{CATALOG_QUERY, CatalogError, json_error};
 
 /// Returns one row with one text column that lists the definitions blocked by locks. See
 /// [`parse_definitions`].
-pub const LOCKED_QUERY: &str = include_str!("locked.sql");
+pub const LOCKED_DEFINITIONS_QUERY: &str = include_str!("locked.sql");
 
 /// The placeholder for an omitted definition. PostgreSQL never prints a definition like this.
-pub const LEFT_OUT: &str = "(";
+pub const OMITTED_DEFINITION: &str = "(";
 /// The condition in [`CATALOG_QUERY`] that selects the views to print. Its exclusion list is empty
 /// by default.
-const VIEWS_PRINTED: &str = "c.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
+const VIEW_FILTER_SQL: &str = "c.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
 /// The corresponding condition for functions.
-const FUNCTIONS_PRINTED: &str = "f.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
+const FUNCTION_FILTER_SQL: &str = "f.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
 
 /// A set of view and function definitions, identified by OID.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -60,7 +60,7 @@ impl DefinitionOids {
     }
 }
 
-/// Parses the result of [`LOCKED_QUERY`].
+/// Parses the result of [`LOCKED_DEFINITIONS_QUERY`].
 pub fn parse_definitions(json: &str) -> Result<DefinitionOids, CatalogError> {
     serde_json::from_str(json).map_err(json_error)
 }
@@ -69,8 +69,8 @@ pub fn parse_definitions(json: &str) -> Result<DefinitionOids, CatalogError> {
 #[must_use]
 pub fn catalog_query_without(left_out: Option<&DefinitionOids>) -> Cow<'static, str> {
     let Some(left_out) = left_out else {
-        let without = CATALOG_QUERY.replace(VIEWS_PRINTED, "false");
-        return without.replace(FUNCTIONS_PRINTED, "false").into();
+        let without = CATALOG_QUERY.replace(VIEW_FILTER_SQL, "false");
+        return without.replace(FUNCTION_FILTER_SQL, "false").into();
     };
     if left_out.is_empty() {
         return CATALOG_QUERY.into();
@@ -79,18 +79,19 @@ pub fn catalog_query_without(left_out: Option<&DefinitionOids>) -> Cow<'static, 
         let oids: Vec<String> = oids.iter().map(ToString::to_string).collect();
         condition.replace("{}", &format!("{{{}}}", oids.join(",")))
     };
-    let without = CATALOG_QUERY.replace(VIEWS_PRINTED, &printed(VIEWS_PRINTED, &left_out.views));
-    without.replace(FUNCTIONS_PRINTED, &printed(FUNCTIONS_PRINTED, &left_out.functions)).into()
+    let without =
+        CATALOG_QUERY.replace(VIEW_FILTER_SQL, &printed(VIEW_FILTER_SQL, &left_out.views));
+    without.replace(FUNCTION_FILTER_SQL, &printed(FUNCTION_FILTER_SQL, &left_out.functions)).into()
 }
 
 /// [`CATALOG_QUERY`] for a session with uncommitted DDL.
 ///
 /// It prints only the definitions that the transaction changed. The session already holds those
 /// locks, so the query does not block. Other definitions come from the shared catalog.
-pub static OWN_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
+pub static LOCAL_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
     let query =
-        CATALOG_QUERY.replace(VIEWS_PRINTED, &format!("c.oid{}", include_str!("own_views.sql")));
-    query.replace(FUNCTIONS_PRINTED, include_str!("own_functions.sql"))
+        CATALOG_QUERY.replace(VIEW_FILTER_SQL, &format!("c.oid{}", include_str!("own_views.sql")));
+    query.replace(FUNCTION_FILTER_SQL, include_str!("own_functions.sql"))
 });
 
 /// Fills in each omitted definition from `before` or with a placeholder. Returns the set of omitted
@@ -103,7 +104,9 @@ pub(super) fn fill_omitted_definitions(
     let mut unread = DefinitionOids::default();
     let mut unknown = ImplicitCode::default();
     let ImplicitCode { functions, versions, .. } = behind.unwrap_or(&mut unknown);
-    for relation in relations.iter_mut().filter(|r| r.definition.as_deref() == Some(LEFT_OUT)) {
+    for relation in
+        relations.iter_mut().filter(|r| r.definition.as_deref() == Some(OMITTED_DEFINITION))
+    {
         let oid = relation.oid;
         unread.views.insert(oid);
         let known = previous_if_unchanged(before, versions, |v| v.views.get(&oid));
@@ -113,8 +116,8 @@ pub(super) fn fill_omitted_definitions(
     for function in functions {
         let oid = function.oid;
         // An unparsed body is its author's source, which may happen to equal the placeholder.
-        let body = function.parsed && function.body.as_deref() == Some(LEFT_OUT);
-        let defaults = function.defaults.as_deref() == Some(LEFT_OUT);
+        let body = function.parsed && function.body.as_deref() == Some(OMITTED_DEFINITION);
+        let defaults = function.defaults.as_deref() == Some(OMITTED_DEFINITION);
         if !(body || defaults) {
             continue;
         }
@@ -147,7 +150,7 @@ fn previous_if_unchanged<'a>(
 /// Returns a placeholder that is not valid SQL. It differs for each version, because an approval
 /// covers only one version (C4).
 fn opaque_placeholder(version: Option<&String>) -> String {
-    format!("{LEFT_OUT}{}", version.map_or("", String::as_str))
+    format!("{OMITTED_DEFINITION}{}", version.map_or("", String::as_str))
 }
 
 #[cfg(test)]
@@ -164,8 +167,8 @@ mod tests {
 
     #[test]
     fn catalog_query_omits_the_given_definitions() {
-        assert_eq!(CATALOG_QUERY.matches(VIEWS_PRINTED).count(), 1);
-        assert_eq!(CATALOG_QUERY.matches(FUNCTIONS_PRINTED).count(), 2);
+        assert_eq!(CATALOG_QUERY.matches(VIEW_FILTER_SQL).count(), 1);
+        assert_eq!(CATALOG_QUERY.matches(FUNCTION_FILTER_SQL).count(), 2);
         let nothing = DefinitionOids::default();
         assert_eq!(catalog_query_without(Some(&nothing)), CATALOG_QUERY);
         let some = catalog_query_without(Some(&definitions(&[7, 9], &[8])));

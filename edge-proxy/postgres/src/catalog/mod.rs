@@ -14,14 +14,14 @@ mod implicit_code;
 mod locked_definitions;
 
 pub use locked_definitions::{
-    DefinitionOids, LEFT_OUT, LOCKED_QUERY, OWN_CATALOG_QUERY, catalog_query_without,
-    parse_definitions,
+    DefinitionOids, LOCAL_CATALOG_QUERY, LOCKED_DEFINITIONS_QUERY, OMITTED_DEFINITION,
+    catalog_query_without, parse_definitions,
 };
 
 /// Returns one row with one text column: the JSON input of [`parse_catalog`].
 ///
 /// Rows are arrays in the field order of `RelationRow`, `ColumnRow` and `FunctionRow`. Temporary
-/// relations are omitted, because each session reads its own with [`NAMES_QUERY`]. System views
+/// relations are omitted, because each session reads its own with [`NAME_RESOLUTION_QUERY`]. System views
 /// have no definitions. All functions are listed, including built-in ones, so that an unknown name
 /// is not assumed to be built in (E2). The `behind` key describes code that statements run
 /// implicitly.
@@ -31,8 +31,8 @@ pub use locked_definitions::{
 pub const CATALOG_QUERY: &str = concat!(include_str!("relations.sql"), include_str!("behind.sql"));
 
 /// Applies the settings that [`CATALOG_QUERY`] needs, inside a client's transaction. Saves the
-/// client's values for [`PRINT_AS_BEFORE`].
-pub const PRINT_PLAINLY: &str = r#"
+/// client's values for [`RESTORE_SETTINGS_SQL`].
+pub const SAVE_AND_APPLY_SETTINGS_SQL: &str = r#"
 SELECT pg_catalog.set_config('writ.search_path', pg_catalog.current_setting('search_path'), true),
   pg_catalog.set_config('writ.client_encoding', pg_catalog.current_setting('client_encoding'), true),
   pg_catalog.set_config('writ.quote_all_identifiers', pg_catalog.current_setting('quote_all_identifiers'), true),
@@ -44,9 +44,9 @@ SELECT pg_catalog.set_config('writ.search_path', pg_catalog.current_setting('sea
   pg_catalog.set_config('standard_conforming_strings', 'on', true)
 "#;
 
-/// Restores the values saved by [`PRINT_PLAINLY`] for the rest of the transaction. The client's
+/// Restores the values saved by [`SAVE_AND_APPLY_SETTINGS_SQL`] for the rest of the transaction. The client's
 /// session-level settings outlast the transaction as usual.
-pub const PRINT_AS_BEFORE: &str = r#"
+pub const RESTORE_SETTINGS_SQL: &str = r#"
 SELECT pg_catalog.set_config('search_path', pg_catalog.current_setting('writ.search_path'), true),
   pg_catalog.set_config('client_encoding', pg_catalog.current_setting('writ.client_encoding'), true),
   pg_catalog.set_config('quote_all_identifiers', pg_catalog.current_setting('writ.quote_all_identifiers'), true),
@@ -54,12 +54,12 @@ SELECT pg_catalog.set_config('search_path', pg_catalog.current_setting('writ.sea
     pg_catalog.current_setting('writ.standard_conforming_strings'), true)
 "#;
 
-/// Like [`PRINT_PLAINLY`], but for use after [`SET_MARK`], where the client's values need not be
+/// Like [`SAVE_AND_APPLY_SETTINGS_SQL`], but for use after [`CREATE_SAVEPOINT_SQL`], where the client's values need not be
 /// saved.
 ///
 /// Also resets planner settings. If a client has forced parallel scans or disabled sequential
 /// scans, [`CATALOG_QUERY`] can take many seconds.
-pub const ASK_PLAINLY: &str = r#"
+pub const APPLY_PROBE_SETTINGS_SQL: &str = r#"
 SELECT pg_catalog.set_config('search_path', 'pg_catalog', true),
   pg_catalog.set_config('client_encoding', 'UTF8', true),
   pg_catalog.set_config('quote_all_identifiers', 'off', true),
@@ -76,16 +76,16 @@ SELECT pg_catalog.set_config('search_path', 'pg_catalog', true),
   pg_catalog.set_config('enable_sort', 'on', true)
 "#;
 
-/// Creates a savepoint, so that [`BACK_TO_MARK`] can release a probe's locks and undo its settings
+/// Creates a savepoint, so that [`ROLLBACK_TO_SAVEPOINT_SQL`] can release a probe's locks and undo its settings
 /// before the client's transaction ends.
-pub const SET_MARK: &str = "SAVEPOINT writ_probe";
+pub const CREATE_SAVEPOINT_SQL: &str = "SAVEPOINT writ_probe";
 
-/// Rolls back to the savepoint created by [`SET_MARK`].
-pub const BACK_TO_MARK: &str = "ROLLBACK TO SAVEPOINT writ_probe";
+/// Rolls back to the savepoint created by [`CREATE_SAVEPOINT_SQL`].
+pub const ROLLBACK_TO_SAVEPOINT_SQL: &str = "ROLLBACK TO SAVEPOINT writ_probe";
 
-/// Releases the savepoint created by [`SET_MARK`]. A client savepoint with the same name becomes
+/// Releases the savepoint created by [`CREATE_SAVEPOINT_SQL`]. A client savepoint with the same name becomes
 /// visible again.
-pub const DROP_MARK: &str = "RELEASE SAVEPOINT writ_probe";
+pub const RELEASE_SAVEPOINT_SQL: &str = "RELEASE SAVEPOINT writ_probe";
 
 /// Returns one row with one text column, whose value changes whenever DDL changes the result of
 /// [`CATALOG_QUERY`].
@@ -191,15 +191,15 @@ SELECT pg_catalog.concat_ws(' ',
 
 /// Returns one row of text columns that describes name resolution in the current session. See
 /// [`NameResolutionRow`].
-pub const NAMES_QUERY: &str = include_str!("names.sql");
+pub const NAME_RESOLUTION_QUERY: &str = include_str!("names.sql");
 
 /// PostgreSQL's default `search_path`.
-const DEFAULT_PATH: &str = "\"$user\", public";
+const DEFAULT_SEARCH_PATH: &str = "\"$user\", public";
 
-/// The number of columns that [`NAMES_QUERY`] returns.
-const NAMES_COLUMNS: usize = 8;
+/// The number of columns that [`NAME_RESOLUTION_QUERY`] returns.
+const NAME_RESOLUTION_COLUMN_COUNT: usize = 8;
 
-/// The state that determines name resolution in one session, as returned by [`NAMES_QUERY`].
+/// The state that determines name resolution in one session, as returned by [`NAME_RESOLUTION_QUERY`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameResolutionRow {
     /// `current_user`: the role whose privileges apply.
@@ -240,7 +240,7 @@ pub enum CatalogError {
     },
     /// The row has an unexpected number of columns.
     #[error(
-        "the name resolution query returned {found} columns instead of {NAMES_COLUMNS}; upgrade the edge"
+        "the name resolution query returned {found} columns instead of {NAME_RESOLUTION_COLUMN_COUNT}; upgrade the edge"
     )]
     Columns {
         /// The number of columns received.
@@ -377,7 +377,7 @@ fn function_from_row(row: FunctionRow) -> Result<Function, CatalogError> {
     Ok(Function { oid, schema, name, language, volatility, security_definer })
 }
 
-/// Parses the text-format row returned by [`NAMES_QUERY`].
+/// Parses the text-format row returned by [`NAME_RESOLUTION_QUERY`].
 pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, CatalogError> {
     let [role, search_path, strings, temp_relations, setting, temp_active, login, encoding] =
         columns
@@ -392,8 +392,8 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, Catal
     let mut missing_schemas = writ_sql::parse_search_path(&decode_hex_column(5, *setting)?)
         .ok_or(CatalogError::Text { column: 5 })?;
     missing_schemas.retain(|schema| !implicit(schema) && !search_path.contains(schema));
-    let login =
-        login.map_or(Ok(DEFAULT_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
+    let login = login
+        .map_or(Ok(DEFAULT_SEARCH_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
     let mut login_path =
         writ_sql::parse_search_path(&login).ok_or(CatalogError::Text { column: 7 })?;
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
@@ -472,7 +472,7 @@ mod tests {
         assert!(matches!(parse_catalog("[]"), Err(CatalogError::Json(_))));
     }
 
-    fn names_row(temp: &str, strings: &str) -> [Option<Vec<u8>>; NAMES_COLUMNS] {
+    fn names_row(temp: &str, strings: &str) -> [Option<Vec<u8>>; NAME_RESOLUTION_COLUMN_COUNT] {
         let hex = |text: &str| text.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
         let path = hex(r#"["pg_temp_3","pg_catalog","a\"b"]"#);
         let (role, setting, temp) = (hex("dána"), hex("\"a\"\"b\", later"), hex(temp));
@@ -517,7 +517,12 @@ mod tests {
     #[test]
     fn every_function_in_the_queries_is_qualified() {
         // A session may have put a schema of its own before pg_catalog; see the module's text.
-        for query in [CATALOG_QUERY, CATALOG_FINGERPRINT_QUERY, NAMES_QUERY, LOCKED_QUERY] {
+        for query in [
+            CATALOG_QUERY,
+            CATALOG_FINGERPRINT_QUERY,
+            NAME_RESOLUTION_QUERY,
+            LOCKED_DEFINITIONS_QUERY,
+        ] {
             for (at, _) in query.match_indices('(') {
                 let before = query.get(..at).expect("a boundary");
                 let word =

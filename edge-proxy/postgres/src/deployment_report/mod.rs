@@ -34,7 +34,7 @@ const COMPARED_VALUES_MAX: usize = 100;
 /// The number of rows in which those values are sought, in a sensitive column that the deployment has read.
 const SEARCHED_ROWS_MAX: usize = 2_000_000;
 /// The same, in a column that only its code may have read.
-const SEARCHED_ROWS_OF_CODE_MAX: usize = 50_000;
+const INDIRECT_READ_SEARCH_ROWS_MAX: usize = 50_000;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ObjectDefinition {
@@ -283,7 +283,7 @@ impl DatabaseSnapshot {
             };
             let rows_max = match uses.read.contains(&(table.oid, column.column.clone())) {
                 true => SEARCHED_ROWS_MAX,
-                false if uses.is_incomplete => SEARCHED_ROWS_OF_CODE_MAX,
+                false if uses.is_incomplete => INDIRECT_READ_SEARCH_ROWS_MAX,
                 false => continue,
             };
             groups.entry((table.oid, rows_max)).or_default().push(column.clone());

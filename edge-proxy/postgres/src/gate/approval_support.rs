@@ -22,7 +22,7 @@ pub const ROW_COUNTS_QUERY: &str = "SELECT pg_catalog.current_setting('track_cou
     WHERE (i OPERATOR(pg_catalog.+) u OPERATOR(pg_catalog.+) d) OPERATOR(pg_catalog.>) '0'";
 
 /// Runs the deferred constraints and triggers, whose errors and writes belong to a statement's effect.
-pub const RUN_DEFERRED: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+pub const RUN_DEFERRED_CONSTRAINTS_SQL: &str = "SET CONSTRAINTS ALL IMMEDIATE";
 
 /// The most levels of partitioning that are followed.
 const PARTITION_DEPTH_MAX: usize = 32;

@@ -22,19 +22,19 @@ use writ_model::ColumnMasks;
 use crate::screen::ValueDetector;
 
 /// The replacement for a redacted value.
-pub const MARKER: &str = "***";
+pub const REDACTION_MARKER: &str = "***";
 /// The maximum length of a message to scan, in bytes. A longer message is redacted entirely.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of opening brackets in a message that fail to parse. A message with more is
 /// redacted entirely.
-const MISREAD_MAX: usize = 64;
+const PARSE_FAILURES_MAX: usize = 64;
 /// The maximum depth to which strings nested in strings are scanned.
-const NESTED_MAX: usize = 4;
+const STRING_NESTING_MAX: usize = 4;
 /// The tag of people's names.
-const NAMES_OF_PEOPLE: &str = "pii.name";
+const PERSON_NAME_TAG: &str = "pii.name";
 /// A key used for both people and things. A single lower-case word under it is assumed not to be a
 /// person's name.
-const ANYTHINGS_NAME: &str = "name";
+const GENERIC_NAME_KEY: &str = "name";
 
 /// The values to redact from messages for one principal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl RedactionRules {
             if matches!(schema, "pg_catalog" | "information_schema") {
                 continue;
             }
-            hidden.redacts_people |= mask.tag.as_str() == NAMES_OF_PEOPLE;
+            hidden.redacts_people |= mask.tag.as_str() == PERSON_NAME_TAG;
             if mask.tag.as_str() == writ_decision::sensitivity::UNCLASSIFIED {
                 hidden.unclassified_names.insert(normalize_name(column));
             } else {
@@ -84,7 +84,7 @@ fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ')).flat_map(char::to_lowercase).collect()
 }
 
-/// Replaces the sensitive values in `text` with [`MARKER`]. Returns `None` if there are none.
+/// Replaces the sensitive values in `text` with [`REDACTION_MARKER`]. Returns `None` if there are none.
 #[must_use]
 pub fn redact_message(
     text: &str,
@@ -95,12 +95,12 @@ pub fn redact_message(
         return None;
     }
     if rules.redacts_all || text.len() > TEXT_BYTES_MAX {
-        return Some(MARKER.to_owned());
+        return Some(REDACTION_MARKER.to_owned());
     }
     MessageRedactor { rules, detector, depth: 0 }.redact(text)
 }
 
-/// Replaces everything between pairs of `quote` with [`MARKER`]. Returns `None` if nothing is
+/// Replaces everything between pairs of `quote` with [`REDACTION_MARKER`]. Returns `None` if nothing is
 /// quoted.
 ///
 /// This removes the literals from SQL (`'`) and the offending value from a server error (`"`).
@@ -111,7 +111,7 @@ pub fn redact_quoted(text: &str, quote: char) -> Option<String> {
     let mut inside = true;
     for part in parts {
         out.push(quote);
-        out.push_str(if inside && !part.is_empty() { MARKER } else { part });
+        out.push_str(if inside && !part.is_empty() { REDACTION_MARKER } else { part });
         inside = !inside;
     }
     (out != text).then_some(out)
@@ -136,8 +136,8 @@ type RangeReplacements = Vec<(Range<usize>, String)>;
 impl MessageRedactor<'_> {
     fn redact(self, text: &str) -> Option<String> {
         let mut places = RangeReplacements::new();
-        if self.depth > NESTED_MAX || !self.collect_replacements(text, &mut places) {
-            return Some(MARKER.to_owned());
+        if self.depth > STRING_NESTING_MAX || !self.collect_replacements(text, &mut places) {
+            return Some(REDACTION_MARKER.to_owned());
         }
         places.sort_by_key(|(range, _)| (range.start, std::cmp::Reverse(range.end)));
         let mut out = String::with_capacity(text.len());
@@ -170,7 +170,7 @@ impl MessageRedactor<'_> {
                 Some(end) => end,
                 None => {
                     misread += usize::from(may_start_document(text, start));
-                    if misread > MISREAD_MAX {
+                    if misread > PARSE_FAILURES_MAX {
                         return false;
                     }
                     at = start + 1;
@@ -208,7 +208,7 @@ impl MessageRedactor<'_> {
             let value = text.get((*field).clone()).unwrap_or_default();
             !rows::looks_impersonal(value)
         });
-        places.extend(masked.map(|field| (field.clone(), MARKER.to_owned())));
+        places.extend(masked.map(|field| (field.clone(), REDACTION_MARKER.to_owned())));
         Some(row.end)
     }
 
@@ -234,7 +234,7 @@ impl MessageRedactor<'_> {
             return Some(range.end);
         }
         if self.should_redact(name, value, true) {
-            places.push((range.clone(), MARKER.to_owned()));
+            places.push((range.clone(), REDACTION_MARKER.to_owned()));
         } else {
             self.redact_prose(text, range.clone(), places);
         }
@@ -248,7 +248,7 @@ impl MessageRedactor<'_> {
         let is_word = |c: char| {
             c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '_' | '.' | ':' | '-')
         };
-        if name == ANYTHINGS_NAME && value.chars().all(is_word) {
+        if name == GENERIC_NAME_KEY && value.chars().all(is_word) {
             return false;
         }
         self.rules.masked_names.contains(&name)
@@ -265,7 +265,7 @@ impl MessageRedactor<'_> {
     ) {
         let raw = text.get(node.range.clone()).unwrap_or_default();
         let replaced = |places: &mut RangeReplacements| {
-            places.push((node.range.clone(), format!("\"{MARKER}\"")))
+            places.push((node.range.clone(), format!("\"{REDACTION_MARKER}\"")))
         };
         match &node.value {
             documents::DocumentValue::Null => {}
@@ -330,7 +330,7 @@ impl MessageRedactor<'_> {
         let Some(prose) = text.get(part.clone()).filter(|prose| !prose.trim().is_empty()) else {
             return;
         };
-        let mut hide = |range: Range<usize>| places.push((range, MARKER.to_owned()));
+        let mut hide = |range: Range<usize>| places.push((range, REDACTION_MARKER.to_owned()));
         let found: Vec<_> = self.find_sensitive(text, part.clone()).collect();
         similar_values::find_same_format(text, part.clone(), &found).for_each(&mut hide);
         found.into_iter().for_each(&mut hide);

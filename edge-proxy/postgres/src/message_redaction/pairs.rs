@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 /// The characters that end a value. The next name also ends it.
-const ENDS: [char; 6] = [',', ';', '&', '\n', '\t', ')'];
+const VALUE_TERMINATORS: [char; 6] = [',', ';', '&', '\n', '\t', ')'];
 
 fn is_name_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-')
@@ -15,7 +15,7 @@ pub(super) fn find_pairs(text: &str) -> impl Iterator<Item = (Range<usize>, Rang
         let before = text.get(..at)?.trim_end();
         let start = before.char_indices().rev().take_while(|(_, c)| is_name_char(*c)).last()?.0;
         let rest = text.get(at + 1..)?;
-        let mut length = rest.find(ENDS).unwrap_or(rest.len());
+        let mut length = rest.find(VALUE_TERMINATORS).unwrap_or(rest.len());
         // `name=Ann Lee id=4` ends at the last space before the next sign.
         if let Some(next) = rest.get(..length)?.find('=') {
             length = rest.get(..next)?.trim_end().rfind(' ').unwrap_or(next);

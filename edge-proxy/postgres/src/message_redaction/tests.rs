@@ -117,15 +117,15 @@ fn messages_without_sensitive_values_are_unchanged() {
 
 #[test]
 fn unparsable_or_oversized_text_is_redacted_entirely() {
-    assert_eq!(redact(&"[{".repeat(MISREAD_MAX)), MARKER);
-    assert_eq!(redact(&"x".repeat(TEXT_BYTES_MAX + 1)), MARKER);
+    assert_eq!(redact(&"[{".repeat(PARSE_FAILURES_MAX)), REDACTION_MARKER);
+    assert_eq!(redact(&"x".repeat(TEXT_BYTES_MAX + 1)), REDACTION_MARKER);
     let mut text = "7".to_owned();
-    for _ in 0..NESTED_MAX + 3 {
+    for _ in 0..STRING_NESTING_MAX + 3 {
         text = serde_json::json!([text]).to_string();
     }
-    assert!(redact(&text).contains(MARKER), "{text}");
+    assert!(redact(&text).contains(REDACTION_MARKER), "{text}");
     let everything = redact_message("4711", &RedactionRules::redact_all(), &Few(Vec::new()));
-    assert_eq!(everything.as_deref(), Some(MARKER));
+    assert_eq!(everything.as_deref(), Some(REDACTION_MARKER));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::policy_gate::evaluation::can_estimate;
 use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
-const LOCKED_AT_ONCE_MAX: usize = 100;
+const RELATIONS_PER_LOCK_QUERY_MAX: usize = 100;
 
 /// The inputs that a decision on a statement depends on.
 pub(super) struct BasisInputs<'a> {
@@ -268,7 +268,7 @@ impl BasisInputs<'_> {
         }
         let text = String::from_utf8_lossy(&decision.text);
         let named = named_relations(&text, self.catalog, self.names);
-        named.chunks(LOCKED_AT_ONCE_MAX).map(select_from).collect()
+        named.chunks(RELATIONS_PER_LOCK_QUERY_MAX).map(select_from).collect()
     }
 }
 

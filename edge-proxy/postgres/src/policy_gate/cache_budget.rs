@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The limit for all caches together, in bytes.
-pub(super) const BYTES_OF_ALL_MAX: usize = 256 * 1024 * 1024;
+pub(super) const TOTAL_CACHE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The bytes that each cache may use even if other caches have exhausted the shared limit.
-pub(super) const BYTES_ALWAYS: usize = 64 * 1024;
+pub(super) const GUARANTEED_CACHE_BYTES: usize = 64 * 1024;
 
 /// The bytes that all caches currently use.
 pub(super) type SharedCacheUsage = Arc<AtomicUsize>;
@@ -29,7 +29,7 @@ impl CacheBudget {
     pub(super) fn has_room(&self, more: usize) -> bool {
         let bytes = self.bytes.saturating_add(more);
         let all = self.shared_usage.load(Ordering::Relaxed).saturating_add(more);
-        bytes <= BYTES_ALWAYS || (bytes <= self.bytes_max && all <= BYTES_OF_ALL_MAX)
+        bytes <= GUARANTEED_CACHE_BYTES || (bytes <= self.bytes_max && all <= TOTAL_CACHE_BYTES_MAX)
     }
 
     /// Charges `more` bytes to the budget.
@@ -58,16 +58,16 @@ mod tests {
     #[test]
     fn each_cache_keeps_a_minimum_when_the_shared_budget_is_exhausted() {
         let of_all = SharedCacheUsage::default();
-        let most = BYTES_OF_ALL_MAX / 2;
+        let most = TOTAL_CACHE_BYTES_MAX / 2;
         let mut rooms = [0; 3].map(|_| CacheBudget::new(most, Arc::clone(&of_all)));
         assert!(rooms[0].has_room(most) && !rooms[0].has_room(most + 1), "its own bound");
         rooms[0].charge(most);
         rooms[1].charge(most);
         assert!(
-            !rooms[0].has_room(1) && rooms[2].has_room(BYTES_ALWAYS),
+            !rooms[0].has_room(1) && rooms[2].has_room(GUARANTEED_CACHE_BYTES),
             "all is taken but for that"
         );
-        assert!(!rooms[2].has_room(BYTES_ALWAYS + 1));
+        assert!(!rooms[2].has_room(GUARANTEED_CACHE_BYTES + 1));
         rooms[1].clear();
         assert!(rooms[2].has_room(most), "control: there is room again");
         drop(rooms);

@@ -9,7 +9,7 @@ use super::state::DatabaseState;
 use crate::gate::SessionNames;
 
 /// The catalog has function bodies and figures from the server's statistics, so only this group may read it.
-const READERS: &str = "admins";
+const CATALOG_READER_GROUP: &str = "admins";
 
 /// Returns the facts for policy evaluation.
 pub(super) fn policy_facts() -> StatementFacts {
@@ -29,8 +29,10 @@ pub(super) fn replacement_sql(
     names: &SessionNames,
 ) -> Option<String> {
     let mut all = std::iter::once(&actor.principal).chain(&actor.chain);
-    all.all(|principal| principal.groups.iter().any(|group| group.as_str() == READERS))
-        .then_some(())?;
+    all.all(|principal| {
+        principal.groups.iter().any(|group| group.as_str() == CATALOG_READER_GROUP)
+    })
+    .then_some(())?;
     let snapshot = CatalogSnapshot::new(&state.catalog, &names.role, &names.search_path);
     Some(format!(
         "SELECT {} AS catalog",

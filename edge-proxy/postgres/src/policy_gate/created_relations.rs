@@ -9,7 +9,7 @@ use crate::gate::PostgresDecision;
 use crate::policy_gate::StatementEvaluator;
 
 /// The most relations that a session remembers. The oldest are forgotten.
-const REMEMBERED_MAX: usize = 1_000;
+const CREATED_RELATIONS_MAX: usize = 1_000;
 
 /// A relation that a forwarded statement creates.
 pub(super) struct CreatedName {
@@ -46,6 +46,6 @@ impl StatementEvaluator {
         created.extend(
             facts.defined.creates.iter().cloned().map(|name| CreatedName { name, after_oid }),
         );
-        created.drain(..created.len().saturating_sub(REMEMBERED_MAX));
+        created.drain(..created.len().saturating_sub(CREATED_RELATIONS_MAX));
     }
 }

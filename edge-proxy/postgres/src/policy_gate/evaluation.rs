@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
-use writ_decision::simulation::CATALOG_CALL;
+use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{DecisionOutcome, DecisionRequest, PolicyContext, opaque_facts};
 use writ_model::{
     ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict, sqlstate,
@@ -78,7 +78,7 @@ impl StatementEvaluator {
                 stop_session::replacement_sql(stop, is_own),
                 Some(stop),
             )
-        } else if text == CATALOG_CALL {
+        } else if text == CATALOG_SNAPSHOT_QUERY {
             let sent = catalog_export::replacement_sql(
                 self.authorization.actor(),
                 &self.state,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use writ_model::facts::{DdlFacts, RowsUse};
 use writ_model::{OpaqueReason, StatementFacts};
 
-use crate::approver_view::PREPARED_BEFORE;
+use crate::approver_view::PREPARED_SQL_SEPARATOR;
 use crate::gate::PostgresDecision;
 
 /// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
@@ -81,7 +81,7 @@ pub(super) fn record_prepared_sql(
 ) {
     let Some(mut text) = decision.profile.clear_text().map(str::to_owned) else { return };
     for before in prepared.iter().flatten() {
-        text.push_str(PREPARED_BEFORE);
+        text.push_str(PREPARED_SQL_SEPARATOR);
         let Some(of_one) = before.profile.clear_text() else {
             // If any of the statements is redacted, the whole record is.
             decision.profile =

@@ -7,7 +7,7 @@ use writ_model::{Catalog, Relation, Timestamp};
 
 use super::sensitivity::{KnownColumns, holds_rows, sensitive_columns};
 use super::state::DatabaseState;
-use crate::catalog::{LEFT_OUT, ParsedCatalog, parse_partial_catalog};
+use crate::catalog::{OMITTED_DEFINITION, ParsedCatalog, parse_partial_catalog};
 use crate::gate::LocalCatalogResult;
 
 /// The catalog as seen by the session's own transaction.
@@ -45,7 +45,7 @@ impl SessionLocalCatalog {
         // Definitions that this transaction did not change are copied from the shared catalog,
         // which may not have them yet.
         let is_closed = |relation: &Relation| {
-            relation.definition.as_deref().is_some_and(|text| text.starts_with(LEFT_OUT))
+            relation.definition.as_deref().is_some_and(|text| text.starts_with(OMITTED_DEFINITION))
         };
         let has_new_tables =
             catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));

@@ -37,7 +37,7 @@ use rolled_back::RolledBackStatements;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
 pub use state_source::DatabaseStateSource;
-use writ_decision::simulation::CATALOG_CALL;
+use writ_decision::simulation::CATALOG_SNAPSHOT_QUERY;
 use writ_decision::{DecisionOutcome, SensitiveColumns, opaque_facts};
 pub use writ_decision::{hardening, override_bindings, sensitivity};
 use writ_enforcement::{
@@ -63,7 +63,7 @@ use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
 
 /// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
-const DECISION_AGE: i64 = 10_000_000;
+const DECISION_CACHE_TTL_US: i64 = 10_000_000;
 
 /// Returns the cache period that `now` falls in. If no rule depends on time, there is a single
 /// endless period.
@@ -72,7 +72,7 @@ fn cache_period(state: &DatabaseState, now: Timestamp) -> i64 {
     // Row estimates change with the data.
     let passes =
         policies.depends_on_time() || policies.counts_usage() || policies.wants_estimates();
-    if passes { now.0.div_euclid(DECISION_AGE) } else { 0 }
+    if passes { now.0.div_euclid(DECISION_CACHE_TTL_US) } else { 0 }
 }
 
 /// Details of the session's connection, supplied by the edge.
@@ -238,7 +238,7 @@ impl PolicyGate {
         let is_momentary =
             !decision.facts.defined.moves.is_empty() || decision.stop_request.is_some();
         if is_momentary
-            || text == CATALOG_CALL.as_bytes()
+            || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
             || self.evaluator.embeds_session_label(&decision.facts)
         {
             return decision;

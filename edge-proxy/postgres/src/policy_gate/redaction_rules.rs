@@ -20,7 +20,7 @@ impl StatementEvaluator {
         let tags = match self.detector.as_deref() {
             None => [].into(),
             Some(detect) if self.state.policies.masks_by_tag() => {
-                let (schema, relation, column) = writ_sql::WORK_COLUMN;
+                let (schema, relation, column) = writ_sql::SERVER_ACTIVITY_COLUMN;
                 let any = ColumnRef {
                     schema: schema.to_owned(),
                     relation: relation.to_owned(),

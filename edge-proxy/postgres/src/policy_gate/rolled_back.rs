@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::state::CACHED_TEXT_BYTES_MAX;
 
 /// The maximum number of statements to remember per session. The oldest is evicted first.
-const TEXTS_MAX: usize = 8;
+const ROLLED_BACK_STATEMENTS_MAX: usize = 8;
 
 /// One session's rolled-back statements, with the number of rows that each changed.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl RolledBackStatements {
         if text.len() > CACHED_TEXT_BYTES_MAX {
             return;
         }
-        if self.0.len() >= TEXTS_MAX {
+        if self.0.len() >= ROLLED_BACK_STATEMENTS_MAX {
             self.0.pop_front();
         }
         self.0.push_back((text.into(), rows));
@@ -47,14 +47,14 @@ mod tests {
     #[test]
     fn only_the_newest_rolled_back_statements_are_remembered() {
         let mut undone = RolledBackStatements::default();
-        for n in 0..=TEXTS_MAX {
+        for n in 0..=ROLLED_BACK_STATEMENTS_MAX {
             undone.record(n.to_string().as_bytes(), 7);
         }
         undone.record(b"1", 8);
         assert_eq!((undone.rows_changed_by(b"0"), undone.rows_changed_by(b"1")), (None, Some(8)));
-        assert_eq!(undone.0.len(), TEXTS_MAX);
+        assert_eq!(undone.0.len(), ROLLED_BACK_STATEMENTS_MAX);
         undone.record(&vec![b' '; CACHED_TEXT_BYTES_MAX + 1], 9);
-        assert_eq!(undone.0.len(), TEXTS_MAX);
+        assert_eq!(undone.0.len(), ROLLED_BACK_STATEMENTS_MAX);
         undone.forget(b"1");
         assert_eq!(undone.rows_changed_by(b"1"), None);
     }

@@ -10,11 +10,11 @@ use crate::gate::CatalogFreshness;
 use crate::policy_gate::StatementEvaluator;
 
 /// The rule id for refusals due to a stale catalog.
-const CATALOG: &str = "stale-catalog";
+const STALE_CATALOG_RULE: &str = "stale-catalog";
 /// The rule id for refusals because the transaction's snapshot has outdated definitions.
-const TRANSACTION: &str = "stale-transaction";
+const STALE_TRANSACTION_RULE: &str = "stale-transaction";
 /// The maximum age of the catalog used for decisions. The catalog is checked every second.
-const CATALOG_AGE_MAX: DurationMs = writ_decision::REMEMBERED;
+const CATALOG_AGE_MAX: DurationMs = writ_decision::OLD_NAME_RETENTION;
 
 /// The decision inputs that are stale.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,10 +51,12 @@ impl StaleInputs {
 
 /// Returns true if the decision is a refusal due to staleness.
 pub(super) fn is_stale_refusal(decision: &Decision) -> bool {
-    decision
-        .rules
-        .iter()
-        .any(|rule| matches!(rule.as_str(), STALE_CONFIGURATION_RULE | CATALOG | TRANSACTION))
+    decision.rules.iter().any(|rule| {
+        matches!(
+            rule.as_str(),
+            STALE_CONFIGURATION_RULE | STALE_CATALOG_RULE | STALE_TRANSACTION_RULE
+        )
+    })
 }
 
 impl PolicyGate {
@@ -84,7 +86,7 @@ impl StatementEvaluator {
         if self.stale.catalog && !facts.kinds.iter().all(ends) {
             let reason = "the database's catalog could not be read for 30 seconds";
             let next = "retry in a moment; if the problem persists, ask the database's owner to check the edge's log";
-            return Some(self.stale_refusal(CATALOG, reason, next));
+            return Some(self.stale_refusal(STALE_CATALOG_RULE, reason, next));
         }
         if self.local_catalog.as_ref().is_some_and(|own| own.misses_committed_ddl(&self.state))
             && self.has_masked_data()
@@ -93,7 +95,7 @@ impl StatementEvaluator {
             let reason =
                 "another session changed the schema after this transaction took its snapshot";
             let next = "roll back and retry, or use READ COMMITTED for transactions that run DDL";
-            return Some(self.stale_refusal(TRANSACTION, reason, next));
+            return Some(self.stale_refusal(STALE_TRANSACTION_RULE, reason, next));
         }
         None
     }

@@ -8,9 +8,9 @@ use writ_enforcement::{
     HeldStatement, HoldCheck, HoldPlan, Permit, SubmissionResult,
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
-use writ_model::approval::template::PROPOSAL_START;
+use writ_model::approval::template::PROPOSAL_SQL_PREFIX;
 use writ_model::facts::SessionEffect;
-use writ_model::pre_approval::{REQUEST_END, REQUEST_START};
+use writ_model::pre_approval::{REQUEST_SQL_PREFIX, REQUEST_SQL_SUFFIX};
 use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 
 use crate::approver_view::approver_view;
@@ -25,10 +25,10 @@ use crate::session::protocol::transaction_block::may_end_block;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
-use crate::wire::write::{AS_THE_SERVER, DiagnosticFrame};
+use crate::wire::write::{DiagnosticFrame, NO_HINT};
 
 /// PostgreSQL's error for a statement in a failed transaction.
-const FAILED: &str =
+const TRANSACTION_ABORTED_MESSAGE: &str =
     "current transaction is aborted, commands ignored until end of transaction block";
 
 /// The result of admitting a PostgreSQL message.
@@ -130,12 +130,14 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let call = std::str::from_utf8(&decision.text)
             .ok()?
             .trim_end_matches(';')
-            .strip_suffix(REQUEST_END)?;
+            .strip_suffix(REQUEST_SQL_SUFFIX)?;
         let argument =
             |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
-        let change = match argument(REQUEST_START) {
+        let change = match argument(REQUEST_SQL_PREFIX) {
             Some(file) => evaluate_change(gate, &file, cx.now, login),
-            None => template::evaluate_template(gate, &argument(PROPOSAL_START)?, cx.now, enforcer),
+            None => {
+                template::evaluate_template(gate, &argument(PROPOSAL_SQL_PREFIX)?, cx.now, enforcer)
+            }
         };
         Some(change.map(|change| {
             let policy = Decision {
@@ -155,8 +157,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             // Do not request approval for a statement that the server would reject.
             return HoldCheck::Refuse(DiagnosticMessage::error(
                 sqlstate::FAILED_TRANSACTION,
-                FAILED,
-                AS_THE_SERVER,
+                TRANSACTION_ABORTED_MESSAGE,
+                NO_HINT,
             ));
         }
         match deployment::drops_no_data(session, decision, cx) {
@@ -202,7 +204,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         HoldPlan {
             purpose,
             approver_view: shown,
-            expires_after: blocks_others.then_some(deployment::EXPIRES_WITH_LOCKS),
+            expires_after: blocks_others.then_some(deployment::HOLD_TIMEOUT_WITH_LOCKS),
         }
     }
 

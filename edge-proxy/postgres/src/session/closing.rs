@@ -16,7 +16,7 @@ use crate::session::protocol::replies::ReplyTracker;
 use crate::wire::frame::{self, FrameScan};
 
 /// The largest answer that a closing session waits for, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const CLOSING_REPLY_BYTES_MAX: usize = 64 * 1024;
 
 /// The effects of the statements that have completed since the last ReadyForQuery.
 #[derive(Debug, Clone, Copy, Default)]
@@ -112,7 +112,7 @@ pub fn on_upstream<G: Gate>(
     let (mut at, mut completed) =
         (session.protocol.frames.upstream_forward + session.protocol.frames.upstream_discard, 0);
     while let FrameScan::Frame(header) = frame::scan_header(input.get(at..).unwrap_or_default())
-        && at + header.total_len <= input.len().min(ANSWER_BYTES_MAX)
+        && at + header.total_len <= input.len().min(CLOSING_REPLY_BYTES_MAX)
     {
         at += header.total_len;
         match header.tag {
@@ -138,7 +138,7 @@ pub fn on_upstream<G: Gate>(
             _ => {}
         }
     }
-    (0, input.len() >= ANSWER_BYTES_MAX)
+    (0, input.len() >= CLOSING_REPLY_BYTES_MAX)
 }
 
 /// Records that the first query or series in flight has failed.

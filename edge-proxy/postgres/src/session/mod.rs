@@ -50,13 +50,13 @@ pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const CONTROL_BYTES_MAX: usize = 1024 * 1024;
 /// The number of statements that a session may PREPARE under one name before EXECUTE of that name
 /// is refused.
-pub const SQL_PREPARED_MAX: usize = 64;
+pub const PREPARES_PER_NAME_MAX: usize = 64;
 /// The number of significant bytes in a portal name.
 pub(crate) const PORTAL_NAME_BYTES: usize = 63;
 /// The maximum number of prepared statements, and of portals, per session.
 pub const PREPARED_MAX: usize = 65_536;
 /// The maximum number of forwarded but unanswered messages per session.
-pub const PENDING_MAX: usize = 65_536;
+pub const PENDING_REPLIES_MAX: usize = 65_536;
 
 /// The enforcement state of a PostgreSQL session.
 pub(crate) type PostgresEnforcer = Enforcer<PostgresDecision, MeteredReply>;

@@ -75,7 +75,7 @@ pub fn take_array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 /// The format code of binary values.
-const BINARY: u16 = 1;
+const BINARY_FORMAT_CODE: u16 = 1;
 
 /// One column of a RowDescription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +103,7 @@ pub fn read_row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
         let type_oid = u32::from_be_bytes(take_array(&mut rest)?);
         // Size and modifier.
         take_array::<6>(&mut rest)?;
-        let is_binary = u16::from_be_bytes(take_array(&mut rest)?) == BINARY;
+        let is_binary = u16::from_be_bytes(take_array(&mut rest)?) == BINARY_FORMAT_CODE;
         columns.push(DescribedColumn { table, column, type_oid, is_binary });
     }
     Some(columns)

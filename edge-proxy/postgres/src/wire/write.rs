@@ -7,10 +7,10 @@ use writ_sql::Charset;
 
 /// The SQL sent in place of a refused statement (E4). It is a syntax error in every session state,
 /// so the server itself raises the error, fails the transaction and skips to Sync.
-pub const REFUSED_TEXT: &[u8] = b"writ_refused";
+pub const FAILING_SUBSTITUTE_SQL: &[u8] = b"writ_refused";
 
 /// The hint of a refusal that imitates a PostgreSQL error exactly. Such a refusal has no hint and no rule.
-pub(crate) const AS_THE_SERVER: &str = "";
+pub(crate) const NO_HINT: &str = "";
 /// The PostgreSQL routine that reports a missing prepared statement. postgres.js checks for it and prepares the statement again.
 const STATEMENT_LOOKUP_ROUTINE: &str = "FetchPreparedStatement";
 
@@ -37,7 +37,7 @@ impl DiagnosticFrame for DiagnosticMessage {
             field(b'V', self.severity, out);
             field(b'C', self.code.0, out);
             field(b'M', &self.message, out);
-            let is_lookup = self.code == sqlstate::UNKNOWN_STATEMENT && self.hint == AS_THE_SERVER;
+            let is_lookup = self.code == sqlstate::UNKNOWN_STATEMENT && self.hint == NO_HINT;
             let routine = if is_lookup { STATEMENT_LOOKUP_ROUTINE } else { "" };
             let rest = [(b'D', &*self.detail), (b'H', &*self.hint), (b'R', routine)];
             for (code, text) in rest {
@@ -152,7 +152,7 @@ pub struct ErrorRedaction {
 }
 
 /// The replacement for a DETAIL that quotes such a row.
-const ROW_NOT_SHOWN: &[u8] = b"The row is not shown: some of its columns are masked for you.";
+const REDACTED_ROW_DETAIL: &[u8] = b"The row is not shown: some of its columns are masked for you.";
 
 /// Appends an ErrorResponse with this body, minus the parts in `left_out`.
 pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) {
@@ -163,7 +163,8 @@ pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut)
                 break;
             }
             let Some(value) = crate::wire::frame::take_cstr(&mut rest) else { break };
-            let value = if code == b'D' && left_out.redacts_row { ROW_NOT_SHOWN } else { value };
+            let value =
+                if code == b'D' && left_out.redacts_row { REDACTED_ROW_DETAIL } else { value };
             match (left_out.positions, code) {
                 (ErrorPositions::LeftOut, b'P' | b'p' | b'q') => {}
                 (ErrorPositions::At(position), b'P') => {
@@ -221,6 +222,6 @@ mod tests {
         let left_out = ErrorRedaction { positions: ErrorPositions::At(12), redacts_row: true };
         redacted_error(b"SERROR\0C23514\0P17\0DFailing row contains (7).\0\0", left_out, &mut out);
         assert_eq!(error_field(body(&out), b'P'), Some(&b"12"[..]));
-        assert_eq!(error_field(body(&out), b'D'), Some(ROW_NOT_SHOWN));
+        assert_eq!(error_field(body(&out), b'D'), Some(REDACTED_ROW_DETAIL));
     }
 }

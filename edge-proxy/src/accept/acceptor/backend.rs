@@ -10,7 +10,8 @@ use writ_model::config::LoginKind;
 
 use crate::database::registry::DatabaseHandle;
 use crate::database::session_connection::{
-    LOGIN, ROLE, assume_role_refusal, connect, login_failed_refusal, pool_acquire_refusal,
+    LOGIN_KIND_PARAMETER, ROLE_PARAMETER, assume_role_refusal, connect, login_failed_refusal,
+    pool_acquire_refusal,
 };
 use crate::mask_key::MaskKey;
 use crate::refusal::ClientRefusal;
@@ -31,9 +32,9 @@ pub(super) fn principal_parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec
         let without_key = MaskKey::planner_parameters(gate.has_masked_data());
         let login =
             format!("{} {:?}", gate.login().as_str(), gate.state().roles.version(gate.login()));
-        return without_key.chain([(LOGIN.to_owned(), login)]).collect();
+        return without_key.chain([(LOGIN_KIND_PARAMETER.to_owned(), login)]).collect();
     }
-    let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
+    let role = gate.role().map(|role| (ROLE_PARAMETER.to_owned(), role.to_owned()));
     mask_key.startup_parameters(gate.has_masked_data()).chain(role).collect()
 }
 
@@ -62,7 +63,7 @@ pub(super) fn verify_role(
 
 /// Returns the startup parameters with which a session of the writer role connects to the main login.
 pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(String, String)> {
-    parameters.iter().filter(|(name, _)| name != LOGIN).cloned().collect()
+    parameters.iter().filter(|(name, _)| name != LOGIN_KIND_PARAMETER).cloned().collect()
 }
 
 /// Opens the session's own database connection or, with transaction pooling, gets its pool key and

@@ -41,9 +41,9 @@ use crate::upstream::pool::ServerGreeting;
 mod backend;
 
 /// Idle time before the first TCP keepalive probe.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
 /// Interval between TCP keepalive probes.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Handles new client connections, from the TLS handshake to the end of the session.
 pub struct ClientAcceptor {
@@ -83,7 +83,7 @@ impl ClientAcceptor {
         // Use keepalive as PostgreSQL does. It stops the network from dropping idle connections,
         // and releases the locks of dead clients.
         let keepalive =
-            TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
+            TcpKeepalive::new().with_time(KEEPALIVE_IDLE_TIME).with_interval(KEEPALIVE_INTERVAL);
         let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let Ok(opens) = Arc::clone(&self.login.handshake_permits).try_acquire_owned() else {
             return self.log_invalid_client(

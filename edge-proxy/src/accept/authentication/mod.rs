@@ -16,7 +16,9 @@ use writ_edge_postgres::auth::scram::{
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_enforcement::DiagnosticMessage;
 use writ_enforcement::login::LoginMethod;
-use writ_enforcement::login::throttle::{LoginFailureKind, LoginThrottle, LoginVerdict, WAIT};
+use writ_enforcement::login::throttle::{
+    LoginFailureKind, LoginThrottle, LoginVerdict, THROTTLE_DELAY,
+};
 use writ_model::config::{ActorError, EdgeConfig};
 use writ_model::login::OauthIssuer;
 use writ_model::password::KEY_BYTES;
@@ -231,7 +233,7 @@ impl AuthExchange<'_> {
         let is_token = kind == LoginFailureKind::Token;
         if !is_token && matches!(verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_))
         {
-            tokio::time::sleep(Duration::from_millis(WAIT.0)).await;
+            tokio::time::sleep(Duration::from_millis(THROTTLE_DELAY.0)).await;
         }
         // Concurrent attempts may have reached the name's limit during the wait.
         let left = match verdict() {

@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use writ_edge_postgres::auth::scram::{SCRAM, SCRAM_PLUS};
-use writ_enforcement::login::throttle::FAILURES_OF_NAME_MAX;
+use writ_enforcement::login::throttle::FAILURES_PER_USER_AND_NETWORK_MAX;
 use writ_model::config::{Environment, StaleConfigAction, TokenKey};
 use writ_model::login::LoginOptions;
 use writ_model::password::{PasswordKeys, PasswordVerifiers};
@@ -227,7 +227,7 @@ async fn channel_binding_downgrade_and_mismatch_are_refused() {
 #[tokio::test]
 async fn user_name_is_throttled_after_repeated_login_failures() {
     let edge = Edge::start().await;
-    for _ in 0..FAILURES_OF_NAME_MAX {
+    for _ in 0..FAILURES_PER_USER_AND_NETWORK_MAX {
         let (code, _) =
             summarize(edge.scram_login("service:robot", b"guess").await).expect_err("wrong");
         assert_eq!(code, "28P01");
@@ -236,7 +236,10 @@ async fn user_name_is_throttled_after_repeated_login_failures() {
     let expected = ("28000".to_owned(), "too many logins failed from this address".to_owned());
     assert_eq!(limited, Err(expected), "even what is right");
     assert_eq!(edge.authenticator.metrics.logins_limited.get(), 1);
-    assert_eq!(edge.authenticator.metrics.logins_failed.get(), u64::from(FAILURES_OF_NAME_MAX));
+    assert_eq!(
+        edge.authenticator.metrics.logins_failed.get(),
+        u64::from(FAILURES_PER_USER_AND_NETWORK_MAX)
+    );
     let other = summarize(edge.scram_login("service:other", b"guess").await);
     assert_eq!(other.expect_err("wrong").0, "28P01", "another name is heard");
 }

@@ -21,9 +21,9 @@ use crate::stream::ClientStream;
 mod tests;
 
 /// Maximum number of bytes to read and discard from a refused client.
-const LEFTOVER_BYTES_MAX: u64 = 64 * 1024;
+const DISCARDED_INPUT_BYTES_MAX: u64 = 64 * 1024;
 /// Time that a refused client gets to finish sending and close the connection.
-const LEFTOVER_WAIT: Duration = Duration::from_secs(1);
+const DISCARD_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of the startup handshake.
 pub enum HandshakeOutcome {
@@ -124,14 +124,14 @@ pub async fn close_with_error(
     send(stream, &out).await?;
     stream.shutdown().await?;
     let mut nothing = tokio::io::sink();
-    let mut leftover = stream.take(LEFTOVER_BYTES_MAX);
+    let mut leftover = stream.take(DISCARDED_INPUT_BYTES_MAX);
     let read = tokio::io::copy(&mut leftover, &mut nothing);
-    let _ = tokio::time::timeout(LEFTOVER_WAIT, read).await;
+    let _ = tokio::time::timeout(DISCARD_INPUT_TIMEOUT, read).await;
     Ok(())
 }
 
 /// Closes a connection with a TLS `close_notify`. Without it, libpq reports an error.
 pub async fn close_gracefully(mut stream: ClientStream) {
     // Whether the client is still there to hear it does not matter any more.
-    let _ = tokio::time::timeout(LEFTOVER_WAIT, stream.shutdown()).await;
+    let _ = tokio::time::timeout(DISCARD_INPUT_TIMEOUT, stream.shutdown()).await;
 }

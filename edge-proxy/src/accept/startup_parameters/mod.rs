@@ -11,7 +11,7 @@ use crate::refusal::ClientRefusal;
 /// Startup parameters that are forwarded even though some affect how names resolve or how SQL is
 /// read. The edge queries the server for their effective values. Settings that any session may SET
 /// are forwarded too.
-const PASSED_PARAMETERS: &[&str] = &[
+const FORWARDED_PARAMETERS: &[&str] = &[
     APPLICATION_NAME,
     "client_encoding",
     "datestyle",
@@ -130,7 +130,7 @@ fn is_forwardable(name: &str) -> bool {
     let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
         || name.starts_with("_pq_.");
     !is_of_protocol
-        && (PASSED_PARAMETERS.contains(&name) || writ_sql::is_startup_setting_allowed(name))
+        && (FORWARDED_PARAMETERS.contains(&name) || writ_sql::is_startup_setting_allowed(name))
 }
 
 /// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.

@@ -21,23 +21,23 @@ use writ_model::{Delegation, DelegationId};
 use writ_node::atomic_file::{self, FileAccess};
 use writ_proto::v1;
 
-use super::{ApprovalClient, RETRY, call_with_timeout};
+use super::{ApprovalClient, RETRY_BACKOFF, call_with_timeout};
 use crate::database::APPLICATION_NAME;
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 use crate::database::session_connection::connect;
 use crate::upstream::UpstreamConnection;
 
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time in which a cancelled statement must answer before its backend is terminated.
 pub(crate) const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The longest wait until new tables are classified.
-const CLASSIFIED_WAIT_MAX: Duration = Duration::from_secs(60);
+const CLASSIFICATION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The number of checks during which the edge may still be granting on new tables.
 const GRANT_CHECKS_MAX: usize = 20;
 /// The number of attempts to read the database after a deployment.
 const ATTEMPTS_MAX: usize = 10;
 /// The settings of the connection. A locked table is skipped.
-const SETTINGS: [(&str, &str); 6] = [
+const CONNECTION_SETTINGS: [(&str, &str); 6] = [
     ("application_name", APPLICATION_NAME),
     ("search_path", "pg_catalog"),
     ("client_encoding", "UTF8"),
@@ -122,7 +122,7 @@ impl FollowedDeployment {
                 connection.close().await;
                 return Ok(());
             }
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -139,13 +139,13 @@ impl FollowedDeployment {
                 connection.close().await;
                 return Some(());
             }
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 async fn open_connection(served: &DatabaseHandle) -> Result<UpstreamConnection, String> {
-    let settings = SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let settings = CONNECTION_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned()));
     Ok(Box::pin(connect(served, &settings)).await.map_err(|refusal| refusal.reason)?.0)
 }
 
@@ -210,7 +210,7 @@ impl ApprovalClient {
                     _ => waiting.push(deployment),
                 }
             }
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -237,7 +237,7 @@ impl ApprovalClient {
         let id = deployment.id.as_str();
         let (mut stored_uses, mut is_running) = (0, true);
         while is_running {
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             is_running = (self.clock)() < deployment.expires_at
                 && !databases.config().is_some_and(|it| it.is_revoked(id));
             let uses = followed.used_columns.count();
@@ -252,7 +252,7 @@ impl ApprovalClient {
             }
         }
         self.deployments.running.lock().remove(&deployment.id);
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         for _ in 0..ATTEMPTS_MAX {
             let Some(served) =
                 deployment.deployment.as_ref().and_then(|it| databases.get(&it.database))
@@ -276,7 +276,7 @@ impl ApprovalClient {
     async fn send_report(&self, id: &str, report: &DeploymentReport) {
         let report_json = serde_json::to_string(report).unwrap_or_default();
         let (request, mut backoff) =
-            (v1::ReportDeploymentRequest { id: id.to_owned(), report_json }, RETRY);
+            (v1::ReportDeploymentRequest { id: id.to_owned(), report_json }, RETRY_BACKOFF);
         while let Ok(mut client) = self.client() {
             let Err(status) = call_with_timeout(client.report_deployment(request.clone())).await
             else {
@@ -309,7 +309,7 @@ async fn build_report(
         if problems().is_none_or(|it| it.is_empty()) {
             break;
         }
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         served.refresh().await;
     }
     Ok(after.report_changes(before, &followed.used_columns, problems()))
@@ -328,7 +328,7 @@ async fn read_snapshot(
             view.wait_for(|it| it.as_ref().is_some_and(|it| it.is_classified)).await.is_ok()
         };
         // A column stays masked until it is classified, so the report need not wait longer.
-        let _ = tokio::time::timeout(CLASSIFIED_WAIT_MAX, classified).await;
+        let _ = tokio::time::timeout(CLASSIFICATION_WAIT_MAX, classified).await;
     }
     let state = served
         .refresh()

@@ -29,11 +29,11 @@ pub(crate) mod templates;
 const DEADLINE_GRACE: Duration = Duration::from_secs(2);
 /// Time that a statement waits for approval while its transaction blocks others. It is enough for
 /// an immediate approval.
-const KEEPS_OTHERS_WAITING_MAX: Duration = Duration::from_secs(2);
+const BLOCKING_HOLD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Timeout of one RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delays between attempts. After a control plane outage, a revocation can be late by the longest.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Details of the requesting session, shown to the approver.
 #[derive(Debug, Clone)]
@@ -239,7 +239,7 @@ impl ApprovalClient {
         let expires = self.time_until(ticket.expires_at_micros);
         news.notify(ApprovalUpdate::Pending { id: id.clone(), expires });
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
-        let at_once = tokio::time::sleep(KEEPS_OTHERS_WAITING_MAX);
+        let at_once = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
         tokio::pin!(deadline, at_once);
         let mut patient = !for_later;
         let mut followed = WatchedApproval { id, key, granted: false, states: None };
@@ -336,7 +336,7 @@ impl ApprovalClient {
     /// Returns the next state of the request, reconnecting if the stream breaks. Returns `None` if
     /// the control plane does not know the request.
     async fn next_state(&self, followed: &mut WatchedApproval) -> Option<v1::Approval> {
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             if followed.states.is_none() {
                 match self.open_watch_stream(&followed.id, &followed.key).await {
@@ -387,7 +387,7 @@ impl ApprovalClient {
     /// Reports that the session's grant is no longer in use. Retries until the report is
     /// acknowledged, because the control plane tracks the grant as running until then.
     async fn report_finished(&self, followed: &WatchedApproval) {
-        let mut backoff = RETRY;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let (id, idempotency_key) = (followed.id.to_string(), followed.key.clone());
             let request = v1::FinishApprovalRequest { id, idempotency_key };

@@ -14,7 +14,7 @@ use writ_proto::v1;
 use super::{ApprovalClient, call_or_message};
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn current_catalog(database: &DatabaseHandle) -> Option<Arc<Catalog>> {
     database.state().map(|state| Arc::clone(&state.catalog))
@@ -25,7 +25,7 @@ impl ApprovalClient {
     pub(crate) async fn suspend_changed_templates(self, databases: Arc<DatabaseRegistry>) {
         let mut intact: HashMap<ApprovalId, Arc<Catalog>> = HashMap::new();
         loop {
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(TEMPLATE_CHECK_INTERVAL).await;
             let before = std::mem::take(&mut intact);
             for template in databases.templates().iter() {
                 let Some(database) = databases.get(&template.database) else { continue };

@@ -13,11 +13,11 @@ use super::DatabaseHandle;
 use crate::database::grants::GrantKeeper;
 
 /// The interval at which a repair that met a lock is tried again.
-const RETRY_EVERY: Duration = Duration::from_secs(2);
+const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The time without the control plane after which the edge's classifications may be outdated.
-const CURRENT_FOR: DurationMs = DurationMs::from_seconds(30);
+const CONFIG_STALE_AFTER: DurationMs = DurationMs::from_seconds(30);
 /// The most rounds of repairing and reading the result. The last one finds what could not be repaired.
-const ROUNDS_MAX: usize = 3;
+const REPAIR_ROUNDS_MAX: usize = 3;
 
 pub(super) struct LimitedLogins {
     /// The database's entry with each of its limited logins.
@@ -48,7 +48,7 @@ pub(super) async fn run_grant_updates(served: Weak<DatabaseHandle>, changed: Arc
             one.update_grants().await;
         }
         drop(one);
-        let _ = tokio::time::timeout(RETRY_EVERY, changed.notified()).await;
+        let _ = tokio::time::timeout(REPAIR_RETRY_INTERVAL, changed.notified()).await;
     }
 }
 
@@ -56,11 +56,12 @@ impl DatabaseHandle {
     /// Corrects the roles' privileges, and installs a state that has the result.
     pub(super) async fn update_grants(&self) {
         let mut keeper = self.roles.keeper.lock().await;
-        for _ in 0..ROUNDS_MAX {
+        for _ in 0..REPAIR_ROUNDS_MAX {
             let Some(state) = self.state.load_full() else { return };
             // The catalog was confirmed on the same clock, at most a few seconds ago.
             let now: Timestamp = self.watch.as_of();
-            let is_current = now.since(self.last_contact.load().effective_time(now)) <= CURRENT_FOR;
+            let is_current =
+                now.since(self.last_contact.load().effective_time(now)) <= CONFIG_STALE_AFTER;
             let Some(outcome) = keeper.repair_privileges(self.target(), &state, is_current).await
             else {
                 return;

@@ -35,15 +35,15 @@ use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
 use crate::database::{CensusPorts, ColumnClassifierFn, DatabaseView, DatabaseWatch, end_census};
 use crate::telemetry::metrics::EdgeMetrics;
-use crate::upstream::pool::{ConnectionPool, IDLE_MAX, QUEUE_WAIT_MAX};
+use crate::upstream::pool::{ConnectionPool, IDLE_TIME_MAX, QUEUE_WAIT_MAX};
 use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// Time that a client waits for a database whose catalog has not been loaded yet.
-pub const CATALOG_WAIT: Duration = Duration::from_secs(5);
+pub const FIRST_CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed reload of a catalog that is known to be stale.
-const UNREAD_PAUSE: Duration = Duration::from_millis(200);
+const FAILED_RELOAD_DELAY: Duration = Duration::from_millis(200);
 /// Delay before a failed classification report is retried.
-const REPORT_AGAIN: Duration = Duration::from_secs(2);
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Timeout of a classification report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -227,7 +227,7 @@ impl DatabaseRegistry {
         );
         let served = Arc::new(DatabaseHandle {
             pool: pool.map(Arc::new).inspect(|pool| {
-                pool.spawn_idle_reaper(idle_after.unwrap_or(IDLE_MAX).min(IDLE_MAX))
+                pool.spawn_idle_reaper(idle_after.unwrap_or(IDLE_TIME_MAX).min(IDLE_TIME_MAX))
             }),
             ddl_tracker: Arc::clone(watch.ddl()),
             watch,
@@ -384,7 +384,7 @@ async fn report_findings(
                 Err(reason) => {
                     tracing::warn!(%database, %reason, "the classification could not be reported yet");
                     tokio::select! {
-                        () = tokio::time::sleep(REPORT_AGAIN) => {}
+                        () = tokio::time::sleep(REPORT_RETRY_DELAY) => {}
                         changed = views.changed() => if changed.is_err() { return },
                     }
                     continue;
@@ -499,7 +499,7 @@ impl DatabaseHandle {
         } else if !self.ddl_tracker.is_catalog_current() {
             // Sessions of masked principals retry until the reload succeeds. Pause so that they do
             // not spin.
-            tokio::time::sleep(UNREAD_PAUSE).await;
+            tokio::time::sleep(FAILED_RELOAD_DELAY).await;
         }
         was_read
     }
@@ -531,7 +531,8 @@ impl DatabaseHandle {
             self.update_grants().await;
         }
         let mut ready = self.ready.subscribe();
-        let waited = tokio::time::timeout(CATALOG_WAIT, ready.wait_for(|ready| *ready)).await;
+        let waited =
+            tokio::time::timeout(FIRST_CATALOG_TIMEOUT, ready.wait_for(|ready| *ready)).await;
         matches!(waited, Ok(Ok(_)))
     }
 

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use writ_edge_postgres::policy_gate::sensitivity::{
-    SURE_PERCENT, UNCLASSIFIED, can_be_personal, is_conclusive,
+    CONCLUSIVE_PERCENT_MIN, UNCLASSIFIED, can_be_personal, is_conclusive,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
-use super::table_growth::{RowCounts, SETTLED_ROWS_MIN, SampleSchedule, TableRowStats};
+use super::table_growth::{CONCLUSIVE_SAMPLE_ROWS_MIN, RowCounts, SampleSchedule, TableRowStats};
 use super::{
     ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample, quote_ident, run_query,
 };
@@ -24,13 +24,13 @@ use crate::upstream::{QueryError, ResultRow, UpstreamConnection};
 const SAMPLE_ROWS_MAX: u32 = 200;
 /// The maximum number of grown tables that are sampled again in one round, since sessions may be
 /// waiting for it.
-const OUTGROWN_MAX: usize = 8;
+const GROWN_TABLES_PER_ROUND_MAX: usize = 8;
 /// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
-const EMPTY_AGAIN_MAX: usize = 200;
+const EMPTY_TABLES_PER_ROUND_MAX: usize = 200;
 /// The SQLSTATE of a lock timeout.
-const LOCKED: &str = "55P03";
+const LOCK_TIMEOUT_SQLSTATE: &str = "55P03";
 /// The SQLSTATE of a statement timeout.
-const TIMED_OUT: &str = "57014";
+const STATEMENT_TIMEOUT_SQLSTATE: &str = "57014";
 
 /// The outcome of sampling a table. Only `TableRowStats` provides values; otherwise just the column names
 /// and types are known.
@@ -126,7 +126,7 @@ impl TableFindings {
         if self.outcome == SampleOutcome::Empty || before.outcome == SampleOutcome::Empty {
             return self;
         }
-        let settled = before.schedule.rows() >= SETTLED_ROWS_MIN;
+        let settled = before.schedule.rows() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
             let Some(known) = before.finding_for(column) else { continue };
             let was_seen = !before.outcome.needs_retry() || !is_unclassified(known);
@@ -152,7 +152,7 @@ fn keeps_earlier_finding(
     match (&known.tag, &now.tag) {
         (None, None) => is_conclusive(known) == is_conclusive(now),
         (None, Some(_)) => false,
-        (Some(_), None) => settled || known.confidence_percent >= SURE_PERCENT,
+        (Some(_), None) => settled || known.confidence_percent >= CONCLUSIVE_PERCENT_MIN,
         (Some(tag), Some(other)) => tag == other || tag.as_str() != UNCLASSIFIED,
     }
 }
@@ -251,7 +251,8 @@ impl DatabaseFindings {
                 }) {
                     if finding.tag.is_none() {
                         finding.tag.clone_from(&of_table.tag);
-                        finding.confidence_percent = of_table.confidence_percent.max(SURE_PERCENT);
+                        finding.confidence_percent =
+                            of_table.confidence_percent.max(CONCLUSIVE_PERCENT_MIN);
                         finding.reason = "the table that it is a partition of holds it".to_owned();
                         self.revision += 1;
                     }
@@ -320,7 +321,7 @@ impl DatabaseFindings {
         self.to_resample.extend(
             outgrown
                 .into_iter()
-                .take(if was_away { usize::MAX } else { OUTGROWN_MAX })
+                .take(if was_away { usize::MAX } else { GROWN_TABLES_PER_ROUND_MAX })
                 .map(|(_, oid)| oid),
         );
     }
@@ -332,7 +333,8 @@ impl DatabaseFindings {
         let mut empty: Vec<_> =
             empty.map(|(oid, examined)| (examined.schedule.sampled_at(), *oid)).collect();
         empty.sort_unstable();
-        self.to_resample.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));
+        self.to_resample
+            .extend(empty.into_iter().take(EMPTY_TABLES_PER_ROUND_MAX).map(|(_, oid)| oid));
     }
 
     /// Returns the findings for all tables of a catalog in OID order, and whether all tables have
@@ -491,12 +493,12 @@ async fn read_sample(
                     QueryError::Server(said) => said.sqlstate.as_str(),
                     _ => "too large",
                 };
-                if code == TIMED_OUT && !scatter.is_empty() {
+                if code == STATEMENT_TIMEOUT_SQLSTATE && !scatter.is_empty() {
                     continue;
                 }
                 let seen = match code {
-                    LOCKED => SampleOutcome::Locked,
-                    TIMED_OUT => SampleOutcome::Busy,
+                    LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
+                    STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
                     _ => SampleOutcome::Refused,
                 };
                 return Ok((seen, Vec::new()));

@@ -20,8 +20,8 @@ pub(super) fn tablesample_clause(relation: &Relation, live: u64) -> Option<Strin
     if !can || rows <= SAMPLE_ROWS_MAX as f32 {
         return None;
     }
-    let method = if rows < PAGES_ROWS_MIN { "BERNOULLI" } else { "SYSTEM" };
-    let percent = (100.0 * SCATTER_ROWS / rows).min(100.0);
+    let method = if rows < PAGE_SAMPLING_ROWS_MIN { "BERNOULLI" } else { "SYSTEM" };
+    let percent = (100.0 * TABLESAMPLE_TARGET_ROWS / rows).min(100.0);
     let order = "pg_catalog.hashtext(t.ctid::pg_catalog.text)";
     Some(format!(" TABLESAMPLE {method} ({percent}) REPEATABLE (0) ORDER BY {order}"))
 }
@@ -45,11 +45,11 @@ pub(super) fn sample_query(relation: &Relation, scatter: &str) -> String {
 }
 
 /// Tables with at least this many rows are sampled by page instead of by row.
-pub(super) const PAGES_ROWS_MIN: f32 = 20_000.0;
+pub(super) const PAGE_SAMPLING_ROWS_MIN: f32 = 20_000.0;
 
 /// The number of rows that `TABLESAMPLE` selects before the limit applies. A few rows from many
 /// pages are more representative than all rows from a few pages.
-pub(super) const SCATTER_ROWS: f32 = 4_000.0;
+pub(super) const TABLESAMPLE_TARGET_ROWS: f32 = 4_000.0;
 
 /// The maximum length of a sampled value, in characters.
 pub(super) const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;

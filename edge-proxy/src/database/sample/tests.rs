@@ -194,10 +194,10 @@ fn a_large_database_is_sampled_in_the_order_of_need_and_in_bounded_rounds() {
     tables
         .iter()
         .for_each(|t| findings.record_sample(t.oid, table_findings(t, SampleOutcome::Empty, None)));
-    for _ in 0..tables.len().div_ceil(EMPTY_AGAIN_MAX) {
+    for _ in 0..tables.len().div_ceil(EMPTY_TABLES_PER_ROUND_MAX) {
         findings.schedule_empty_tables();
         let due = findings.tables_due(&catalog);
-        assert_eq!(due.len(), EMPTY_AGAIN_MAX);
+        assert_eq!(due.len(), EMPTY_TABLES_PER_ROUND_MAX);
         for table in due {
             findings.record_sample(table.oid, table_findings(table, SampleOutcome::Empty, None));
             sampled.insert(table.oid);

@@ -16,7 +16,7 @@ use super::sample::{DatabaseFindings, sample_due_tables};
 use super::table_growth::RowCounts;
 use super::*;
 use crate::upstream::testing::{Postgres, query_one};
-use crate::upstream::{ANYWHERE, QueryParameters};
+use crate::upstream::{QueryParameters, UNRESTRICTED_SOURCES};
 
 /// The maximum time to wait for the edge to notice a change in the database.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
@@ -164,7 +164,14 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
 }
 
 fn watch(database: Database, classifier: ColumnClassifierFn) -> DatabaseWatch {
-    DatabaseWatch::start(database, Arc::clone(&ANYWHERE), classifier, Arc::new(now), None, None)
+    DatabaseWatch::start(
+        database,
+        Arc::clone(&UNRESTRICTED_SOURCES),
+        classifier,
+        Arc::new(now),
+        None,
+        None,
+    )
 }
 
 fn now() -> Timestamp {

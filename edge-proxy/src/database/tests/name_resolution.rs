@@ -1,8 +1,9 @@
 //! Tests of the query that resolves names in a client's own session.
 
 use writ_edge_postgres::catalog::{
-    ASK_PLAINLY, BACK_TO_MARK, CATALOG_QUERY, DROP_MARK, NAMES_QUERY, NameResolutionRow,
-    OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog, parse_names,
+    APPLY_PROBE_SETTINGS_SQL, CATALOG_QUERY, CREATE_SAVEPOINT_SQL, LOCAL_CATALOG_QUERY,
+    NAME_RESOLUTION_QUERY, NameResolutionRow, RELEASE_SAVEPOINT_SQL, RESTORE_SETTINGS_SQL,
+    ROLLBACK_TO_SAVEPOINT_SQL, SAVE_AND_APPLY_SETTINGS_SQL, parse_catalog, parse_names,
     parse_partial_catalog,
 };
 use writ_model::Catalog;
@@ -11,7 +12,7 @@ use super::*;
 use crate::upstream::testing::{Postgres, query_one};
 
 async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
-    let rows = upstream.query(NAMES_QUERY).await.expect("names");
+    let rows = upstream.query(NAME_RESOLUTION_QUERY).await.expect("names");
     let row = rows.first().expect("a row");
     parse_names(&row.iter().map(Option::as_deref).collect::<Vec<_>>()).expect("readable")
 }
@@ -73,9 +74,9 @@ async fn session_catalog_matches_the_shared_one_despite_session_settings() {
     own.query("BEGIN; SET search_path = shop, public").await.expect("a transaction");
     let before = query_one(&mut own, SETTINGS).await;
     assert_ne!(query_one(&mut own, CATALOG_QUERY).await, expected, "control");
-    own.query(PRINT_PLAINLY).await.expect("set");
+    own.query(SAVE_AND_APPLY_SETTINGS_SQL).await.expect("set");
     assert_eq!(query_one(&mut own, CATALOG_QUERY).await, expected);
-    own.query(PRINT_AS_BEFORE).await.expect("set");
+    own.query(RESTORE_SETTINGS_SQL).await.expect("set");
     assert_eq!(query_one(&mut own, SETTINGS).await, before);
     // What the client set for the session outlasts the transaction, as it would have.
     own.query("COMMIT").await.expect("committed");
@@ -100,11 +101,11 @@ async fn internal_query_in_a_transaction_leaves_no_locks_or_settings() {
     own.query("SET LOCAL enable_seqscan = off; SET LOCAL quote_all_identifiers = on")
         .await
         .expect("set");
-    own.query(SET_MARK).await.expect("a savepoint");
-    own.query(ASK_PLAINLY).await.expect("set");
+    own.query(CREATE_SAVEPOINT_SQL).await.expect("a savepoint");
+    own.query(APPLY_PROBE_SETTINGS_SQL).await.expect("set");
     assert_eq!(query_one(&mut own, CATALOG_QUERY).await, expected, "as it is printed elsewhere");
     assert_eq!(query_one(&mut own, "SHOW enable_seqscan").await, "on");
-    for text in [NAMES_QUERY, BACK_TO_MARK, DROP_MARK] {
+    for text in [NAME_RESOLUTION_QUERY, ROLLBACK_TO_SAVEPOINT_SQL, RELEASE_SAVEPOINT_SQL] {
         own.query(text).await.expect(text);
     }
     assert_eq!(query_one(&mut own, "SHOW enable_seqscan").await, "off");
@@ -138,7 +139,7 @@ async fn session_reads_its_own_ddl_despite_other_sessions_locks() {
     )
     .await
     .expect("defined");
-    let told = query_one(&mut own, &OWN_CATALOG_QUERY).await;
+    let told = query_one(&mut own, &LOCAL_CATALOG_QUERY).await;
     let now = parse_partial_catalog(&told, Some(&before)).expect("a catalog").catalog;
     let view = |catalog: &Catalog, name: &str| {
         let found = catalog.relations().iter().find(|relation| relation.name == name);

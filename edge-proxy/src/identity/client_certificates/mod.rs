@@ -15,7 +15,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use writ_enforcement::login::certificate::{CertificateSubjectNames, URI_PREFIX};
+use writ_enforcement::login::certificate::{CertificateSubjectNames, PRINCIPAL_URI_PREFIX};
 use writ_model::config::EdgeConfig;
 use writ_model::login::{CertificateLogin, CertificateNames};
 use writ_model::{PrincipalId, Timestamp, sqlstate};
@@ -95,12 +95,14 @@ pub(crate) fn verify_principal(
     user: &str,
     now: Timestamp,
 ) -> Result<PrincipalId, ClientRefusal> {
-    let (own, between) =
-        presented.split_first().ok_or_else(|| certificate_refusal("is missing", RENEW))?;
+    let (own, between) = presented
+        .split_first()
+        .ok_or_else(|| certificate_refusal("is missing", RENEW_CERTIFICATE_HINT))?;
     ClientCas::from_rule(rule)?.verify_chain(own, between, now)?;
-    let names = subject_names(own).ok_or_else(|| certificate_refusal("cannot be parsed", RENEW))?;
+    let names = subject_names(own)
+        .ok_or_else(|| certificate_refusal("cannot be parsed", RENEW_CERTIFICATE_HINT))?;
     let hint = format!(
-        "add the URI {URI_PREFIX}KIND:NAME to the certificate; `writ identities list` shows the known principals"
+        "add the URI {PRINCIPAL_URI_PREFIX}KIND:NAME to the certificate; `writ identities list` shows the known principals"
     );
     let principal = names
         .principal(rule.names, config)
@@ -115,8 +117,9 @@ pub(crate) fn verify_principal(
     ))
 }
 
-const RENEW: &str = "request a new certificate from the administrator of the environment's CA";
-const LEAVE_OUT: &str = "use a certificate from the environment's CA, or stop the client from sending one \
+const RENEW_CERTIFICATE_HINT: &str =
+    "request a new certificate from the administrator of the environment's CA";
+const UNTRUSTED_CERTIFICATE_HINT: &str = "use a certificate from the environment's CA, or stop the client from sending one \
                          (sslcertmode=disable, or set sslcert to a nonexistent file)";
 
 fn certificate_refusal(what: &str, hint: &str) -> ClientRefusal {
@@ -178,11 +181,11 @@ fn build_verifier(rule: &CertificateLogin) -> Result<Arc<dyn ClientCertVerifier>
 
 fn refusal_from_tls_error(error: Error) -> ClientRefusal {
     let Error::InvalidCertificate(error) = error else {
-        return certificate_refusal(&format!("cannot be checked: {error}"), RENEW);
+        return certificate_refusal(&format!("cannot be checked: {error}"), RENEW_CERTIFICATE_HINT);
     };
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            certificate_refusal("has expired", RENEW)
+            certificate_refusal("has expired", RENEW_CERTIFICATE_HINT)
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             certificate_refusal(
@@ -190,9 +193,10 @@ fn refusal_from_tls_error(error: Error) -> ClientRefusal {
                 "check the clocks of the issuer and of the edge",
             )
         }
-        CertificateError::UnknownIssuer => {
-            certificate_refusal("is not from a CA that this environment trusts", LEAVE_OUT)
-        }
+        CertificateError::UnknownIssuer => certificate_refusal(
+            "is not from a CA that this environment trusts",
+            UNTRUSTED_CERTIFICATE_HINT,
+        ),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             certificate_refusal(
                 "is not valid for client authentication",
@@ -200,9 +204,11 @@ fn refusal_from_tls_error(error: Error) -> ClientRefusal {
             )
         }
         CertificateError::BadSignature => {
-            certificate_refusal("is not signed by the CA that it names", LEAVE_OUT)
+            certificate_refusal("is not signed by the CA that it names", UNTRUSTED_CERTIFICATE_HINT)
         }
-        other => certificate_refusal(&format!("is not acceptable: {other}"), RENEW),
+        other => {
+            certificate_refusal(&format!("is not acceptable: {other}"), RENEW_CERTIFICATE_HINT)
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, expected_rows};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
-use crate::supervision::{DRAINED, shutdown_error};
+use crate::supervision::{DRAINED_MESSAGE, shutdown_error};
 use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
 
@@ -113,7 +113,7 @@ impl SessionTask {
                 self.finish_closing();
             }
             SessionEvent::Kill => {
-                self.begin_closing(shutdown_error(DRAINED.to_owned()), EndReason::Drained)
+                self.begin_closing(shutdown_error(DRAINED_MESSAGE.to_owned()), EndReason::Drained)
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::refusal::ClientRefusal;
 use crate::session::main_login::{ConnectResult, MainLoginLink};
 use crate::spool::journal::SpoolJournal;
 use crate::stream::ClientStream;
-use crate::supervision::{DRAINED, SessionSummary, SessionSupervisor, sync_failed_error};
+use crate::supervision::{DRAINED_MESSAGE, SessionSummary, SessionSupervisor, sync_failed_error};
 use crate::telemetry::SessionWaits;
 use crate::upstream::buffering::buffer_pool::acquire_buffer;
 use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
@@ -31,10 +31,10 @@ use crate::upstream::{CancelKey, UpstreamStream};
 pub(crate) mod effects;
 
 /// Timeout for writing the final bytes to the client or the server.
-const FAREWELL: Duration = Duration::from_secs(5);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
 /// be reading.
-const FAREWELL_REVOKED: Duration = Duration::from_millis(100);
+const REVOKED_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The inputs for building a `SessionTask`.
 pub struct SessionTaskParts {
@@ -282,7 +282,7 @@ impl SessionTask {
         } else if self.supervisor.draining && self.session.is_idle() {
             self.session.end_with_error(
                 sqlstate::ADMIN_SHUTDOWN,
-                DRAINED,
+                DRAINED_MESSAGE,
                 EndReason::Drained,
                 &mut cx,
             );
@@ -330,12 +330,12 @@ impl SessionTask {
         };
         let thrown_out =
             matches!(self.supervisor.end_reason, Some(EndReason::Revoked | EndReason::Killed));
-        let patience = if thrown_out { FAREWELL_REVOKED } else { FAREWELL };
+        let patience = if thrown_out { REVOKED_FLUSH_TIMEOUT } else { FINAL_FLUSH_TIMEOUT };
         let told = tokio::time::timeout(patience, told);
         let parted = self.link.terminate();
         // Run both concurrently, so that a client that does not read cannot keep the server
         // connection open.
-        let _ = tokio::join!(told, tokio::time::timeout(FAREWELL, parted));
+        let _ = tokio::join!(told, tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parted));
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::{
-    LONE_ID_BYTES, STREAMS_MAX, is_stream_of, is_unnumbered_stream, stream_name,
+    STREAMS_MAX, UNNUMBERED_ID_BYTES, is_stream_of, is_unnumbered_stream, stream_name,
     unnumbered_stream_name,
 };
 use writ_node::atomic_file::{self, FileAccess};
@@ -29,19 +29,19 @@ use crate::spool::{
 };
 
 /// The lock file of the process that accepts connections. Only one process per data directory does.
-const SERVING_FILE: &str = "serving.lock";
+const SERVING_LOCK_FILE: &str = "serving.lock";
 /// The file in a spool directory that holds the stream's name, if the stream has a random id
 /// instead of a number.
-const STREAM_FILE: &str = "stream";
+const STREAM_NAME_FILE: &str = "stream";
 /// Interval for scanning for spools that other processes left behind.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const ORPHAN_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval for checking whether an orphaned spool is fully shipped.
-const SHIPPED_EVERY: Duration = Duration::from_millis(100);
+const SHIPPED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Takes the data directory's serving lock, which is held while the returned file is open. Returns
 /// `None` if another process holds it.
 pub fn try_serving_lock(data_dir: &Path) -> Result<Option<File>, SpoolError> {
-    let path = data_dir.join(SERVING_FILE);
+    let path = data_dir.join(SERVING_LOCK_FILE);
     let opened = ensure_private_directory(data_dir).and_then(|()| File::create(&path));
     let file = opened.map_err(|source| SpoolError::File { path, source })?;
     Ok(flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok().then_some(file))
@@ -69,7 +69,7 @@ impl SpoolDirectories {
     fn spool_config(&self, number: u8) -> SpoolConfig {
         let dir = self.spool_dir(number);
         // Ignore a file that does not name one of this edge's streams.
-        let lone = std::fs::read_to_string(dir.join(STREAM_FILE)).ok();
+        let lone = std::fs::read_to_string(dir.join(STREAM_NAME_FILE)).ok();
         let lone =
             lone.filter(|name| is_unnumbered_stream(name) && is_stream_of(name, &self.source));
         SpoolConfig {
@@ -101,7 +101,7 @@ impl SpoolDirectories {
     pub fn switch_to_new_stream(
         &self,
         spool: &Spool,
-        id: [u8; LONE_ID_BYTES],
+        id: [u8; UNNUMBERED_ID_BYTES],
     ) -> Result<(), SpoolError> {
         let name = unnumbered_stream_name(&self.source, id);
         // The lake may have answered just now.
@@ -111,7 +111,7 @@ impl SpoolDirectories {
         tracing::warn!(stream = %name, "the lake is not responding; records will be shipped later as a new stream");
         // Persist the name before the first record, so that the next process knows which stream the
         // records belong to.
-        let path = spool.directory().join(STREAM_FILE);
+        let path = spool.directory().join(STREAM_NAME_FILE);
         let written = atomic_file::write(&path, name.as_bytes(), FileAccess::Shared);
         written.map_err(|source| SpoolError::File { path, source })
     }
@@ -155,7 +155,7 @@ pub async fn ship_orphaned_spools(
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(ORPHAN_SCAN_INTERVAL) => {}
         }
     }
 }
@@ -168,7 +168,7 @@ async fn ship_and_close(spool: Spool, route: LakeRoute, shutdown: CancellationTo
         // Even an empty spool must first learn the lake's position, so that no sequence number is
         // used twice.
         while *seen.borrow() != ShipStatus::Shipping || spool.stats().records_unshipped > 0 {
-            tokio::time::sleep(SHIPPED_EVERY).await;
+            tokio::time::sleep(SHIPPED_POLL_INTERVAL).await;
         }
     };
     tokio::select! {

@@ -170,7 +170,7 @@ async fn orphaned_spool_is_shipped_once_and_a_live_one_is_skipped() {
 
 #[tokio::test]
 async fn empty_spool_resumes_at_the_lakes_position_or_starts_a_new_stream() {
-    const ID: [u8; LONE_ID_BYTES] = [7; LONE_ID_BYTES];
+    const ID: [u8; UNNUMBERED_ID_BYTES] = [7; UNNUMBERED_ID_BYTES];
     const ALONE: &str = "edge-1#0707070707070707";
     let lake = FakeLake::default();
     let route = lake.clone().serve().await;
@@ -210,7 +210,7 @@ async fn ship_until(spool: &Spool, route: &LakeRoute, last: u64) {
     let ports = ShipPorts { route: route.clone(), status, metrics: Default::default() };
     let shipped = async {
         while spool.acknowledged().seq < last {
-            tokio::time::sleep(SHIPPED_EVERY).await;
+            tokio::time::sleep(SHIPPED_POLL_INTERVAL).await;
         }
     };
     let shipping = shipper::run(spool.clone(), ports, CancellationToken::new());

@@ -39,9 +39,9 @@ pub const BATCH_RECORDS_MAX: usize = 4_096;
 pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Time that a batch waits for more records. Each batch costs an fsync, but the lake must get a
 /// record within a second.
-const LINGER: Duration = Duration::from_millis(50);
+const BATCH_LINGER: Duration = Duration::from_millis(50);
 /// The delays between attempts to reach the lake.
-const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Timeout for the lake's reply to `Resume`.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -186,7 +186,7 @@ impl From<tonic::Status> for ShipError {
 
 /// Ships records until `shutdown` is cancelled.
 pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
-    let mut backoff = RECONNECT;
+    let mut backoff = RECONNECT_BACKOFF;
     loop {
         let agreed = ports.metrics.connections.get();
         let ended = tokio::select! {
@@ -341,7 +341,7 @@ async fn wait_for_durable(spool: &Spool, sent: u64, durable: &mut watch::Receive
     // Sessions sync far more often than batches should leave, so only a full batch is sent without a delay.
     if durable.borrow().saturating_sub(sent) < BATCH_RECORDS_MAX as u64 {
         spool.wait_for_append(sent).await;
-        tokio::time::sleep(LINGER).await;
+        tokio::time::sleep(BATCH_LINGER).await;
         let wanted = spool.last_seq();
         spool.request_sync(wanted);
         let _ = durable.wait_for(|seq| *seq >= wanted).await;

@@ -10,14 +10,16 @@ use writ_edge_postgres::Outbox;
 
 use crate::stream::ClientStream;
 use crate::upstream::UpstreamStream;
-use crate::upstream::buffering::buffer_pool::{SPARE_BYTES, acquire_buffer, release_buffer};
+use crate::upstream::buffering::buffer_pool::{
+    POOLED_BUFFER_BYTES, acquire_buffer, release_buffer,
+};
 use crate::upstream::buffering::read_batching::ReadBatching;
 
 /// Backpressure limit: one side is not read while this many bytes are queued for the other.
 const BACKLOG_BYTES_MAX: usize = 256 * 1024;
 /// Initial read size, in bytes. The size doubles when a read fills it, and halves when a read
 /// returns little.
-const READ_BYTES_MIN: u32 = SPARE_BYTES as u32;
+const READ_BYTES_MIN: u32 = POOLED_BUFFER_BYTES as u32;
 /// Maximum read size, in bytes.
 const READ_BYTES_MAX: u32 = 128 * 1024;
 

@@ -16,13 +16,13 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// Result size at which batching starts. At this size, one `LULL` at the end of the result is
 /// negligible.
-const BULK_BYTES_MIN: usize = 4 * 1024 * 1024;
+const START_BATCHING_BYTES_MIN: usize = 4 * 1024 * 1024;
 /// Bytes after which batching resumes, following a pause in a result that was already batched.
-const MORE_BYTES_MIN: usize = 256 * 1024;
+const RESUME_BATCHING_BYTES_MIN: usize = 256 * 1024;
 /// The low-water mark while batching, in bytes.
-const PIECE_BYTES: usize = 128 * 1024;
+const LOW_WATERMARK_BYTES: usize = 128 * 1024;
 /// Batching stops if no chunk arrives for this long.
-const LULL: Duration = Duration::from_millis(1);
+const BATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The read batching state of one server connection, since the last request was sent on it.
 #[derive(Default)]
@@ -37,10 +37,10 @@ impl ReadBatching {
     pub(crate) fn on_received(&mut self, tcp: &TcpStream, count: usize) {
         self.bytes = self.bytes.saturating_add(count);
         match &mut self.pause_timer {
-            Some(lull) => lull.as_mut().reset(Instant::now() + LULL),
-            None if self.bytes < BULK_BYTES_MIN => {}
-            None => match set_low_watermark(tcp, PIECE_BYTES) {
-                Ok(()) => self.pause_timer = Some(Box::pin(sleep(LULL))),
+            Some(lull) => lull.as_mut().reset(Instant::now() + BATCH_IDLE_TIMEOUT),
+            None if self.bytes < START_BATCHING_BYTES_MIN => {}
+            None => match set_low_watermark(tcp, LOW_WATERMARK_BYTES) {
+                Ok(()) => self.pause_timer = Some(Box::pin(sleep(BATCH_IDLE_TIMEOUT))),
                 // Continue without batching.
                 Err(_) => self.bytes = 0,
             },
@@ -63,7 +63,7 @@ impl ReadBatching {
             && let Poll::Ready(()) = lull.as_mut().poll(cx)
         {
             self.stop(tcp);
-            self.bytes = BULK_BYTES_MIN - MORE_BYTES_MIN;
+            self.bytes = START_BATCHING_BYTES_MIN - RESUME_BATCHING_BYTES_MIN;
         }
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     /// Reads `bytes` bytes as a session does. Returns true if batching was on at some point.
     async fn read(bulk: &mut ReadBatching, tcp: &mut TcpStream, bytes: usize) -> bool {
         let (mut read, mut waited) = (0, false);
-        let mut room = vec![0; PIECE_BYTES];
+        let mut room = vec![0; LOW_WATERMARK_BYTES];
         while read < bytes {
             let count = std::future::poll_fn(|cx| {
                 let polled = std::pin::pin!(tcp.read(&mut room)).poll(cx);
@@ -133,14 +133,17 @@ mod tests {
         server.write_all(&small).await.expect("sent");
         assert!(!read(&mut bulk, &mut tcp, small.len()).await, "a short answer is not waited for");
         let sends = tokio::spawn(async move {
-            for _ in 0..2 * BULK_BYTES_MIN / small.len() {
+            for _ in 0..2 * START_BATCHING_BYTES_MIN / small.len() {
                 server.write_all(&small).await.expect("sent");
             }
             // The end is shorter than a piece, and nothing follows it.
             server.write_all(b"end").await.expect("sent");
             server
         });
-        assert!(read(&mut bulk, &mut tcp, 2 * BULK_BYTES_MIN + 3).await, "pieces were waited for");
+        assert!(
+            read(&mut bulk, &mut tcp, 2 * START_BATCHING_BYTES_MIN + 3).await,
+            "pieces were waited for"
+        );
         bulk.stop(&tcp);
         let mut server = sends.await.expect("no panic");
         server.write_all(b"next").await.expect("sent");
@@ -154,15 +157,15 @@ mod tests {
         // The first read of a connection is tried without waiting for the kernel.
         server.write_all(b"hello").await.expect("sent");
         assert_eq!(tcp.read(&mut room).await.expect("open"), 5);
-        set_low_watermark(&tcp, PIECE_BYTES).expect("set");
+        set_low_watermark(&tcp, LOW_WATERMARK_BYTES).expect("set");
         server.write_all(b"less").await.expect("sent");
-        let early = timeout(LULL * 50, tcp.read(&mut room)).await;
+        let early = timeout(BATCH_IDLE_TIMEOUT * 50, tcp.read(&mut room)).await;
         assert!(early.is_err(), "control: the kernel waits for more");
         set_low_watermark(&tcp, 1).expect("set");
         let count = timeout(SOON, tcp.read(&mut room)).await.expect("woken at once");
         assert_eq!(count.expect("open"), 4);
         // The end of the connection is told whatever is waited for.
-        set_low_watermark(&tcp, PIECE_BYTES).expect("set");
+        set_low_watermark(&tcp, LOW_WATERMARK_BYTES).expect("set");
         drop(server);
         let count = timeout(SOON, tcp.read(&mut room)).await.expect("woken").expect("closed");
         assert_eq!(count, 0);

@@ -15,11 +15,12 @@ use writ_model::credential::is_aws_region;
 use super::store::{self, SecretLifetime, StoreAnswer, StoreError, StoredLogin, non_empty_env};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const PERCENT_ENCODED_CHARS: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 /// The version of a secret that is in use.
-pub(super) const CURRENT: &str = "AWSCURRENT";
+pub(super) const CURRENT_VERSION_STAGE: &str = "AWSCURRENT";
 /// The version that a running rotation may already have set in the database.
-pub(super) const PENDING: &str = "AWSPENDING";
+pub(super) const PENDING_VERSION_STAGE: &str = "AWSPENDING";
 
 /// Signs requests for the path `/` of one service.
 struct RequestSigner<'a> {
@@ -75,8 +76,9 @@ impl<'a> RequestSigner<'a> {
             ("X-Amz-SignedHeaders", "host"),
         ]);
         query.extend(self.keys.token.as_deref().map(|it| ("X-Amz-Security-Token", it)));
-        let pairs =
-            query.iter().map(|(name, it)| format!("{name}={}", utf8_percent_encode(it, RESERVED)));
+        let pairs = query
+            .iter()
+            .map(|(name, it)| format!("{name}={}", utf8_percent_encode(it, PERCENT_ENCODED_CHARS)));
         let query = pairs.collect::<Vec<_>>().join("&");
         let (_, signature) = self.sign("GET", &query, &[("host", address)].into(), "");
         format!("{address}/?{query}&X-Amz-Signature={signature}")
@@ -109,7 +111,7 @@ impl AwsIdentity {
         };
         let provider = provider.clone().map_err(missing)?;
         let keys =
-            tokio::time::timeout(store::ANSWER_WAIT_MAX * 4 / 5, provider.get_credential()).await;
+            tokio::time::timeout(store::RESPONSE_WAIT_MAX * 4 / 5, provider.get_credential()).await;
         keys.map_err(|_| missing("no provider answered".to_owned()))?
             .map_err(|it| missing(it.to_string()))
     }

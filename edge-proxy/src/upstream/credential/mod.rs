@@ -82,7 +82,11 @@ impl CredentialSources {
             }
             CloudCredential::AwsSecret(id) => {
                 self.cloud_cache
-                    .get_or_fetch(&name, again, self.aws.fetch_secret(id, aws::CURRENT))
+                    .get_or_fetch(
+                        &name,
+                        again,
+                        self.aws.fetch_secret(id, aws::CURRENT_VERSION_STAGE),
+                    )
                     .await
             }
             CloudCredential::CloudSql => {
@@ -137,7 +141,7 @@ pub struct ConnectTarget<'a> {
 
 /// Credential sources for tests, which allow files anywhere.
 #[cfg(test)]
-pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<CredentialSources>> =
+pub(crate) static UNRESTRICTED_SOURCES: std::sync::LazyLock<Arc<CredentialSources>> =
     std::sync::LazyLock::new(|| {
         Arc::new(CredentialSources { dir: "/".into(), vault: None, ..Default::default() })
     });
@@ -145,7 +149,7 @@ pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<CredentialSources>> =
 #[cfg(test)]
 impl<'a> From<&'a Database> for ConnectTarget<'a> {
     fn from(database: &'a Database) -> Self {
-        Self { database, credentials: &ANYWHERE }
+        Self { database, credentials: &UNRESTRICTED_SOURCES }
     }
 }
 
@@ -231,7 +235,7 @@ impl UsedCredentials {
             if let (None, CredentialRef::Cloud(CloudCredential::AwsSecret(id))) =
                 (&found, credential)
             {
-                let pending = credentials.aws.fetch_secret(id, aws::PENDING).boxed();
+                let pending = credentials.aws.fetch_secret(id, aws::PENDING_VERSION_STAGE).boxed();
                 found = credentials
                     .cloud_cache
                     .get_or_fetch(&format!("{id} (pending)"), true, pending)

@@ -10,11 +10,11 @@ use writ_model::Secret;
 use writ_node::http_client::{self, ProxyUse};
 
 /// The timeout of reading one secret, including connecting.
-pub(super) const ANSWER_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The maximum response size, in bytes.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// The time after which a store is asked again. A shorter lifetime reduces it.
-const FRESH: Duration = Duration::from_secs(60);
+const SECRET_CACHE_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of cached secrets.
 const SECRETS_MAX: usize = 4_096;
 
@@ -96,12 +96,12 @@ impl SecretCache {
             return entry.login.clone();
         }
         let late =
-            |_| StoreError::Unavailable(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
-        let answer = tokio::time::timeout(ANSWER_WAIT_MAX, read).await.map_err(late).flatten();
+            |_| StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}"));
+        let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.map_err(late).flatten();
         let fresh_for = if let Ok((_, SecretLifetime::Rotates(after))) = answer {
-            after.min(FRESH)
+            after.min(SECRET_CACHE_TTL)
         } else {
-            FRESH
+            SECRET_CACHE_TTL
         };
         let (login, expires_at) = match (answer, slot.take().filter(CacheEntry::is_usable)) {
             (Ok((login, SecretLifetime::Expires(after))), _) => {
@@ -147,7 +147,7 @@ pub(in crate::upstream) async fn fetch_json(
     let response =
         request.send().await.map_err(http_client::describe_error).map_err(unreachable)?;
     let status = response.status();
-    let body = http_client::read_body(response, ANSWER_BYTES_MAX).await.map_err(unreachable)?;
+    let body = http_client::read_body(response, RESPONSE_BYTES_MAX).await.map_err(unreachable)?;
     Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
 }
 

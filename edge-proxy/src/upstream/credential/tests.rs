@@ -3,7 +3,7 @@
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use writ_model::credential::ClientCertificate;
 
-use crate::upstream::testing::{CERTIFIED, PASSWORD, Postgres, query_one};
+use crate::upstream::testing::{PASSWORD, Postgres, ROLES_WITH_CERTIFICATES, query_one};
 use crate::upstream::vault::tests::FakeVault;
 use crate::upstream::{
     ConnectError, ConnectLimits, ConnectTarget, CredentialSources, UpstreamConnection, connect,
@@ -105,7 +105,7 @@ async fn client_certificate_logs_in_only_as_the_role_it_names() {
         certificate_file: server.file(&format!("{name}.crt")),
         key_file: server.file(&format!("{name}.key")),
     };
-    let [own, stranger] = CERTIFIED;
+    let [own, stranger] = ROLES_WITH_CERTIFICATES;
     let mut database = Database {
         host: "localhost".into(),
         username: own.into(),
@@ -186,7 +186,7 @@ async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
         assert!(error.contains(said), "{error}");
     }
     // The same restriction applies to client certificates.
-    let [own, _] = CERTIFIED;
+    let [own, _] = ROLES_WITH_CERTIFICATES;
     let shown = ClientCertificate {
         certificate_file: server.file(&format!("{own}.crt")),
         key_file: server.file(&format!("{own}.key")),

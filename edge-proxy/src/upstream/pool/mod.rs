@@ -31,9 +31,9 @@ mod permit_queue;
 /// Maximum time that a session waits for a connection.
 pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum age at which a connection is reused. A server backend's memory grows over time.
-const AGE_MAX: Duration = Duration::from_secs(60 * 60);
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Idle time after which a connection is closed.
-pub const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+pub const IDLE_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Number of cached keys at which those without idle connections are evicted.
 const KEYS_MAX: usize = 1_024;
@@ -445,7 +445,8 @@ impl ConnectionPool {
         let age = |since| now.saturating_duration_since(since);
         pooled.slot.is_leased = false;
         let home = pooled.slot.owner_thread;
-        let worn = lost || pooled.backend.has_too_many() || age(pooled.opened_at) > AGE_MAX;
+        let worn =
+            lost || pooled.backend.has_too_many() || age(pooled.opened_at) > CONNECTION_AGE_MAX;
         let idle = IdleConnection { pooled, idle_since: now };
         let mut shelf = self.state.lock();
         if worn {

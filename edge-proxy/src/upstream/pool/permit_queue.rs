@@ -18,14 +18,14 @@ use crate::thread_number;
 /// Using another thread's connection wakes that thread twice per transaction.
 const SKIPS_MAX: u64 = 16;
 /// Number of waiters that are scanned for one on the connection's own thread.
-const LOOKED_AT_MAX: usize = 64;
+const SCANNED_WAITERS_MAX: usize = 64;
 /// In a pool of at least this size, one principal cannot hold the last connection. A DBA can then still work when an
 /// application leaks transactions.
-const RESERVE_FROM: usize = 4;
+const POOL_SIZE_FOR_RESERVE_MIN: usize = 4;
 
-const WAITS: u8 = 0;
-const SERVED: u8 = 1;
-const LATE: u8 = 2;
+const STATUS_WAITING: u8 = 0;
+const STATUS_GRANTED: u8 = 1;
+const STATUS_TIMED_OUT: u8 = 2;
 
 /// The number of permits that one principal holds. It changes only while the pool is locked.
 #[derive(Default)]
@@ -85,7 +85,8 @@ pub(super) struct PermitQueue {
 
 impl PermitQueue {
     pub(super) fn new(connections_max: usize) -> Self {
-        let per_principal_max = connections_max - usize::from(connections_max >= RESERVE_FROM);
+        let per_principal_max =
+            connections_max - usize::from(connections_max >= POOL_SIZE_FOR_RESERVE_MIN);
         Self {
             free: connections_max,
             per_principal_max,
@@ -117,12 +118,12 @@ impl PermitQueue {
         let skips = self.departed.saturating_sub(self.waiting.get(first)?.fifo_position);
         let near =
             |place: &Arc<PoolWaiter>| place.thread == home && self.can_acquire(&place.permits);
-        let near = self.waiting.iter().take(LOOKED_AT_MAX).position(near);
+        let near = self.waiting.iter().take(SCANNED_WAITERS_MAX).position(near);
         let at = near.filter(|_| skips < SKIPS_MAX).unwrap_or(first);
         let next = self.waiting.remove(at)?;
         self.try_acquire(&next.permits);
         self.departed += 1;
-        next.set_status(SERVED);
+        next.set_status(STATUS_GRANTED);
         Some(next)
     }
 
@@ -134,7 +135,7 @@ impl PermitQueue {
         thread: usize,
     ) -> Arc<PoolWaiter> {
         let fifo_position = self.departed.saturating_add(self.waiting.len() as u64);
-        let (status, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
+        let (status, waker) = (AtomicU8::new(STATUS_WAITING), AtomicWaker::new());
         let place = Arc::new(PoolWaiter {
             permits: Arc::clone(held),
             status,
@@ -164,7 +165,7 @@ impl PermitQueue {
         let late = self.waiting.partition_point(|place| place.deadline <= now);
         let late: Vec<_> = self.waiting.drain(..late).collect();
         self.departed += late.len() as u64;
-        late.iter().for_each(|place| place.set_status(LATE));
+        late.iter().for_each(|place| place.set_status(STATUS_TIMED_OUT));
         late
     }
 }
@@ -180,8 +181,8 @@ impl PoolWaiterGuard<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         self.waiter.waker.register(cx.waker());
         let turn = self.waiter.status();
-        self.is_done = turn != WAITS;
-        if self.is_done { Poll::Ready(turn == SERVED) } else { Poll::Pending }
+        self.is_done = turn != STATUS_WAITING;
+        if self.is_done { Poll::Ready(turn == STATUS_GRANTED) } else { Poll::Pending }
     }
 }
 
@@ -192,7 +193,7 @@ impl Drop for PoolWaiterGuard<'_> {
             return;
         }
         let mut shelf = pool.state.lock();
-        if waiter.status() == SERVED {
+        if waiter.status() == STATUS_GRANTED {
             // The waiter got a permit but never used it. Pass the permit on.
             pool.release_permit(shelf, &waiter.permits, waiter.thread);
         } else {
@@ -267,7 +268,7 @@ mod tests {
         let (last, first) = near.split_last().expect("some");
         for place in first {
             assert!(is(line.release(&held, here), place), "in the order of one thread");
-            assert_eq!((far.status(), place.status()), (WAITS, SERVED));
+            assert_eq!((far.status(), place.status()), (STATUS_WAITING, STATUS_GRANTED));
         }
         assert!(is(line.release(&held, here), &far), "the waiter reached its skip limit");
         assert!(is(line.release(&held, there), last), "nobody else waits");

@@ -205,7 +205,7 @@ async fn an_idle_connection_is_closed_although_its_key_is_never_used_again() {
     let (dana, ada) = (key(&pool, "user:dana"), key(&pool, "user:ada"));
     let (idle, in_use) = (leased(&pool, &server, &dana).await, leased(&pool, &server, &ada).await);
     pool.release(&dana, idle);
-    assert!(pool.state.lock().take_expired_idle(IDLE_MAX).is_empty(), "control: it is recent");
+    assert!(pool.state.lock().take_expired_idle(IDLE_TIME_MAX).is_empty(), "control: it is recent");
     pool.spawn_idle_reaper(Duration::from_millis(50));
     let closed = async {
         while pool.metrics.pool_connections.get() > 1 {

@@ -21,9 +21,9 @@ use crate::admin::FleetAdminClient;
 use crate::subscription::SubscriptionConnector;
 
 /// The heartbeat interval of a real edge.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of users with a session at each edge.
-const PEOPLE: usize = 20;
+const USERS_PER_EDGE: usize = 20;
 
 /// Counters shared by all simulated edges.
 #[derive(Debug, Default)]
@@ -105,12 +105,12 @@ impl SimulatedEdge {
         let (epoch, held) = (self.epoch, self.signed_epoch.clone());
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.dialer.subscribe(hello).await?;
-        let people = (0..PEOPLE)
+        let people = (0..USERS_PER_EDGE)
             .map(|n| session_credentials::fnv1a_hash(&format!("user:p{}", self.number + n)));
         let grounds = session_credentials::sort_dedup_truncate(people.collect());
         let heartbeat =
-            v1::EdgeHeartbeat { sessions: PEOPLE as u64, grounds, ..Default::default() };
-        let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT), false);
+            v1::EdgeHeartbeat { sessions: USERS_PER_EDGE as u64, grounds, ..Default::default() };
+        let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT_INTERVAL), false);
         loop {
             let message = tokio::select! {
                 message = line.next_message() => message?,

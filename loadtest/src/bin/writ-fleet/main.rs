@@ -27,15 +27,15 @@ use tokio_postgres::NoTls;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The concurrency for adding principals, enrolling edges and fetching initial configurations.
-const AT_ONCE: usize = 32;
+const SETUP_CONCURRENCY: usize = 32;
 /// The number of real edges at which the service to be disabled has a session.
-const SESSIONS: usize = 5;
+const SESSIONS_PER_SERVICE: usize = 5;
 /// The pause between two statements of such a session.
-const STATEMENT_EVERY: Duration = Duration::from_millis(10);
+const STATEMENT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the sessions run before the service is disabled. This exceeds one heartbeat interval.
-const WORKS_FOR: Duration = Duration::from_millis(2_200);
+const DELAY_BEFORE_DISABLE: Duration = Duration::from_millis(2_200);
 /// The timeout for every wait.
-const PATIENCE: Duration = Duration::from_secs(180);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Measures a control plane under a large fleet.
 #[derive(Debug, Parser)]
@@ -63,7 +63,7 @@ struct Args {
 async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
     let begun = Instant::now();
     while !is_so().await {
-        ensure!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+        ensure!(begun.elapsed() < WAIT_TIMEOUT, "{what}: not within {WAIT_TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -111,7 +111,7 @@ async fn query_until_refused(port: u16, service: String, token: String) -> Resul
         };
         tokio::spawn(connection);
         while client.simple_query("SELECT 1").await.is_ok() {
-            tokio::time::sleep(STATEMENT_EVERY).await;
+            tokio::time::sleep(STATEMENT_INTERVAL).await;
         }
         ended = Some(Instant::now());
     }
@@ -131,8 +131,8 @@ async fn measure_revocation(
         let begin = |port: &u16| {
             tokio::spawn(query_until_refused(*port, format!("s{round}"), token.clone()))
         };
-        let sessions: Vec<_> = ports.by_ref().take(SESSIONS).map(begin).collect();
-        tokio::time::sleep(WORKS_FOR).await;
+        let sessions: Vec<_> = ports.by_ref().take(SESSIONS_PER_SERVICE).map(begin).collect();
+        tokio::time::sleep(DELAY_BEFORE_DISABLE).await;
         let goal = counts.acknowledged.load(Ordering::Relaxed) + args.simulated as u64;
         let begun = Instant::now();
         admin.disable(service).await?;
@@ -162,14 +162,14 @@ async fn main() -> Result<()> {
     let people = (0..args.people).map(|n| format!("user:p{n}"));
     let all = people.chain((0..args.rounds).map(|n| format!("service:s{n}")));
     let add = async |id| admin.clone().add_developer(id).await.map(drop);
-    stream::iter(all).map(add).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    stream::iter(all).map(add).buffer_unordered(SETUP_CONCURRENCY).try_collect::<()>().await?;
     eprintln!("{} people; enrolling {simulated} edges", args.people);
     let enrol =
         |number| SimulatedEdge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
-    let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(AT_ONCE);
+    let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(SETUP_CONCURRENCY);
     let edges: Vec<SimulatedEdge> = edges.try_collect().await?;
     let (before, begun) = (resident_bytes(args.pid)?, Instant::now());
-    let first = Arc::new(Semaphore::new(AT_ONCE));
+    let first = Arc::new(Semaphore::new(SETUP_CONCURRENCY));
     edges.into_iter().for_each(|edge| drop(tokio::spawn(edge.follow_config(Arc::clone(&first)))));
     wait_for_all_edges(&mut admin, &counts.configured_connections, simulated).await?;
     let real = args.ports.len();

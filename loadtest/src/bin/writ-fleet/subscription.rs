@@ -28,7 +28,7 @@ const HEADER_BYTES: usize = 5;
 /// The HTTP/2 flow control window of a real edge, in bytes.
 const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// The TLS handshake timeout of a real edge.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The control plane's address and the TLS identity that an edge connects with.
 pub(crate) struct SubscriptionConnector {
@@ -70,7 +70,7 @@ impl SubscriptionConnector {
             TcpStream::connect((host, self.subscribe_uri.port_u16().context("no port")?)).await?;
         socket.set_nodelay(true)?;
         let handshake = self.tls.connect(ServerName::try_from(host.to_owned())?, socket);
-        let socket = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await??;
+        let socket = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         let mut http = h2::client::Builder::new();
         http.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (mut client, mut connection) = http.handshake(socket).await?;

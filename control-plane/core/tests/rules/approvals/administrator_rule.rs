@@ -2,7 +2,7 @@
 
 use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::identity::IdentityCommand;
-use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
+use writ_control_core::identity::invitation::LOGIN_KEY_LIFETIME;
 use writ_control_core::{ActorName, Command, Refusal};
 
 use crate::invitations::{id, set_groups};
@@ -86,7 +86,7 @@ fn an_upgraded_cluster_keeps_the_rule_whatever_happens_to_an_administrator() {
             for command in finalize.into_iter().chain(attack.clone()) {
                 world.ok(person("user:ada"), command);
             }
-            world.advance_ms(2 * LOGIN_KEY_VALID.0);
+            world.advance_ms(2 * LOGIN_KEY_LIFETIME.0);
             let change = world.try_run(person("user:ada"), set_groups("user:dana", &["dba"]));
             assert_eq!(matches!(change, Err(Refusal::NeedsApproval(_))), is_stored, "{attack:?}");
             world.ok(ActorName::System, set_rule(false));

@@ -15,12 +15,12 @@ pub(super) enum Font {
 }
 
 /// Glyph widths from space to `~` by font name, in thousandths of the font size.
-static WIDTHS: LazyLock<BTreeMap<String, Vec<u32>>> = LazyLock::new(|| {
+static GLYPH_WIDTHS: LazyLock<BTreeMap<String, Vec<u32>>> = LazyLock::new(|| {
     serde_json::from_str(include_str!("../../../data/documents/widths.json")).unwrap_or_default()
 });
-const FIXED_THOUSANDTHS: u32 = 600;
+const MONOSPACE_GLYPH_WIDTH: u32 = 600;
 /// The width assumed for other glyphs. No accented letter is wider, so lines never overflow.
-const OTHER_THOUSANDTHS: u32 = 1_000;
+const FALLBACK_GLYPH_WIDTH: u32 = 1_000;
 
 impl Font {
     pub(super) const ALL: [Self; 3] = [Self::Regular, Self::Bold, Self::Fixed];
@@ -39,18 +39,18 @@ impl Font {
 
     fn glyph_width(self, code: u8) -> u32 {
         let of = |widths: &Vec<u32>| widths.get(usize::from(code.wrapping_sub(b' '))).copied();
-        let widths = WIDTHS.get(self.base_font_name());
-        widths.map_or(FIXED_THOUSANDTHS, |widths| of(widths).unwrap_or(OTHER_THOUSANDTHS))
+        let widths = GLYPH_WIDTHS.get(self.base_font_name());
+        widths.map_or(MONOSPACE_GLYPH_WIDTH, |widths| of(widths).unwrap_or(FALLBACK_GLYPH_WIDTH))
     }
 }
 
 /// An RGB color in PDF syntax.
 pub(super) type Colour = &'static str;
-pub(super) const INK: Colour = "0.106 0.141 0.188";
-pub(super) const SOFT: Colour = "0.357 0.404 0.463";
-pub(super) const BAD: Colour = "0.702 0.149 0.118";
-const GOOD: Colour = "0.11 0.478 0.271";
-const LOOK: Colour = "0.541 0.353 0";
+pub(super) const TEXT_COLOR: Colour = "0.106 0.141 0.188";
+pub(super) const MUTED_COLOR: Colour = "0.357 0.404 0.463";
+pub(super) const FAILURE_COLOR: Colour = "0.702 0.149 0.118";
+const SUCCESS_COLOR: Colour = "0.11 0.478 0.271";
+const WARNING_COLOR: Colour = "0.541 0.353 0";
 
 /// A font and a color.
 pub(super) type TextPen = (Font, Colour);
@@ -59,12 +59,12 @@ pub(super) type TextPen = (Font, Colour);
 fn pen_for_style(tone: TextStyle, plain: TextPen) -> TextPen {
     match tone {
         TextStyle::Plain => plain,
-        TextStyle::Strong => (Font::Bold, INK),
-        TextStyle::Good => (Font::Bold, GOOD),
-        TextStyle::Bad => (Font::Bold, BAD),
-        TextStyle::Look => (Font::Bold, LOOK),
-        TextStyle::Soft => (Font::Regular, SOFT),
-        TextStyle::Code => (Font::Fixed, INK),
+        TextStyle::Strong => (Font::Bold, TEXT_COLOR),
+        TextStyle::Good => (Font::Bold, SUCCESS_COLOR),
+        TextStyle::Bad => (Font::Bold, FAILURE_COLOR),
+        TextStyle::Look => (Font::Bold, WARNING_COLOR),
+        TextStyle::Soft => (Font::Regular, MUTED_COLOR),
+        TextStyle::Code => (Font::Fixed, TEXT_COLOR),
     }
 }
 
@@ -158,7 +158,7 @@ mod tests {
         let text = format!("Ünder the \u{202e}sun {long} and so on, … to 日");
         let mut line = plain_text(&text);
         line.push(styled_span(TextStyle::Code, "a-hash-that-goes-on"));
-        let lines = wrap_text(&line, (Font::Regular, INK), 900, 12_000);
+        let lines = wrap_text(&line, (Font::Regular, TEXT_COLOR), 900, 12_000);
         assert!(lines.len() > 10);
         for line in &lines {
             let seen = line.split_last().filter(|(last, _)| last.is_blank());

@@ -5,25 +5,27 @@ use super::super::{
     ContentBlock, Report, ReportTable, RichText, SummaryField, TableCell, TextStyle, plain_text,
     styled_span,
 };
-use super::fonts::{BAD, Colour, Font, INK, SOFT, TextPen, text_operators, wrap_text};
+use super::fonts::{
+    Colour, FAILURE_COLOR, Font, MUTED_COLOR, TEXT_COLOR, TextPen, text_operators, wrap_text,
+};
 
 /// The width of a box.
-pub(super) const INNER: u32 = 49_500;
+pub(super) const CONTENT_WIDTH: u32 = 49_500;
 /// The gap between columns.
-const GAP: u32 = 1_000;
+const COLUMN_GAP: u32 = 1_000;
 /// The indent of shaded boxes and commands.
 const INDENT: u32 = 1_400;
 /// The width of the labels on page 1.
-const WORDS: u32 = 8_600;
+const LABEL_WIDTH: u32 = 8_600;
 
-const RULE: Colour = "0.875 0.894 0.918";
-const PAPER: Colour = "0.969 0.973 0.98";
+const BORDER_COLOR: Colour = "0.875 0.894 0.918";
+const SHADING_COLOR: Colour = "0.969 0.973 0.98";
 const WHITE: Colour = "1 1 1";
 
 /// A font size and the default font and color.
 type TypeStyle = (u32, TextPen);
-const BODY: TypeStyle = (900, (Font::Regular, INK));
-const NOTE: TypeStyle = (760, (Font::Regular, SOFT));
+const BODY_TEXT: TypeStyle = (900, (Font::Regular, TEXT_COLOR));
+const NOTE_TEXT: TypeStyle = (760, (Font::Regular, MUTED_COLOR));
 
 /// The spacing and decoration of a box.
 #[derive(Debug, Clone, Copy)]
@@ -37,33 +39,37 @@ pub(super) struct BoxStyle {
     pub(super) background: Option<Colour>,
 }
 
-const BARE: BoxStyle = BoxStyle {
+const PLAIN_BOX: BoxStyle = BoxStyle {
     space_above: 0,
     space_below: 0,
     keep_free_below: 0,
     bottom_border: None,
     background: None,
 };
-const ALARM: BoxStyle =
-    BoxStyle { space_above: 800, space_below: 800, background: Some(BAD), ..BARE };
-const OPENING: BoxStyle = BoxStyle { space_above: 600, space_below: 900, ..BARE };
-const FACT: BoxStyle =
-    BoxStyle { space_above: 350, space_below: 350, background: Some(PAPER), ..BARE };
-const HEADING: BoxStyle = BoxStyle {
+const ALERT_BOX: BoxStyle =
+    BoxStyle { space_above: 800, space_below: 800, background: Some(FAILURE_COLOR), ..PLAIN_BOX };
+const OPENING_BOX: BoxStyle = BoxStyle { space_above: 600, space_below: 900, ..PLAIN_BOX };
+const SUMMARY_FIELD_BOX: BoxStyle =
+    BoxStyle { space_above: 350, space_below: 350, background: Some(SHADING_COLOR), ..PLAIN_BOX };
+const HEADING_BOX: BoxStyle = BoxStyle {
     space_above: 2_000,
     space_below: 300,
     keep_free_below: 8_000,
-    bottom_border: Some((INK, 120)),
-    ..BARE
+    bottom_border: Some((TEXT_COLOR, 120)),
+    ..PLAIN_BOX
 };
 /// A heading that needs a whole page below it, which forces a page break.
-const PAGE_HEADING: BoxStyle =
-    BoxStyle { space_above: 0, keep_free_below: super::pages::ROOM, ..HEADING };
-const PARAGRAPH: BoxStyle = BoxStyle { space_above: 550, ..BARE };
-const ROW: BoxStyle =
-    BoxStyle { space_above: 350, space_below: 350, bottom_border: Some((RULE, 60)), ..BARE };
-const HEAD: BoxStyle =
-    BoxStyle { space_above: 600, space_below: 300, keep_free_below: 4_000, ..ROW };
+const PAGE_HEADING_BOX: BoxStyle =
+    BoxStyle { space_above: 0, keep_free_below: super::pages::CONTENT_HEIGHT, ..HEADING_BOX };
+const PARAGRAPH_BOX: BoxStyle = BoxStyle { space_above: 550, ..PLAIN_BOX };
+const TABLE_ROW_BOX: BoxStyle = BoxStyle {
+    space_above: 350,
+    space_below: 350,
+    bottom_border: Some((BORDER_COLOR, 60)),
+    ..PLAIN_BOX
+};
+const TABLE_HEADER_BOX: BoxStyle =
+    BoxStyle { space_above: 600, space_below: 300, keep_free_below: 4_000, ..TABLE_ROW_BOX };
 
 /// A line of text, positioned relative to its box.
 #[derive(Debug, Clone)]
@@ -114,42 +120,46 @@ impl LayoutBox {
     }
 
     fn full_width(frame: BoxStyle, its: TypeStyle, text: &RichText) -> Self {
-        Self::new(frame).with_column((0, INNER), [(its, text)])
+        Self::new(frame).with_column((0, CONTENT_WIDTH), [(its, text)])
     }
 }
 
 /// Lays out a page footer.
 pub(super) fn layout_footer(text: String) -> LayoutBox {
-    LayoutBox::full_width(BARE, NOTE, &plain_text(text))
+    LayoutBox::full_width(PLAIN_BOX, NOTE_TEXT, &plain_text(text))
 }
 
 /// Lays out the whole report.
 pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
     let alarm = |text: &String| {
         let texts = [((1_050, (Font::Bold, WHITE)), &plain_text(text))];
-        LayoutBox::new(ALARM).with_column((INDENT, INNER - 2 * INDENT), texts)
+        LayoutBox::new(ALERT_BOX).with_column((INDENT, CONTENT_WIDTH - 2 * INDENT), texts)
     };
     let mut strips: Vec<LayoutBox> = report.integrity_warning.iter().map(alarm).collect();
     strips.push(LayoutBox::full_width(
-        OPENING,
-        (1_700, (Font::Bold, INK)),
+        OPENING_BOX,
+        (1_700, (Font::Bold, TEXT_COLOR)),
         &plain_text(&report.title),
     ));
     let heading = |frame, text: String| {
-        LayoutBox::full_width(frame, (1_200, (Font::Bold, INK)), &plain_text(text))
+        LayoutBox::full_width(frame, (1_200, (Font::Bold, TEXT_COLOR)), &plain_text(text))
     };
-    strips.push(LayoutBox::full_width(OPENING, (1_050, BODY.1), &plain_text(INTRODUCTION)));
+    strips.push(LayoutBox::full_width(
+        OPENING_BOX,
+        (1_050, BODY_TEXT.1),
+        &plain_text(INTRODUCTION),
+    ));
     strips.extend(report.identification.iter().map(layout_summary_field));
-    strips.push(heading(HEADING, "Conclusion".to_owned()));
-    strips.push(LayoutBox::full_width(OPENING, (1_050, BODY.1), &report.conclusion));
+    strips.push(heading(HEADING_BOX, "Conclusion".to_owned()));
+    strips.push(LayoutBox::full_width(OPENING_BOX, (1_050, BODY_TEXT.1), &report.conclusion));
     strips.extend(report.results.iter().map(layout_summary_field));
     for (number, section) in (1..).zip(&report.sections) {
-        let frame = if number == 1 { PAGE_HEADING } else { HEADING };
+        let frame = if number == 1 { PAGE_HEADING_BOX } else { HEADING_BOX };
         strips.push(heading(frame, format!("{number}. {}", section.title)));
         for block in &section.blocks {
             match block {
                 ContentBlock::Paragraph(line) => {
-                    strips.push(LayoutBox::full_width(PARAGRAPH, BODY, line))
+                    strips.push(LayoutBox::full_width(PARAGRAPH_BOX, BODY_TEXT, line))
                 }
                 ContentBlock::Commands(text) => strips.push(layout_code_block(text)),
                 ContentBlock::Table(table) => strips.extend(layout_table_rows(table)),
@@ -160,36 +170,40 @@ pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
 }
 
 fn layout_summary_field((label, line): &SummaryField) -> LayoutBox {
-    let label =
-        LayoutBox::new(FACT).with_column((INDENT, WORDS), [((950, NOTE.1), &plain_text(*label))]);
-    label.with_column((INDENT + WORDS, INNER - INDENT - WORDS - GAP), [((950, BODY.1), line)])
+    let label = LayoutBox::new(SUMMARY_FIELD_BOX)
+        .with_column((INDENT, LABEL_WIDTH), [((950, NOTE_TEXT.1), &plain_text(*label))]);
+    label.with_column(
+        (INDENT + LABEL_WIDTH, CONTENT_WIDTH - INDENT - LABEL_WIDTH - COLUMN_GAP),
+        [((950, BODY_TEXT.1), line)],
+    )
 }
 
 fn layout_code_block(text: &str) -> LayoutBox {
     let lines: Vec<RichText> =
         text.lines().map(|line| vec![styled_span(TextStyle::Code, line)]).collect();
-    LayoutBox::new(PARAGRAPH)
-        .with_column((INDENT, INNER - INDENT), lines.iter().map(|line| (BODY, line)))
+    LayoutBox::new(PARAGRAPH_BOX)
+        .with_column((INDENT, CONTENT_WIDTH - INDENT), lines.iter().map(|line| (BODY_TEXT, line)))
 }
 
 fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
     let places = table.width_percents.iter().scan(0, |x, share| {
-        let width = INNER * u32::from(*share) / 100;
+        let width = CONTENT_WIDTH * u32::from(*share) / 100;
         *x += width;
-        Some((*x - width, width - GAP))
+        Some((*x - width, width - COLUMN_GAP))
     });
     let name = |strip: LayoutBox, (place, name): (_, &&str)| {
-        strip.with_column(place, [((NOTE.0, (Font::Bold, SOFT)), &plain_text(*name))])
+        strip.with_column(place, [((NOTE_TEXT.0, (Font::Bold, MUTED_COLOR)), &plain_text(*name))])
     };
-    let head = places.clone().zip(table.header).fold(LayoutBox::new(HEAD), name);
+    let head = places.clone().zip(table.header).fold(LayoutBox::new(TABLE_HEADER_BOX), name);
     let head = (!table.header.is_empty()).then_some(head);
     let cell = |strip: LayoutBox, (place, cell): (_, &TableCell)| {
         // Omit links to files, which do not work in print.
         let is_text = |note: &&RichText| !note.iter().all(|piece| piece.link.is_some());
-        let notes = cell.notes.iter().filter(is_text).map(|note| (NOTE, note));
-        strip.with_column(place, [(BODY, &cell.text)].into_iter().chain(notes))
+        let notes = cell.notes.iter().filter(is_text).map(|note| (NOTE_TEXT, note));
+        strip.with_column(place, [(BODY_TEXT, &cell.text)].into_iter().chain(notes))
     };
-    let empty = LayoutBox { repeated_header: head.clone().map(Box::new), ..LayoutBox::new(ROW) };
+    let empty =
+        LayoutBox { repeated_header: head.clone().map(Box::new), ..LayoutBox::new(TABLE_ROW_BOX) };
     let rows =
         table.rows.iter().map(|row| places.clone().zip(&row.cells).fold(empty.clone(), cell));
     head.into_iter().chain(rows).collect()

@@ -12,16 +12,16 @@ use super::Report;
 use crate::options::ExportOptions;
 
 /// A4, in points.
-const WIDTH: f32 = 595.0;
-const HEIGHT: f32 = 842.0;
+const PAGE_WIDTH: f32 = 595.0;
+const PAGE_HEIGHT: f32 = 842.0;
 
-const CATALOG: Ref = Ref::new(1);
-const TREE: Ref = Ref::new(2);
-const INFO: Ref = Ref::new(3);
+const CATALOG_REF: Ref = Ref::new(1);
+const PAGE_TREE_REF: Ref = Ref::new(2);
+const INFO_REF: Ref = Ref::new(3);
 /// The object number of the first font.
-const FONTS: i32 = 4;
+const FIRST_FONT_OBJECT: i32 = 4;
 /// The object number of the first page. Each page is followed by its content stream.
-const PAGES: i32 = 10;
+const FIRST_PAGE_OBJECT: i32 = 10;
 
 /// Returns the PDF file.
 pub(super) fn render_pdf(report: &Report, setup: &ExportOptions) -> Vec<u8> {
@@ -33,26 +33,32 @@ pub(super) fn render_pdf(report: &Report, setup: &ExportOptions) -> Vec<u8> {
 
 fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
     let mut pdf = Pdf::new();
-    let ids = |at: i32| (Ref::new(PAGES + 2 * at), Ref::new(PAGES + 2 * at + 1));
+    let ids =
+        |at: i32| (Ref::new(FIRST_PAGE_OBJECT + 2 * at), Ref::new(FIRST_PAGE_OBJECT + 2 * at + 1));
     let all = || (0..).zip(pages).map(|(at, _)| ids(at).0);
-    let mut catalog = pdf.catalog(CATALOG);
-    catalog.pages(TREE).lang(TextStr("en"));
+    let mut catalog = pdf.catalog(CATALOG_REF);
+    catalog.pages(PAGE_TREE_REF).lang(TextStr("en"));
     catalog.viewer_preferences().display_doc_title(true);
     catalog.finish();
     let count = i32::try_from(pages.len()).unwrap_or(i32::MAX);
-    pdf.pages(TREE).kids(all()).count(count).media_box(Rect::new(0.0, 0.0, WIDTH, HEIGHT));
-    pdf.document_info(INFO).title(TextStr(&report.title)).producer(TextStr(&setup.made_by));
-    for (at, font) in (FONTS..).zip(Font::ALL) {
+    pdf.pages(PAGE_TREE_REF).kids(all()).count(count).media_box(Rect::new(
+        0.0,
+        0.0,
+        PAGE_WIDTH,
+        PAGE_HEIGHT,
+    ));
+    pdf.document_info(INFO_REF).title(TextStr(&report.title)).producer(TextStr(&setup.made_by));
+    for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
         let name = Name(font.base_font_name().as_bytes());
         pdf.type1_font(Ref::new(at)).base_font(name).encoding_predefined(Name(b"WinAnsiEncoding"));
     }
     for (at, content) in (0..).zip(pages) {
         let (id, its_content) = ids(at);
         let mut page = pdf.page(id);
-        page.parent(TREE).contents(its_content);
+        page.parent(PAGE_TREE_REF).contents(its_content);
         let mut resources = page.resources();
         let mut fonts = resources.fonts();
-        for (at, font) in (FONTS..).zip(Font::ALL) {
+        for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
             fonts.pair(Name(font.resource_name().as_bytes()), Ref::new(at));
         }
         fonts.finish();

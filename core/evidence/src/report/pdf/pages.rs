@@ -4,15 +4,15 @@
 use std::fmt::Write;
 
 use super::fonts::Colour;
-use super::layout::{INNER, LayoutBox, layout_footer};
+use super::layout::{CONTENT_WIDTH, LayoutBox, layout_footer};
 
-const LEFT: u32 = 5_000;
+const LEFT_MARGIN: u32 = 5_000;
 /// The top of the content area, measured from the bottom of the page.
-const TOP: u32 = 79_200;
+const CONTENT_TOP: u32 = 79_200;
 /// The height of the content area.
-pub(super) const ROOM: u32 = 73_400;
+pub(super) const CONTENT_HEIGHT: u32 = 73_400;
 /// The top of the footer.
-const FOOT: u32 = 3_400;
+const FOOTER_TOP: u32 = 3_400;
 
 /// The content stream of each page.
 #[derive(Debug, Default)]
@@ -21,20 +21,20 @@ struct PageStreams(Vec<String>);
 impl PageStreams {
     /// Returns the page and the y coordinate for an offset.
     fn page_and_y_at(&mut self, down: u32) -> Option<(&mut String, u32)> {
-        let page = usize::try_from(down / ROOM).ok()?;
+        let page = usize::try_from(down / CONTENT_HEIGHT).ok()?;
         self.0.resize(self.0.len().max(page + 1), String::new());
-        Some((self.0.get_mut(page)?, TOP - down % ROOM))
+        Some((self.0.get_mut(page)?, CONTENT_TOP - down % CONTENT_HEIGHT))
     }
 
     fn fill_rectangle(&mut self, down: u32, colour: Colour, height: u32) {
         if let Some((page, y)) = self.page_and_y_at(down) {
-            let _ = writeln!(page, "{colour} rg {LEFT} {y} {INNER} -{height} re f");
+            let _ = writeln!(page, "{colour} rg {LEFT_MARGIN} {y} {CONTENT_WIDTH} -{height} re f");
         }
     }
 
     fn draw_box(&mut self, strip: &LayoutBox, top: u32) {
         if let Some(colour) = strip.style.background {
-            self.fill_rectangle(top, colour, strip.height.min(ROOM));
+            self.fill_rectangle(top, colour, strip.height.min(CONTENT_HEIGHT));
         }
         for text in &strip.texts {
             if let Some((page, y)) = self.page_and_y_at(top + text.y_offset) {
@@ -48,15 +48,17 @@ impl PageStreams {
 }
 
 fn positioned_text(x: u32, y: u32, drawn: &str) -> String {
-    format!("BT {} {y} Td\n{drawn}ET\n", LEFT + x)
+    format!("BT {} {y} Td\n{drawn}ET\n", LEFT_MARGIN + x)
 }
 
 /// Returns each page's content stream, with a footer that has `of` and the page number.
 pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String> {
     let (mut pages, mut top) = (PageStreams::default(), 0);
     for strip in strips {
-        if top % ROOM == 0 || top % ROOM + strip.height + strip.style.keep_free_below > ROOM {
-            top = top.next_multiple_of(ROOM);
+        if top % CONTENT_HEIGHT == 0
+            || top % CONTENT_HEIGHT + strip.height + strip.style.keep_free_below > CONTENT_HEIGHT
+        {
+            top = top.next_multiple_of(CONTENT_HEIGHT);
             if let Some(head) = &strip.repeated_header {
                 pages.draw_box(head, top);
                 top += head.height;
@@ -68,8 +70,9 @@ pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String>
     let count = pages.0.len();
     let whole = |(number, page): (usize, String)| {
         let texts = layout_footer(format!("{of} · page {number} of {count}")).texts;
-        let foot =
-            texts.iter().map(|text| positioned_text(text.x, FOOT - text.y_offset, &text.operators));
+        let foot = texts
+            .iter()
+            .map(|text| positioned_text(text.x, FOOTER_TOP - text.y_offset, &text.operators));
         format!("0.01 0 0 0.01 0 0 cm\n{page}{}", foot.collect::<String>())
     };
     (1..).zip(pages.0).map(whole).collect()

@@ -7,8 +7,8 @@ use writ_model::mask::ColumnMask;
 use writ_model::{MaskKind, Relation};
 
 use super::{
-    EvaluationSite, GIVEN, MASKS_AS_DATA, MaskedAssignment, comparison_cast, constant_text,
-    raise_if_sql, strip_casts, strip_type_modifier,
+    EvaluationSite, MASK_INSERT_ERROR, MaskedAssignment, NEW_VALUES_ALIAS, comparison_cast,
+    constant_text, raise_if_sql, strip_casts, strip_type_modifier,
 };
 use crate::analyzer::DmlAnalyzer;
 use crate::mask_sql::mask::{always_true_where, quote_ident};
@@ -167,14 +167,14 @@ fn build_row_check(
             let type_name = strip_type_modifier(&relation.column(key)?.type_name);
             let name = quote_ident(key);
             given.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
-            met.push(format!("writ_kept.{name} = {GIVEN}.{name}"));
+            met.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
             values.push(cell.clone());
         }
         conditions.push(format!(
-            "NOT EXISTS (SELECT FROM (SELECT {}) AS {GIVEN}, {table} WHERE {})",
+            "NOT EXISTS (SELECT FROM (SELECT {}) AS {NEW_VALUES_ALIAS}, {table} WHERE {})",
             given.join(", "),
             met.join(" AND ")
         ));
     }
-    Some((index, raise_if_sql(&conditions.join(" AND "), MASKS_AS_DATA, &value), values))
+    Some((index, raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &value), values))
 }

@@ -29,11 +29,11 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Visitor, descend};
 
 /// The text in PostgreSQL's invalid-value error when it rejects a new row that consists of masks.
-pub const MASKS_AS_DATA: &str = "writ: masks would be stored as data";
+pub const MASK_INSERT_ERROR: &str = "writ: masks would be stored as data";
 /// The text in PostgreSQL's invalid-value error when it rejects a mask that the edge could not omit.
-pub const MASK_NOT_OMITTED: &str = "writ: a mask would overwrite a real value";
+pub const MASK_OVERWRITE_ERROR: &str = "writ: a mask would overwrite a real value";
 /// The alias of the subquery that supplies the values to compare.
-const GIVEN: &str = "writ_given";
+const NEW_VALUES_ALIAS: &str = "writ_given";
 
 /// The place where an assigned value can be evaluated for the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,13 +63,13 @@ impl MaskedAssignment<'_> {
         let own = self.index == from.index;
         match (self.site, from.site) {
             (EvaluationSite::Anywhere, _) => Some(format!("${}", placeholder_number(n))),
-            (EvaluationSite::Once, _) => own.then(|| format!("{GIVEN}.c1")),
+            (EvaluationSite::Once, _) => own.then(|| format!("{NEW_VALUES_ALIAS}.c1")),
             (EvaluationSite::InRow(column), EvaluationSite::InRow(other)) => {
                 let first = |at: usize, column: i32| {
                     i64::try_from(at).ok().map(|at| at - i64::from(column))
                 };
                 (first(self.index, column) == first(from.index, other))
-                    .then(|| format!("{GIVEN}.c{column}"))
+                    .then(|| format!("{NEW_VALUES_ALIAS}.c{column}"))
             }
             (EvaluationSite::InRow(_), _) => None,
         }
@@ -252,8 +252,9 @@ impl DmlAnalyzer<'_, '_> {
                 }
                 EvaluationSite::Once => {
                     let value = back.cast_to_column_type(&format!("${}", placeholder_number(n)));
-                    let text =
-                        format!("(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {GIVEN})");
+                    let text = format!(
+                        "(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})"
+                    );
                     rewriter.replace_assigned_value(targets, back.index, &text, &values);
                 }
                 EvaluationSite::InRow(column) => {
@@ -288,11 +289,11 @@ impl MaskRewriter<'_> {
             targets.get(first).and_then(client_values::multi_assignment).and_then(|part| {
                 let names: Vec<String> = (1..=part.ncolumns).map(|n| format!("c{n}")).collect();
                 let list = (1..=part.ncolumns).zip(&names).map(|(n, name)| {
-                    texts.get(&n).cloned().unwrap_or_else(|| format!("{GIVEN}.{name}"))
+                    texts.get(&n).cloned().unwrap_or_else(|| format!("{NEW_VALUES_ALIAS}.{name}"))
                 });
                 let list: Vec<String> = list.collect();
                 let text = format!(
-                    "(SELECT {} FROM (SELECT) AS {GIVEN} ({}))",
+                    "(SELECT {} FROM (SELECT) AS {NEW_VALUES_ALIAS} ({}))",
                     list.join(", "),
                     names.join(", ")
                 );
@@ -451,7 +452,7 @@ fn masked_assignments<'m>(
 
 /// The maximum number of other columns that are checked to decide whether an ordinary value is a
 /// mask. Without a limit, the SQL would grow quadratically for wide records.
-const OTHERS_MAX: usize = 8;
+const COMPARED_COLUMNS_MAX: usize = 8;
 
 /// Returns the expression that replaces value `n`, or `None` if the value is always taken as intended.
 fn guarded_value_sql(
@@ -467,7 +468,7 @@ fn guarded_value_sql(
         return None;
     }
     if back.unreadable_in.is_some() {
-        return Some(raise_if_sql(&own, MASK_NOT_OMITTED, &value));
+        return Some(raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value));
     }
     let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
     if !back.is_mask_ordinary_value() || extent == SetListExtent::WholeRow {
@@ -477,7 +478,7 @@ fn guarded_value_sql(
     // A mask that is not an ordinary value is the strongest evidence.
     let (ordinary, telling): (Vec<_>, Vec<_>) =
         others.partition(|(_, b)| b.is_mask_ordinary_value());
-    let others = telling.into_iter().chain(ordinary).take(OTHERS_MAX);
+    let others = telling.into_iter().chain(ordinary).take(COMPARED_COLUMNS_MAX);
     let others = others
         .filter_map(|(n, other)| Some(other.equals_mask_sql(&other.value_sql(n, back)?, alias)));
     let mut evidence: Vec<String> = others.collect();
@@ -485,7 +486,7 @@ fn guarded_value_sql(
         // NULL replaces NULL, so the intent does not matter.
         evidence.push(format!("{value} IS NULL"));
     }
-    let checked = raise_if_sql(&own, MASK_NOT_OMITTED, &value);
+    let checked = raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value);
     if evidence.is_empty() {
         return Some(checked);
     }

@@ -10,23 +10,23 @@ use ahash::RandomState;
 use writ_model::{DurationMs, Timestamp};
 
 /// The period over which failures are counted, starting at the first failure.
-pub const WINDOW: DurationMs = DurationMs::from_seconds(60);
+pub const FAILURE_WINDOW: DurationMs = DurationMs::from_seconds(60);
 /// The limit on wrong passwords for one user name from one network. Once it is reached, that name
 /// is refused from that network until the window ends.
-pub const FAILURES_OF_NAME_MAX: u32 = 5;
+pub const FAILURES_PER_USER_AND_NETWORK_MAX: u32 = 5;
 /// The limit on failures from one network under any name. Once it is reached, names that have not
 /// recently logged in from that network wait before their password is checked.
-pub const FAILURES_OF_NETWORK_MAX: u32 = 50;
+pub const FAILURES_PER_NETWORK_MAX: u32 = 50;
 /// The limit on wrong passwords for one user name from all networks. Once it is reached, logins are
 /// delayed, except from networks where the name recently logged in.
-pub const FAILURES_EVERYWHERE_MAX: u32 = 100;
-/// The delay applied once [`FAILURES_EVERYWHERE_MAX`] is reached.
-pub const WAIT: DurationMs = DurationMs::from_seconds(1);
+pub const FAILURES_PER_USER_MAX: u32 = 100;
+/// The delay applied once [`FAILURES_PER_USER_MAX`] is reached.
+pub const THROTTLE_DELAY: DurationMs = DurationMs::from_seconds(1);
 /// How long a successful login from a network is remembered.
-pub const KNOWN_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+pub const KNOWN_NETWORK_TTL: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum number of failure counters. A new counter evicts the oldest. Successful logins have
 /// a separate limit of the same size.
-pub const COUNTS_MAX: usize = 65_536;
+pub const COUNTERS_MAX: usize = 65_536;
 
 /// The length of the IPv6 prefix that is treated as one network. Providers assign a customer at
 /// least a /64.
@@ -100,7 +100,7 @@ impl ExpiringCounts {
             count.count = count.count.saturating_add(1);
             return;
         }
-        if self.counts.len() >= COUNTS_MAX {
+        if self.counts.len() >= COUNTERS_MAX {
             self.evict_oldest();
         }
         self.counts.insert(key, TimedCount { since: now, count: 1 });
@@ -145,8 +145,8 @@ impl LoginThrottle {
         let [a, b, c, d] = seed;
         Self {
             hasher: RandomState::with_seeds(a, b, c, d),
-            failures: ExpiringCounts::new(WINDOW),
-            successes: ExpiringCounts::new(KNOWN_FOR),
+            failures: ExpiringCounts::new(FAILURE_WINDOW),
+            successes: ExpiringCounts::new(KNOWN_NETWORK_TTL),
         }
     }
 
@@ -166,17 +166,17 @@ impl LoginThrottle {
         let above = |key, most| {
             self.failures.get(key, now).filter(|(number, _)| *number >= most).map(|(_, left)| left)
         };
-        if let Some(left) = above(of_name, FAILURES_OF_NAME_MAX) {
+        if let Some(left) = above(of_name, FAILURES_PER_USER_AND_NETWORK_MAX) {
             return LoginVerdict::Refuse(left);
         }
         if self.successes.get(of_name, now).is_some() {
             return LoginVerdict::Go;
         }
-        if let Some(left) = above(of_network, FAILURES_OF_NETWORK_MAX) {
+        if let Some(left) = above(of_network, FAILURES_PER_NETWORK_MAX) {
             return LoginVerdict::RefuseIfWrong(left);
         }
-        match above(everywhere, FAILURES_EVERYWHERE_MAX) {
-            Some(_) => LoginVerdict::Wait(WAIT),
+        match above(everywhere, FAILURES_PER_USER_MAX) {
+            Some(_) => LoginVerdict::Wait(THROTTLE_DELAY),
             None => LoginVerdict::Go,
         }
     }

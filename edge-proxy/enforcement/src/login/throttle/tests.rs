@@ -40,13 +40,13 @@ impl World {
 #[test]
 fn repeated_failures_block_a_name_from_that_address_until_the_window_ends() {
     let mut world = World::new();
-    world.fail(FAILURES_OF_NAME_MAX - 1, "service:batch", HERE);
+    world.fail(FAILURES_PER_USER_AND_NETWORK_MAX - 1, "service:batch", HERE);
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go, "control");
     world.fail(1, "service:batch", HERE);
-    assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Refuse(WINDOW));
+    assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Refuse(FAILURE_WINDOW));
     assert_eq!(world.verdict("service:batch", THERE), LoginVerdict::Go, "from elsewhere");
     assert_eq!(world.verdict("service:other", HERE), LoginVerdict::Go, "another name");
-    world.advance_clock(DurationMs(WINDOW.0 - 1));
+    world.advance_clock(DurationMs(FAILURE_WINDOW.0 - 1));
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Refuse(DurationMs(1)));
     world.advance_clock(DurationMs(1));
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go);
@@ -58,24 +58,24 @@ fn earlier_login_from_a_network_prevents_lockout_by_others() {
     world.succeed("service:batch", HERE);
     world.succeed("service:batch", THERE);
     // Under other names from the same network, and under the same name from everywhere else.
-    for n in 0..FAILURES_OF_NETWORK_MAX {
+    for n in 0..FAILURES_PER_NETWORK_MAX {
         world.fail(1, &format!("service:guess{n}"), HERE);
     }
-    for n in 0..=FAILURES_EVERYWHERE_MAX {
+    for n in 0..=FAILURES_PER_USER_MAX {
         world.fail(1, "service:batch", &format!("192.0.2.{n}"));
     }
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go);
     assert_eq!(world.verdict("service:batch", THERE), LoginVerdict::Go);
     // Controls: clients without an earlier login are limited.
-    assert_eq!(world.verdict("service:another", HERE), LoginVerdict::RefuseIfWrong(WINDOW));
-    assert_eq!(world.verdict("service:batch", "192.0.2.200"), LoginVerdict::Wait(WAIT));
+    assert_eq!(world.verdict("service:another", HERE), LoginVerdict::RefuseIfWrong(FAILURE_WINDOW));
+    assert_eq!(world.verdict("service:batch", "192.0.2.200"), LoginVerdict::Wait(THROTTLE_DELAY));
     assert_eq!(world.verdict("service:another", THERE), LoginVerdict::Go);
     // It is remembered for a day.
-    world.advance_clock(KNOWN_FOR);
-    for n in 0..FAILURES_OF_NETWORK_MAX {
+    world.advance_clock(KNOWN_NETWORK_TTL);
+    for n in 0..FAILURES_PER_NETWORK_MAX {
         world.fail(1, &format!("service:guess{n}"), HERE);
     }
-    assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::RefuseIfWrong(WINDOW));
+    assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::RefuseIfWrong(FAILURE_WINDOW));
 }
 
 #[test]
@@ -83,13 +83,13 @@ fn invalid_tokens_count_against_the_network_not_the_name() {
     let mut world = World::new();
     let address: IpAddr = HERE.parse().expect("an address");
     world.succeed("ada", HERE);
-    for _ in 0..FAILURES_OF_NETWORK_MAX {
+    for _ in 0..FAILURES_PER_NETWORK_MAX {
         assert_eq!(world.verdict("dana", HERE), LoginVerdict::Go);
         world.attempts.record_failure(LoginFailureKind::Token, "dana", address, world.now);
     }
     assert_eq!(
         world.verdict("dana", HERE),
-        LoginVerdict::RefuseIfWrong(WINDOW),
+        LoginVerdict::RefuseIfWrong(FAILURE_WINDOW),
         "the network's own limit"
     );
     assert_eq!(world.verdict("ada", HERE), LoginVerdict::Go);
@@ -100,7 +100,7 @@ fn invalid_tokens_count_against_the_network_not_the_name() {
 fn successful_login_resets_the_names_failure_count() {
     let mut world = World::new();
     for _ in 0..10 {
-        world.fail(FAILURES_OF_NAME_MAX - 1, "service:batch", HERE);
+        world.fail(FAILURES_PER_USER_AND_NETWORK_MAX - 1, "service:batch", HERE);
         world.succeed("service:batch", HERE);
     }
     assert_eq!(world.verdict("service:batch", HERE), LoginVerdict::Go);
@@ -109,29 +109,33 @@ fn successful_login_resets_the_names_failure_count() {
 #[test]
 fn failures_from_one_network_share_a_counter() {
     let mut world = World::new();
-    for n in 0..FAILURES_OF_NAME_MAX {
+    for n in 0..FAILURES_PER_USER_AND_NETWORK_MAX {
         world.fail(1, "service:batch", &format!("2001:db8:1:2::{n:x}"));
     }
     assert_eq!(
         world.verdict("service:batch", "2001:db8:1:2:ffff::1"),
-        LoginVerdict::Refuse(WINDOW)
+        LoginVerdict::Refuse(FAILURE_WINDOW)
     );
     assert_eq!(world.verdict("service:batch", "2001:db8:1:3::1"), LoginVerdict::Go, "control");
-    world.fail(FAILURES_OF_NAME_MAX, "service:batch", HERE);
+    world.fail(FAILURES_PER_USER_AND_NETWORK_MAX, "service:batch", HERE);
     let mapped = format!("::ffff:{HERE}");
-    assert_eq!(world.verdict("service:batch", &mapped), LoginVerdict::Refuse(WINDOW), "the same");
+    assert_eq!(
+        world.verdict("service:batch", &mapped),
+        LoginVerdict::Refuse(FAILURE_WINDOW),
+        "the same"
+    );
 }
 
 #[test]
 fn failure_counters_are_bounded_and_expire() {
     let mut world = World::new();
-    world.fail(FAILURES_OF_NAME_MAX, "service:first", HERE);
-    for n in 0..u32::try_from(COUNTS_MAX).expect("small") {
+    world.fail(FAILURES_PER_USER_AND_NETWORK_MAX, "service:first", HERE);
+    for n in 0..u32::try_from(COUNTERS_MAX).expect("small") {
         world.fail(1, &format!("service:x{n}"), &std::net::Ipv4Addr::from(n).to_string());
     }
-    assert_eq!(world.attempts.len(), COUNTS_MAX);
+    assert_eq!(world.attempts.len(), COUNTERS_MAX);
     assert_eq!(world.verdict("service:first", HERE), LoginVerdict::Go, "the oldest were forgotten");
-    world.advance_clock(WINDOW);
+    world.advance_clock(FAILURE_WINDOW);
     world.fail(1, "service:last", HERE);
     assert_eq!(world.attempts.len(), 3, "what has ended is forgotten: a name, a network, both");
 }
@@ -149,7 +153,7 @@ proptest! {
             world.advance_clock(DurationMs(pause));
             let (who, from) = (format!("service:{name}"), format!("192.0.2.{address}"));
             let lately = heard.iter().filter(|(n, a, at)| {
-                (*n, *a) == (name, address) && world.now.since(*at) < WINDOW
+                (*n, *a) == (name, address) && world.now.since(*at) < FAILURE_WINDOW
             });
             let lately = lately.count();
             match world.verdict(&who, &from) {
@@ -157,7 +161,7 @@ proptest! {
                 _ => {
                     // A window starts at its first failure, so any period of that length can
                     // overlap two windows.
-                    prop_assert!(lately < 2 * FAILURES_OF_NAME_MAX as usize);
+                    prop_assert!(lately < 2 * FAILURES_PER_USER_AND_NETWORK_MAX as usize);
                     world.fail(1, &who, &from);
                     heard.push((name, address, world.now));
                 }

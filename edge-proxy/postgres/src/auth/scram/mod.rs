@@ -25,9 +25,9 @@ pub const MESSAGE_BYTES_MAX: usize = 1_024;
 /// The number of random bytes that the edge adds to the nonce.
 pub const NONCE_BYTES: usize = 18;
 /// The only channel binding type that PostgreSQL supports.
-const END_POINT: &str = "tls-server-end-point";
+const CHANNEL_BINDING_TYPE: &str = "tls-server-end-point";
 /// The domain separator for deriving mock salts. It must not be used for anything else.
-const MOCK_SALT: &[u8] = b"writ scram mock salt\0";
+const MOCK_SALT_DOMAIN: &[u8] = b"writ scram mock salt\0";
 
 type ScramKey = [u8; KEY_BYTES];
 
@@ -68,7 +68,7 @@ impl ScramVerifier {
     /// deterministically from `secret`, and it rejects every proof.
     #[must_use]
     pub fn mock(secret: &Secret<ScramKey>, user: &str) -> Self {
-        let derived = hmac(secret.expose(), &[MOCK_SALT, user.as_bytes()]);
+        let derived = hmac(secret.expose(), &[MOCK_SALT_DOMAIN, user.as_bytes()]);
         let mut salt = [0; SALT_BYTES];
         salt.iter_mut().zip(derived).for_each(|(to, from)| *to = from);
         Self { salt, keys: [None; PASSWORDS_MAX] }
@@ -279,7 +279,7 @@ fn check_binding_flag(
 ) -> Result<(), DiagnosticMessage> {
     let flag = header.trim_end_matches(',');
     match (flag.split_once('='), flag) {
-        (Some(("p", kind)), _) if plus && kind == END_POINT => Ok(()),
+        (Some(("p", kind)), _) if plus && kind == CHANNEL_BINDING_TYPE => Ok(()),
         (Some(("p", _)), _) if plus => Err(fatal_error(
             sqlstate::PROTOCOL_VIOLATION,
             "unsupported SCRAM channel-binding type",

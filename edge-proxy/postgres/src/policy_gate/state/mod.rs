@@ -24,9 +24,9 @@ pub const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const CACHED_TEXT_BYTES_MAX: usize = 64 * 1024;
 /// The size in bytes of one scope's index of SQL with known facts. Indexed SQL is decided without
 /// being analysed again.
-pub const NOTED_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const FACTS_INDEX_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The overhead of one index entry, in bytes.
-const NOTE_BYTES: usize = 96;
+const INDEX_ENTRY_OVERHEAD_BYTES: usize = 96;
 /// The maximum number of scopes per state: principals × roles × search paths.
 const SCOPES_MAX: usize = 4_096;
 
@@ -274,9 +274,9 @@ pub(super) struct DecisionScope {
 }
 
 /// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
-const SEEN_TEXTS: usize = 4_096;
+const SEEN_SQL_FILTER_SIZE: usize = 4_096;
 /// The overhead of a `PostgresDecision` apart from its SQL, record and facts, in bytes.
-const DECISION_BYTES: usize = 1_024;
+const DECISION_OVERHEAD_BYTES: usize = 1_024;
 
 struct DecisionCache {
     /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
@@ -311,7 +311,7 @@ struct ShapeDecision {
 
 impl KnownFactsIndex {
     fn new(of_all: &SharedCacheUsage) -> Self {
-        let budget = CacheBudget::new(NOTED_BYTES_MAX, Arc::clone(of_all));
+        let budget = CacheBudget::new(FACTS_INDEX_BYTES_MAX, Arc::clone(of_all));
         Self { texts: HashMap::default(), shapes: HashMap::default(), budget }
     }
 
@@ -335,13 +335,13 @@ impl KnownFactsIndex {
     }
 
     fn make_room(&mut self, bytes: usize) {
-        if !self.budget.has_room(bytes + NOTE_BYTES) {
+        if !self.budget.has_room(bytes + INDEX_ENTRY_OVERHEAD_BYTES) {
             self.clear();
         }
     }
 
     fn charge_entry(&mut self, bytes: usize) {
-        self.budget.charge(bytes + NOTE_BYTES);
+        self.budget.charge(bytes + INDEX_ENTRY_OVERHEAD_BYTES);
     }
 
     fn clear(&mut self) {
@@ -366,10 +366,10 @@ impl DecisionCache {
     /// not worth caching.
     fn check_and_mark_seen(&mut self, text: &[u8]) -> bool {
         if self.seen_once.is_empty() {
-            self.seen_once = vec![0; SEEN_TEXTS];
+            self.seen_once = vec![0; SEEN_SQL_FILTER_SIZE];
         }
         let hash = self.by_text.hasher().hash_one(text);
-        let place = usize::try_from(hash % SEEN_TEXTS as u64).unwrap_or_default();
+        let place = usize::try_from(hash % SEEN_SQL_FILTER_SIZE as u64).unwrap_or_default();
         self.seen_once.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
     }
 
@@ -395,7 +395,7 @@ impl DecisionCache {
 fn estimated_bytes(decision: &PostgresDecision) -> usize {
     let inputs = decision.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
     let sent = decision.changed_sql().map_or(0, <[u8]>::len);
-    3 * decision.text.len() + sent + decision.profile.len_bytes() + inputs + DECISION_BYTES
+    3 * decision.text.len() + sent + decision.profile.len_bytes() + inputs + DECISION_OVERHEAD_BYTES
 }
 
 impl DecisionScope {

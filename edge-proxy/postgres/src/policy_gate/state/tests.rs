@@ -10,7 +10,7 @@ use writ_model::sqlstate::REFUSED;
 use writ_model::{Decision, Epoch, Limits, Verdict};
 
 use super::*;
-use crate::policy_gate::cache_budget::{BYTES_ALWAYS, BYTES_OF_ALL_MAX};
+use crate::policy_gate::cache_budget::{GUARANTEED_CACHE_BYTES, TOTAL_CACHE_BYTES_MAX};
 
 /// Enough statements to fill each cache several times.
 const TEXTS: usize = 2_000;
@@ -84,7 +84,7 @@ fn decision_cache_stays_bounded_under_unique_statements() {
         (most, most_noted) = (most.max(bytes), most_noted.max(noted));
     }
     assert!((CACHE_BYTES_MAX / 2..=CACHE_BYTES_MAX).contains(&most), "{most} bytes of decisions");
-    assert!((1..=NOTED_BYTES_MAX).contains(&most_noted), "{most_noted} bytes of texts");
+    assert!((1..=FACTS_INDEX_BYTES_MAX).contains(&most_noted), "{most_noted} bytes of texts");
     drop(scope);
     assert_eq!(of_all.load(Ordering::Relaxed), 0, "what is gone is not counted");
 }
@@ -118,8 +118,8 @@ fn total_cache_size_is_bounded_across_scopes() {
         }
         most = most.max(of_all.load(Ordering::Relaxed));
     }
-    let always = scopes.len() * BYTES_ALWAYS.max(4 * TEXT_BYTES);
-    let bounds = BYTES_OF_ALL_MAX / 2..=BYTES_OF_ALL_MAX + always;
+    let always = scopes.len() * GUARANTEED_CACHE_BYTES.max(4 * TEXT_BYTES);
+    let bounds = TOTAL_CACHE_BYTES_MAX / 2..=TOTAL_CACHE_BYTES_MAX + always;
     assert!(bounds.contains(&most), "{most} bytes");
 }
 

@@ -13,7 +13,7 @@ use writ_model::facts::ValueRetention;
 use writ_model::{StatementFacts, StatementKind, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::freshness::probe::{DecisionReadiness, PROBE, Probe};
+use crate::session::freshness::probe::{DecisionReadiness, PROBE_STATEMENT_NAME, Probe};
 use crate::session::freshness::{CatalogReloadState, FreshnessTracker};
 use crate::session::limits::metering::ends_transactions;
 use crate::session::pipeline::LimitCheck;
@@ -206,8 +206,8 @@ impl FreshnessTracker {
         }
         let out = cx.out.prepare_buffer(permit);
         for text in &texts {
-            write::parse(PROBE, text.as_bytes(), &[], out);
-            write::close(b'S', PROBE, out);
+            write::parse(PROBE_STATEMENT_NAME, text.as_bytes(), &[], out);
+            write::close(b'S', PROBE_STATEMENT_NAME, out);
         }
         // Use Flush, because Sync would end an implicit transaction.
         write::empty_frame(b'H', out);

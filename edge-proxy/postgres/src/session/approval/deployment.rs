@@ -9,7 +9,7 @@ use crate::wire::frame;
 
 /// The time for which a guarded statement waits while its transaction holds locks. It stops waiting earlier if
 /// another session needs one.
-pub(crate) const EXPIRES_WITH_LOCKS: DurationMs = DurationMs::from_seconds(30);
+pub(crate) const HOLD_TIMEOUT_WITH_LOCKS: DurationMs = DurationMs::from_seconds(30);
 
 /// The answer to the last check, until its statement is admitted.
 #[derive(Debug, Default)]

@@ -14,7 +14,9 @@ use writ_enforcement::{
     ApprovalPurpose, ApproverView, ChangeSubmission, DiagnosticMessage, TouchedColumn, changes_rows,
 };
 use writ_model::facts::{SessionEffect, ValueRetention};
-use writ_model::pre_approval::{DigestList, FOOTING_MAX, PreApproval, STATEMENTS_MAX, USABLE};
+use writ_model::pre_approval::{
+    DEPENDENCIES_MAX, DigestList, PreApproval, STATEMENTS_MAX, VALIDITY_PERIOD,
+};
 use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
 
 use super::change_progress::{
@@ -36,7 +38,7 @@ use crate::wire::frame::BindParameters;
 
 /// The number of DDL statements to remember in case they belong to a change that the edge has not
 /// received yet.
-const EARLY_MAX: usize = 16;
+const RECENT_DDL_MAX: usize = 16;
 
 /// A session's DDL history and its progress through pre-approved changes.
 #[derive(Debug, Default)]
@@ -216,7 +218,7 @@ impl ChangeTracker {
         let mut footing = gate.dependency_digests(&decisions, CatalogView::Everywhere);
         footing.definitions.extend(held);
         let footing = footing.to_digest_list();
-        if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
+        if statements.len() > STATEMENTS_MAX || footing.0.len() > DEPENDENCIES_MAX {
             return ApprovalPurpose::Waits;
         }
         shown.statement.insert_str(self.settings.approver_preamble().len(), &before);
@@ -253,7 +255,7 @@ impl ChangeTracker {
         let knows_changes = self.update_progress(gate);
         if defines && !held {
             let early = &mut self.recent_ddl;
-            if early.len() >= EARLY_MAX {
+            if early.len() >= RECENT_DDL_MAX {
                 early.pop_front();
             }
             early.push_back((now, Arc::clone(decision)));
@@ -277,13 +279,13 @@ impl ChangeTracker {
 
 /// Settings that drivers send automatically. They do not prevent a session from running approved
 /// changes.
-const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
+const DRIVER_SETTINGS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
 impl<G: Gate> Session<G> {
     /// Records a startup setting that changes the meaning of statements (`can_change_meaning`).
     pub fn note_startup_setting(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
-        self.changes.settings.note_startup(name, &text, OF_DRIVERS.contains(&name));
+        self.changes.settings.note_startup(name, &text, DRIVER_SETTINGS.contains(&name));
     }
 
     /// Chooses the kind of approval to request for a held statement, and completes the content
@@ -326,7 +328,7 @@ fn initial_progress(
     let mut begun = ChangeProgress::new(change);
     // Statements that ran before the approval do not count. A backup that they made may be
     // outdated.
-    for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
+    for (_, ran) in early.iter().filter(|(at, _)| at.plus(VALIDITY_PERIOD) >= usable_until) {
         let Some(statements) = statement_digests(ran, None) else { continue };
         let Some(place) = begun.next_positions(&statements) else { continue };
         begun.record_definitions(ran, &gate.dependency_digests(&[ran], CatalogView::Here), true);
@@ -477,9 +479,9 @@ fn build_change_submission(
         .definitions
         .extend(held.into_iter().chain(login.limited.is_some().then(main_login_entry)));
     let footing = footing.to_digest_list();
-    if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
+    if statements.len() > STATEMENTS_MAX || footing.0.len() > DEPENDENCIES_MAX {
         let what = format!(
-            "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {FOOTING_MAX}",
+            "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {DEPENDENCIES_MAX}",
             statements.len(),
             footing.0.len()
         );

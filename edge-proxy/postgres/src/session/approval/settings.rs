@@ -10,7 +10,7 @@ use crate::wire::frame::{self, BindParameters};
 
 /// The settings that cannot change a statement's meaning: timeouts, planner and logging options,
 /// and those that the approval is bound to. Any other setting can.
-const HARMLESS: [&str; 24] = [
+const HARMLESS_SETTINGS: [&str; 24] = [
     "application_name",
     "check_function_bodies",
     "client_encoding",
@@ -46,7 +46,7 @@ const HARMLESS_PREFIXES: [&str; 7] =
 pub fn can_change_meaning(setting: &str) -> bool {
     let is_own = setting.contains('.');
     is_own
-        || !HARMLESS.contains(&setting)
+        || !HARMLESS_SETTINGS.contains(&setting)
             && !HARMLESS_PREFIXES.iter().any(|prefix| setting.starts_with(prefix))
 }
 
@@ -61,12 +61,12 @@ pub(in crate::session) fn is_readable_by_all(setting: &str) -> bool {
         "transaction",
         "vacuum_",
     ];
-    HARMLESS.contains(&setting)
+    HARMLESS_SETTINGS.contains(&setting)
         || (!setting.contains('.') && PREFIXES.iter().any(|it| setting.starts_with(it)))
 }
 
 /// Functions that return session state. A pre-approved change must not depend on them.
-const OF_SESSION: [&str; 7] = [
+const SESSION_STATE_FUNCTIONS: [&str; 7] = [
     "current_query",
     "current_setting",
     "currval",
@@ -76,7 +76,7 @@ const OF_SESSION: [&str; 7] = [
     "show_all_settings",
 ];
 /// The prefixes of the `pg_…` functions that return no session state. Most others do.
-const NOT_OF_SESSION: [&str; 14] = [
+const STATELESS_FUNCTION_PREFIXES: [&str; 14] = [
     "pg_advisory_",
     "pg_char_to_encoding",
     "pg_client_encoding",
@@ -94,7 +94,7 @@ const NOT_OF_SESSION: [&str; 14] = [
 ];
 /// The system relations that describe only definitions. Others expose the activity and settings of
 /// sessions.
-const OF_DATABASE: [&str; 24] = [
+const DEFINITION_ONLY_CATALOGS: [&str; 24] = [
     "pg_attrdef",
     "pg_attribute",
     "pg_class",
@@ -124,12 +124,13 @@ const OF_DATABASE: [&str; 24] = [
 /// Returns true if a statement reads its session's settings or the activity of other sessions.
 pub(crate) fn reads_session_state(facts: &StatementFacts) -> bool {
     let says = |name: &str| {
-        let is_other = || !NOT_OF_SESSION.iter().any(|prefix| name.starts_with(prefix));
-        OF_SESSION.contains(&name) || (name.starts_with("pg_") && is_other())
+        let is_other =
+            || !STATELESS_FUNCTION_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        SESSION_STATE_FUNCTIONS.contains(&name) || (name.starts_with("pg_") && is_other())
     };
     let calls = |name: &String| name.strip_prefix("pg_catalog.").is_some_and(says);
     let shows = |read: &RelationUse| {
-        read.schema == "pg_catalog" && !OF_DATABASE.contains(&read.name.as_str())
+        read.schema == "pg_catalog" && !DEFINITION_ONLY_CATALOGS.contains(&read.name.as_str())
     };
     facts.functions.iter().any(calls) || facts.reads.iter().any(shows)
 }
@@ -163,9 +164,9 @@ fn may_depend_on_date_order(decision: &PostgresDecision, bind: Option<BindParame
 }
 
 /// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
-const SETTERS: [&str; 2] = ["set_limit", "isn_weak"];
+const SETTING_CHANGING_FUNCTIONS: [&str; 2] = ["set_limit", "isn_weak"];
 /// The maximum number of setting statements to show to approvers. The newest are kept.
-const SHOWN_MAX: usize = 16;
+const SHOWN_SETTINGS_MAX: usize = 16;
 /// The maximum length in bytes of a setting statement to show. For a longer one, only its length is
 /// shown.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -287,8 +288,9 @@ impl MeaningfulSettings {
 
     #[cold]
     fn note_setting_change(&mut self, facts: &StatementFacts, text: &[u8]) {
-        let sets =
-            |name: &String| name.rsplit('.').next().is_some_and(|last| SETTERS.contains(&last));
+        let sets = |name: &String| {
+            name.rsplit('.').next().is_some_and(|last| SETTING_CHANGING_FUNCTIONS.contains(&last))
+        };
         let means = facts.settings.iter().any(|name| can_change_meaning(name));
         if means || facts.functions.iter().any(sets) {
             let is_plain = facts.statements == 1 && facts.kinds.iter().eq([&StatementKind::Set]);
@@ -372,7 +374,7 @@ impl MeaningfulSettings {
             writ_sql::normalize_statements(&text).is_ok_and(|all| all.iter().any(is_local));
         let lifetime = if is_local { SettingLifetime::Local } else { SettingLifetime::Uncommitted };
         self.statements.push_back(SettingStatement { text, is_plain, lifetime });
-        if self.statements.len() > SHOWN_MAX {
+        if self.statements.len() > SHOWN_SETTINGS_MAX {
             self.statements.pop_front();
             self.is_truncated = true;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use writ_enforcement::{ApprovalPurpose, ApprovedTemplate, ChangeSubmission, DiagnosticMessage};
 use writ_model::approval::template::TemplateProposal;
 use writ_model::facts::SessionEffect;
-use writ_model::pre_approval::{DigestList, PreApproval, USABLE};
+use writ_model::pre_approval::{DigestList, PreApproval, VALIDITY_PERIOD};
 use writ_model::{
     HoldTerms, PrincipalKind, StatementFacts, StatementKind as Kind, Timestamp, Verdict, sqlstate,
 };
@@ -92,7 +92,13 @@ pub(crate) fn evaluate_template(
                 "every template needs an approval".to_owned(),
             );
             (
-                HoldTerms { approvers, quorum: 1, expires: USABLE, reason, ..HoldTerms::default() },
+                HoldTerms {
+                    approvers,
+                    quorum: 1,
+                    expires: VALIDITY_PERIOD,
+                    reason,
+                    ..HoldTerms::default()
+                },
                 vec![DEFAULT_RULE.to_owned()],
             )
         }

@@ -10,7 +10,7 @@ use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{Session, StatementDecider, StepContext};
 
 /// The maximum number of statements to retry per message. An EXECUTE may stand for several.
-const LOOKED_MAX: usize = 8;
+const RETRIED_STATEMENTS_MAX: usize = 8;
 
 /// Returns true if a newer catalog could change this refusal.
 #[inline]
@@ -56,7 +56,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         // Retry each statement once, however long the reload took. The list is cleared when the
         // message is consumed.
         let looked = &mut freshness.rechecks.get_or_insert_default().rechecked_texts;
-        if looked.iter().any(|before| **before == *text) || looked.len() >= LOOKED_MAX {
+        if looked.iter().any(|before| **before == *text) || looked.len() >= RETRIED_STATEMENTS_MAX {
             return false;
         }
         looked.push(text.into());

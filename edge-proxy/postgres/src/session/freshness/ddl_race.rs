@@ -27,16 +27,18 @@ use crate::wire::write::DiagnosticFrame;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
 /// for earlier statements in its query string.
-const PROMPT: DurationMs = DurationMs(20);
+const FAST_REPLY_THRESHOLD: DurationMs = DurationMs(20);
 /// A catalog check is worthwhile for a result that took this many times as long as a check does.
-const LOOKS_PER_ANSWER: u64 = 10;
+const REPLY_TO_CHECK_TIME_RATIO: u64 = 10;
 /// A result that takes this long to start is always checked, because checks are slowest exactly
 /// when DDL is running.
-const SLOW: DurationMs = DurationMs(500);
+const SLOW_REPLY_THRESHOLD: DurationMs = DurationMs(500);
 
-const WHAT: &str = "result withheld: objects that the statement uses were redefined while it ran";
-const NEXT: &str = "run it again";
-const NEXT_CHANGE: &str = "its changes may have been applied; check before you run it again";
+const RESULT_WITHHELD_MESSAGE: &str =
+    "result withheld: objects that the statement uses were redefined while it ran";
+const RETRY_HINT: &str = "run it again";
+const CHECK_BEFORE_RETRY_HINT: &str =
+    "its changes may have been applied; check before you run it again";
 
 /// The current treatment of server replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -210,7 +212,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             ..
         } = freshness.ddl_race;
         let decided = !(at_result_start || resolves_late)
-            || (verified_at.elapsed(cx.now) <= PROMPT
+            || (verified_at.elapsed(cx.now) <= FAST_REPLY_THRESHOLD
                 && !config_refreshed
                 && freshness.ddl_race.catalog_freshness(gate) == CatalogFreshness::Known);
         if stage == ReplyHandling::Pass && decided {
@@ -234,12 +236,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         let runs = protocol.replies.pending.iter().any(running);
         let waited = freshness.ddl_race.verified_at.elapsed(cx.now);
-        let worth = waited > PROMPT
-            && waited.0 >= gate.catalog_check_time().0.saturating_mul(LOOKS_PER_ANSWER);
+        let worth = waited > FAST_REPLY_THRESHOLD
+            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
         // Exclude the time spent on checks, or every statement in a long series would wait for one.
         let looks_names_up = freshness.ddl_race.at_result_start || freshness.ddl_race.resolves_late;
-        let is_slow =
-            looks_names_up && waited.min(freshness.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW;
+        let is_slow = looks_names_up
+            && waited.min(freshness.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW_REPLY_THRESHOLD;
         let definitions = freshness.ddl_race.catalog_freshness(gate);
         // Check only at the start of a result, so that long-running DDL does not cause constant
         // checks.
@@ -368,7 +370,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             // their effects, such as row locks.
             return self.session.end_with_error(
                 sqlstate::SERIALIZATION_FAILURE,
-                WHAT,
+                RESULT_WITHHELD_MESSAGE,
                 EndReason::Unavailable,
                 cx,
             );
@@ -393,7 +395,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             // failed.
             b'G' => self.session.end_with_error(
                 sqlstate::SERIALIZATION_FAILURE,
-                WHAT,
+                RESULT_WITHHELD_MESSAGE,
                 EndReason::Unavailable,
                 cx,
             ),
@@ -575,8 +577,11 @@ pub(in crate::session) fn ddl_race_error(
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
     // applied.
     let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };
-    let mut message =
-        DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
+    let mut message = DiagnosticMessage::error(
+        code,
+        RESULT_WITHHELD_MESSAGE,
+        if changes { CHECK_BEFORE_RETRY_HINT } else { RETRY_HINT },
+    );
     message.detail = decision.detail(None);
     message
 }

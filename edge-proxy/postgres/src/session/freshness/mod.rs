@@ -16,9 +16,9 @@ use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::freshness::row_descriptions::CheckedDescriptions;
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.
-const ASKED_AGAIN_MAX: u8 = 3;
+const REPEATED_PROBES_MAX: u8 = 3;
 /// The time after which the count of repeated probes resets. A held message can wait for minutes.
-const ASKED_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
+const REPEATED_PROBES_WINDOW: DurationMs = DurationMs::from_seconds(10);
 
 /// The cached session state that must be read from the server again.
 #[derive(Debug, Clone, Copy, Default)]
@@ -118,8 +118,8 @@ impl FreshnessTracker {
     /// suffice, or the session would make no progress.
     pub(crate) fn should_probe_again(&mut self, changed: bool, now: Timestamp) -> bool {
         let (asked, last) = self.probe_retries;
-        let asked = if last.elapsed(now) > ASKED_AGAIN_AFTER { 0 } else { asked };
-        let again = changed && asked < ASKED_AGAIN_MAX;
+        let asked = if last.elapsed(now) > REPEATED_PROBES_WINDOW { 0 } else { asked };
+        let again = changed && asked < REPEATED_PROBES_MAX;
         if again {
             self.probe_retries = (asked + 1, CompactTimestamp::from_timestamp(now));
         }

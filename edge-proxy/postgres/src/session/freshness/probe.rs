@@ -8,8 +8,9 @@ use writ_model::{StatementFacts, StatementKind, Verdict, sqlstate};
 
 use super::{CatalogReloadState, FreshnessTracker};
 use crate::catalog::{
-    ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
-    PRINT_PLAINLY, SET_MARK, parse_names,
+    APPLY_PROBE_SETTINGS_SQL, CREATE_SAVEPOINT_SQL, LOCAL_CATALOG_QUERY, NAME_RESOLUTION_QUERY,
+    RELEASE_SAVEPOINT_SQL, RESTORE_SETTINGS_SQL, ROLLBACK_TO_SAVEPOINT_SQL,
+    SAVE_AND_APPLY_SETTINGS_SQL, parse_names,
 };
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::Effect;
@@ -22,28 +23,35 @@ use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{PostgresEnforcer, ReplyHandler, Session, StatementDecider, StepContext};
 use crate::wire::{frame, write};
 
-pub(crate) const PROBE: &[u8] = b"writ_probe";
+pub(crate) const PROBE_STATEMENT_NAME: &[u8] = b"writ_probe";
 
 /// The number of replies to each probe statement: one each for Parse, Bind, Execute and two Closes.
-pub(crate) const REPLIES: usize = 5;
+pub(crate) const REPLIES_PER_PROBE_STATEMENT: usize = 5;
 
 /// The SQLSTATE of a statement that was cancelled.
-const CANCELLED: &[u8] = b"57014";
+const CANCELLED_SQLSTATE: &[u8] = b"57014";
 /// The SQLSTATEs of a probe that conflicted with another session: a deadlock, the client's
 /// `lock_timeout`, and a relation that was dropped while its definition was being read.
-const DISTURBED: [&[u8]; 3] = [b"40P01", b"55P03", b"XX000"];
+const CONFLICT_SQLSTATES: [&[u8]; 3] = [b"40P01", b"55P03", b"XX000"];
 /// The maximum number of retries of a probe.
-const PROBES_CANCELLED_MAX: u8 = 3;
+const PROBE_RETRIES_MAX: u8 = 3;
 /// The maximum length in bytes of SQL that is checked for using no names. Such statements are
 /// short.
-const NAMELESS_BYTES_MAX: usize = 512;
+const SKIP_PROBE_SQL_BYTES_MAX: usize = 512;
 
 /// The statements that read the session-local catalog in the middle of an extended-query series.
-static IN_SERIES: LazyLock<[&str; 3]> =
-    LazyLock::new(|| [PRINT_PLAINLY, &OWN_CATALOG_QUERY, PRINT_AS_BEFORE]);
+static CATALOG_PROBE_IN_SERIES: LazyLock<[&str; 3]> =
+    LazyLock::new(|| [SAVE_AND_APPLY_SETTINGS_SQL, &LOCAL_CATALOG_QUERY, RESTORE_SETTINGS_SQL]);
 /// The statements that read the session-local catalog in a transaction block.
-static IN_BLOCK: LazyLock<[&str; 5]> =
-    LazyLock::new(|| [SET_MARK, ASK_PLAINLY, &OWN_CATALOG_QUERY, BACK_TO_MARK, DROP_MARK]);
+static CATALOG_PROBE_IN_TX_BLOCK: LazyLock<[&str; 5]> = LazyLock::new(|| {
+    [
+        CREATE_SAVEPOINT_SQL,
+        APPLY_PROBE_SETTINGS_SQL,
+        &LOCAL_CATALOG_QUERY,
+        ROLLBACK_TO_SAVEPOINT_SQL,
+        RELEASE_SAVEPOINT_SQL,
+    ]
+});
 
 /// A probe in flight.
 #[derive(Debug)]
@@ -91,7 +99,9 @@ impl Probe {
 
     /// Returns true if the probe's savepoint has been created.
     fn has_savepoint(&self) -> bool {
-        self.kind != ProbeKind::Undo && self.statements.contains(&SET_MARK) && self.answered > 0
+        self.kind != ProbeKind::Undo
+            && self.statements.contains(&CREATE_SAVEPOINT_SQL)
+            && self.answered > 0
     }
 }
 
@@ -117,11 +127,16 @@ impl ProbeKind {
     /// until the transaction ends.
     fn statements(self, in_block: bool) -> &'static [&'static str] {
         match (self, in_block) {
-            (ProbeKind::Names, false) => &[NAMES_QUERY],
-            (ProbeKind::Names, true) => &[SET_MARK, NAMES_QUERY, BACK_TO_MARK, DROP_MARK],
-            (ProbeKind::Catalog, false) => &*IN_SERIES,
-            (ProbeKind::Catalog, true) => &*IN_BLOCK,
-            (ProbeKind::Undo, _) => &[BACK_TO_MARK, DROP_MARK],
+            (ProbeKind::Names, false) => &[NAME_RESOLUTION_QUERY],
+            (ProbeKind::Names, true) => &[
+                CREATE_SAVEPOINT_SQL,
+                NAME_RESOLUTION_QUERY,
+                ROLLBACK_TO_SAVEPOINT_SQL,
+                RELEASE_SAVEPOINT_SQL,
+            ],
+            (ProbeKind::Catalog, false) => &*CATALOG_PROBE_IN_SERIES,
+            (ProbeKind::Catalog, true) => &*CATALOG_PROBE_IN_TX_BLOCK,
+            (ProbeKind::Undo, _) => &[ROLLBACK_TO_SAVEPOINT_SQL, RELEASE_SAVEPOINT_SQL],
             (
                 ProbeKind::Lock | ProbeKind::RowCounts | ProbeKind::LoginChange | ProbeKind::Data,
                 _,
@@ -165,13 +180,13 @@ fn send_probe(
     // Closes.
     let left = freshness.probes_cancelled > 0;
     if left {
-        write::close(b'P', PROBE, out);
-        write::close(b'S', PROBE, out);
+        write::close(b'P', PROBE_STATEMENT_NAME, out);
+        write::close(b'S', PROBE_STATEMENT_NAME, out);
     }
-    texts.iter().for_each(|text| write_probe(PROBE, text, out));
+    texts.iter().for_each(|text| write_probe(PROBE_STATEMENT_NAME, text, out));
     // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
     write::empty_frame(if in_series { b'H' } else { b'S' }, out);
-    for _ in 1..REPLIES * texts.len() + 2 * usize::from(left) {
+    for _ in 1..REPLIES_PER_PROBE_STATEMENT * texts.len() + 2 * usize::from(left) {
         replies.pending.push_back(PendingReply::Own { last: false });
     }
     replies.pending.push_back(PendingReply::Own { last: in_series });
@@ -195,7 +210,7 @@ pub(in crate::session) fn start_data_probe(
 
 /// Returns true if a probe statement returns a row.
 fn yields_row(text: &str) -> bool {
-    !matches!(text, SET_MARK | BACK_TO_MARK | DROP_MARK)
+    !matches!(text, CREATE_SAVEPOINT_SQL | ROLLBACK_TO_SAVEPOINT_SQL | RELEASE_SAVEPOINT_SQL)
 }
 
 /// Returns true if a statement resolves no names and runs no code. With `locks`, this includes
@@ -439,10 +454,13 @@ impl FreshnessTracker {
         let idle = replies.transaction == TransactionStatus::Idle;
         let Some(probe) = self.probe.as_mut().filter(|_| to_sync) else { return false };
         let again = match idle {
-            true => code == CANCELLED,
-            false => probe.has_savepoint() && (code == CANCELLED || DISTURBED.contains(&code)),
+            true => code == CANCELLED_SQLSTATE,
+            false => {
+                probe.has_savepoint()
+                    && (code == CANCELLED_SQLSTATE || CONFLICT_SQLSTATES.contains(&code))
+            }
         };
-        if !again || self.probes_cancelled >= PROBES_CANCELLED_MAX {
+        if !again || self.probes_cancelled >= PROBE_RETRIES_MAX {
             return false;
         }
         probe.needs_retry = true;
@@ -508,7 +526,8 @@ fn can_skip_probe(
         return false;
     }
     // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
-    if !begun || text.len() > NAMELESS_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii() {
+    if !begun || text.len() > SKIP_PROBE_SQL_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii()
+    {
         return false;
     }
     let decision = gate.decide(text, cx.now);

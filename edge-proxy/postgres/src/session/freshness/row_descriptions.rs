@@ -8,7 +8,7 @@ use crate::session::freshness::FreshnessTracker;
 use crate::wire::frame::{self, FrameHeader};
 
 /// The number of RowDescriptions cached per session.
-const DESCRIBED: usize = 16;
+const DESCRIPTION_CACHE_SLOTS: usize = 16;
 
 /// A cache of the hashes of RowDescriptions that have no masked columns.
 #[derive(Debug)]
@@ -17,12 +17,16 @@ pub(crate) struct CheckedDescriptions {
     /// The stamp under which the descriptions were checked.
     version: DecisionVersion,
     /// A direct-mapped table of hashes.
-    hashes: [u64; DESCRIBED],
+    hashes: [u64; DESCRIPTION_CACHE_SLOTS],
 }
 
 impl CheckedDescriptions {
     fn new(version: DecisionVersion) -> Box<Self> {
-        Box::new(Self { hasher: ahash::RandomState::new(), version, hashes: [0; DESCRIBED] })
+        Box::new(Self {
+            hasher: ahash::RandomState::new(),
+            version,
+            hashes: [0; DESCRIPTION_CACHE_SLOTS],
+        })
     }
 
     #[inline]
@@ -40,7 +44,7 @@ impl CheckedDescriptions {
 }
 
 fn slot_index(hash: u64) -> usize {
-    usize::try_from(hash % DESCRIBED as u64).unwrap_or_default()
+    usize::try_from(hash % DESCRIPTION_CACHE_SLOTS as u64).unwrap_or_default()
 }
 
 impl FreshnessTracker {

@@ -9,9 +9,9 @@ use writ_enforcement::MeterStage;
 
 use super::metering::rows_affected;
 use crate::gate::Gate;
-use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED};
+use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED_CONSTRAINTS_SQL};
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::probe::{Probe, REPLIES, write_probe};
+use crate::session::freshness::probe::{Probe, REPLIES_PER_PROBE_STATEMENT, write_probe};
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::server_messages::forward_notice;
 use crate::session::protocol::ProtocolState;
@@ -21,10 +21,10 @@ use crate::session::{Session, StepContext};
 use crate::wire::{frame, write};
 
 /// The name of the statement and the portal that read the counts.
-const NAME: &[u8] = b"writ_row_counts";
+const ROW_COUNT_PROBE_NAME: &[u8] = b"writ_row_counts";
 
-/// The SQLSTATE of the server's warning about [`RUN_DEFERRED`] in an implicit transaction.
-const NO_TRANSACTION_BLOCK: &[u8] = b"25P01";
+/// The SQLSTATE of the server's warning about [`RUN_DEFERRED_CONSTRAINTS_SQL`] in an implicit transaction.
+const NO_TRANSACTION_SQLSTATE: &[u8] = b"25P01";
 
 /// Returns the place for the withheld completion, if the statement's check is open.
 fn withheld_completion(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>> {
@@ -40,13 +40,14 @@ fn send_row_count_probe(
     cx: &mut StepContext<'_>,
 ) -> Vec<PendingReply> {
     // A failed reading leaves its statement behind. If the name is the client's, Parse fails instead.
-    let closes = prepared.statements.get(NAME).is_none() && !prepared.by_sql.contains_key(NAME);
+    let closes = prepared.statements.get(ROW_COUNT_PROBE_NAME).is_none()
+        && !prepared.by_sql.contains_key(ROW_COUNT_PROBE_NAME);
     if closes {
-        write::close(b'S', NAME, cx.out.control_buffer());
+        write::close(b'S', ROW_COUNT_PROBE_NAME, cx.out.control_buffer());
     }
-    texts.iter().for_each(|text| write_probe(NAME, text, cx.out.control_buffer()));
+    texts.iter().for_each(|text| write_probe(ROW_COUNT_PROBE_NAME, text, cx.out.control_buffer()));
     freshness.probe = Some(Probe::for_row_counts());
-    let replies = usize::from(closes) + REPLIES * texts.len();
+    let replies = usize::from(closes) + REPLIES_PER_PROBE_STATEMENT * texts.len();
     (1..=replies).map(|at| PendingReply::Own { last: at == replies }).collect()
 }
 
@@ -70,10 +71,14 @@ fn count_rows_after(
     freshness: &mut FreshnessTracker,
     cx: &mut StepContext<'_>,
 ) {
-    for reply in
-        send_row_count_probe(&protocol.prepared, &[RUN_DEFERRED, ROW_COUNTS_QUERY], freshness, cx)
-            .into_iter()
-            .rev()
+    for reply in send_row_count_probe(
+        &protocol.prepared,
+        &[RUN_DEFERRED_CONSTRAINTS_SQL, ROW_COUNTS_QUERY],
+        freshness,
+        cx,
+    )
+    .into_iter()
+    .rev()
     {
         protocol.replies.pending.push_front(reply);
     }
@@ -152,7 +157,7 @@ pub(crate) fn on_notice_or_error<G: Gate>(
     let Session { gate, enforcer, protocol, freshness, .. } = session;
     let body = frame::body(whole);
     if tag == b'N' {
-        if frame::error_field(body, b'C') != Some(NO_TRANSACTION_BLOCK) {
+        if frame::error_field(body, b'C') != Some(NO_TRANSACTION_SQLSTATE) {
             forward_notice(
                 gate,
                 whole,

@@ -20,7 +20,7 @@ use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::{frame, write};
 
 /// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.
-const ROLLBACKS_MAX: u32 = 3;
+const ROLLBACK_ATTEMPTS_MAX: u32 = 3;
 
 /// The state of the edge's own transaction.
 #[derive(Debug, Default)]
@@ -98,7 +98,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 self.session.protocol.replies.pending.push_back(PendingReply::Query(run));
                 return;
             }
-            (ImplicitTransaction::Rollback(times), b'T' | b'E') if times < ROLLBACKS_MAX => {
+            (ImplicitTransaction::Rollback(times), b'T' | b'E')
+                if times < ROLLBACK_ATTEMPTS_MAX =>
+            {
                 write::query(b"ROLLBACK", cx.out.control_buffer());
                 set_implicit_tx(
                     &mut self.session.enforcer.usage,

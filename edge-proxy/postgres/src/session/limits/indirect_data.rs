@@ -11,7 +11,7 @@ use crate::wire::{frame, write};
 /// The maximum length of a field in the error of a statement whose output is limited, in bytes.
 const FIELD_BYTES_MAX: usize = 2_048;
 /// The reason for failing a COPY. The server adds it to its error.
-const READ_DURING_COPY: &[u8] =
+const READ_DURING_COPY_MESSAGE: &[u8] =
     b"the agent read other data after policy allowed this COPY; nothing was changed, so run it again\0";
 
 /// Returns the shortened fields of an error, or `None` if it needs no shortening. An error can
@@ -43,7 +43,9 @@ pub(crate) fn shortened_error(
 /// fails if the delegation has read something since that could change the decision.
 pub(crate) fn end_copy_in(gate: &impl Gate, whole: &[u8], cx: &mut StepContext<'_>) {
     if whole.first() == Some(&b'c') && gate.has_read_new_tags(cx.now) {
-        write::framed(b'f', cx.out.control_buffer(), |out| out.extend_from_slice(READ_DURING_COPY));
+        write::framed(b'f', cx.out.control_buffer(), |out| {
+            out.extend_from_slice(READ_DURING_COPY_MESSAGE)
+        });
     } else {
         cx.out.control_buffer().extend_from_slice(whole);
     }

@@ -259,8 +259,8 @@ impl ReplyTracker {
         if let Some(PendingReply::Execute(run)) = self.pending.pop_front() {
             let out = cx.out.control_buffer();
             write::parse(
-                crate::session::protocol::extended_query::REFUSED_NAME,
-                write::REFUSED_TEXT,
+                crate::session::protocol::extended_query::REFUSAL_STATEMENT_NAME,
+                write::FAILING_SUBSTITUTE_SQL,
                 &[],
                 out,
             );
@@ -285,7 +285,7 @@ impl ReplyTracker {
         };
         if meter.stage == MeterStage::Cut && !failed {
             meter.stage = MeterStage::Refused;
-            write::query(write::REFUSED_TEXT, cx.out.control_buffer());
+            write::query(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
             return FrameAction::Drop;
         }
         self.end_implicit_tx(body, guesses, usage, cx)

@@ -29,15 +29,15 @@ use crate::session::{Session, StepContext};
 
 /// The most moves for one statement. Names resolve a little differently on each connection, so two
 /// decisions could contradict each other forever.
-const MOVES_MAX: u8 = 3;
+const LOGIN_CHANGES_MAX: u8 = 3;
 /// The length in bytes from which a name may be the truncated form of a longer one.
-const NAME_BYTES_TRUNCATED: usize = 60;
+const TRUNCATED_NAME_BYTES_MIN: usize = 60;
 
-const NOT_APPROVED: &str = "this transaction runs on the main login because of an approval, and the statement is not part of it";
-const DIFFERS: &str =
+const NOT_APPROVED_MESSAGE: &str = "this transaction runs on the main login because of an approval, and the statement is not part of it";
+const MEANING_DIFFERS_MESSAGE: &str =
     "the statement means different things under the writer role and on the main login";
-const HAS_WORK: &str = "the statement needs the main login, and this transaction has already worked under the writer role";
-const USE_A_FILE: &str = "send the statement outside this transaction, or have the whole transaction approved with `writ approvals request`";
+const TRANSACTION_HAS_WORK_MESSAGE: &str = "the statement needs the main login, and this transaction has already worked under the writer role";
+const PRE_APPROVAL_HINT: &str = "send the statement outside this transaction, or have the whole transaction approved with `writ approvals request`";
 
 /// The point in the protocol at which a statement is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ fn may_name_temporary(gate: &impl Gate, decision: &PostgresDecision) -> bool {
                 text.get(at + name.len()..).unwrap_or_default(),
             );
             !before.ends_with(is_part)
-                && (!after.starts_with(is_part) || name.len() >= NAME_BYTES_TRUNCATED)
+                && (!after.starts_with(is_part) || name.len() >= TRUNCATED_NAME_BYTES_MIN)
         })
     };
     uses_temporary(decision)
@@ -235,7 +235,7 @@ fn refuse_futile_hold(
     };
     match login.log.can_replay() || can_repeat() {
         true => Ok(false),
-        false => Err((HAS_WORK.to_owned(), USE_A_FILE)),
+        false => Err((TRANSACTION_HAS_WORK_MESSAGE.to_owned(), PRE_APPROVAL_HINT)),
     }
 }
 
@@ -291,7 +291,7 @@ fn route_from_main_login<G: Gate>(
         );
     }
     match is_allowed && stage != RouteStage::Parse {
-        true => Err((NOT_APPROVED.to_owned(), USE_A_FILE)),
+        true => Err((NOT_APPROVED_MESSAGE.to_owned(), PRE_APPROVAL_HINT)),
         // A held statement runs only after its own approval.
         false => Ok(false),
     }
@@ -307,11 +307,11 @@ fn change_login(
 ) -> Routed {
     let Some(login) = login_state.limited.as_deref_mut() else { return Ok(false) };
     if let Some(reason) = login.failure.take() {
-        return Err((reason, USE_A_FILE));
+        return Err((reason, PRE_APPROVAL_HINT));
     }
     login.transfer_count += 1;
-    if login.transfer_count > MOVES_MAX {
-        return Err((DIFFERS.to_owned(), "qualify its names with their schemas"));
+    if login.transfer_count > LOGIN_CHANGES_MAX {
+        return Err((MEANING_DIFFERS_MESSAGE.to_owned(), "qualify its names with their schemas"));
     }
     transfer::start_transfer(login_state, protocol, freshness, lease, cx);
     Ok(true)
@@ -381,14 +381,14 @@ pub(crate) fn route_and_recheck<G: Gate>(
             return Some(Err(refused.0));
         }
         if is_needed {
-            return Some(Err(HAS_WORK.to_owned()));
+            return Some(Err(TRANSACTION_HAS_WORK_MESSAGE.to_owned()));
         }
     }
     // C4: the names were resolved on another connection when the statement was approved.
     let is_same = held.decision().sql_to_send() == decision.sql_to_send()
         && held.decision().policy.rules == decision.policy.rules;
     if !is_same && writer_session(&session.login).is_some_and(|login| login.main_login.is_some()) {
-        return Some(Err(DIFFERS.to_owned()));
+        return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
     session.decider().advance_recheck(&mut held.recheck, decision, protocol, cx)
 }

@@ -14,7 +14,9 @@ use super::{LimitedSession, MainLoginVisit, SETTINGS_MAX};
 use crate::gate::{Gate, SessionNames};
 use crate::outbox::Effect;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::probe::{PROBE, Probe, REPLIES, write_probe};
+use crate::session::freshness::probe::{
+    PROBE_STATEMENT_NAME, Probe, REPLIES_PER_PROBE_STATEMENT, write_probe,
+};
 use crate::session::login_change::LoginState;
 use crate::session::pooling::lease::{BackendStatements, ConnectionLease};
 use crate::session::protocol::ProtocolState;
@@ -24,7 +26,7 @@ use crate::session::{Session, StepContext};
 use crate::wire::{frame, write};
 
 /// Selects how to begin the same transaction again, and whether it has changed nothing.
-const READ_TRANSACTION: &str = "SELECT pg_catalog.current_setting('transaction_isolation'), \
+const TRANSACTION_MODE_QUERY: &str = "SELECT pg_catalog.current_setting('transaction_isolation'), \
     pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting('transaction_deferrable'), \
     pg_catalog.txid_current_if_assigned() IS NULL";
 const ISOLATION_LEVELS: [&str; 4] =
@@ -88,7 +90,7 @@ fn set_config_sql(name: &str, digits: &str) -> String {
     format!("SELECT pg_catalog.set_config({name}, {value}, false) IS NULL")
 }
 
-/// Parses the row of [`READ_TRANSACTION`] into a BEGIN statement. Fails if the transaction cannot move.
+/// Parses the row of [`TRANSACTION_MODE_QUERY`] into a BEGIN statement. Fails if the transaction cannot move.
 fn matching_begin_sql(row: &[u8], has_read: bool) -> Result<String, &'static str> {
     let columns = frame::read_data_row(row).unwrap_or_default();
     let [Some(level), Some(read_only), Some(deferrable), Some(b"t")] = columns.as_slice() else {
@@ -114,10 +116,12 @@ fn send_own_statements(
     cx: &mut StepContext<'_>,
 ) {
     let out = cx.out.control_buffer();
-    texts.iter().for_each(|text| write_probe(PROBE, text, out));
+    texts.iter().for_each(|text| write_probe(PROBE_STATEMENT_NAME, text, out));
     write::empty_frame(b'S', out);
     let replies = tracker;
-    replies.pending.extend((0..REPLIES * texts.len()).map(|_| PendingReply::Own { last: false }));
+    replies.pending.extend(
+        (0..REPLIES_PER_PROBE_STATEMENT * texts.len()).map(|_| PendingReply::Own { last: false }),
+    );
     replies.pending.push_back(PendingReply::OwnSync);
     (replies.series_open, replies.flushed) = (false, true);
     freshness.probe = Some(Probe::for_login_change());
@@ -141,7 +145,7 @@ pub(super) fn start_transfer(
     if is_unchanged && protocol.replies.is_idle() {
         return request_other_login(login, Vec::new(), cx);
     }
-    let texts = [READ_TRANSACTION.to_owned(), settings_query(login)];
+    let texts = [TRANSACTION_MODE_QUERY.to_owned(), settings_query(login)];
     send_own_statements(&mut protocol.replies, &texts, freshness, cx);
 }
 

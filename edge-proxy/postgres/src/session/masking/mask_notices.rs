@@ -4,7 +4,7 @@
 use writ_enforcement::DiagnosticMessage;
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{MASK_NOT_OMITTED, MASKS_AS_DATA, MaskWriteBack};
+use writ_sql::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::pre_approval::writes_using_masks;
@@ -16,11 +16,11 @@ use crate::wire::frame;
 use crate::wire::write::DiagnosticFrame;
 
 /// The substring that identifies a mask whose text differs from row to row.
-const STARS: &str = "****";
+const MASK_SUBSTRING: &str = "****";
 /// The `application_name` of pg_dump.
-const DUMP: &str = "pg_dump";
+const PG_DUMP_APPLICATION_NAME: &str = "pg_dump";
 /// The maximum number of columns named in a notice.
-const COLUMNS_TOLD_MAX: usize = 8;
+const NOTICE_COLUMNS_MAX: usize = 8;
 
 impl WrittenBackValues<'_> {
     fn is_mask(&self, back: &MaskWriteBack) -> bool {
@@ -30,7 +30,7 @@ impl WrittenBackValues<'_> {
         let Ok(value) = std::str::from_utf8(value) else { return false };
         match &back.mask {
             Some(mask) => value == mask,
-            None => value.contains(STARS),
+            None => value.contains(MASK_SUBSTRING),
         }
     }
 }
@@ -136,7 +136,7 @@ fn warn_masks_stored(
 ) {
     let dumps = || {
         let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
-        copies && enforcer.recorder.profile().application_name == DUMP
+        copies && enforcer.recorder.profile().application_name == PG_DUMP_APPLICATION_NAME
     };
     let (what, hint) = if writes_using_masks(decision) {
         (
@@ -161,7 +161,7 @@ fn warn_masks_stored(
         severity: "NOTICE",
         code: SqlState("00000"),
         message: what.into(),
-        detail: read.take(COLUMNS_TOLD_MAX).collect::<Vec<_>>().join(", "),
+        detail: read.take(NOTICE_COLUMNS_MAX).collect::<Vec<_>>().join(", "),
         hint: hint.into(),
     };
     send_notice(protocol, &notice, &mut enforcer.usage, cx);
@@ -182,14 +182,14 @@ fn send_notice(
 pub(in crate::session) fn rejected_masks_error(body: &[u8]) -> Option<DiagnosticMessage> {
     let message = frame::error_field(body, b'M')?;
     let has = |marker: &str| message.windows(marker.len()).any(|part| part == marker.as_bytes());
-    if has(MASK_NOT_OMITTED) {
+    if has(MASK_OVERWRITE_ERROR) {
         return Some(DiagnosticMessage::error(
             sqlstate::REFUSED,
             "the statement would overwrite a real value with its mask",
             "leave the masked columns out of the SET list, or supply real values; to store 0, false or NULL, update that column alone, as in SET total = (SELECT 0)",
         ));
     }
-    has(MASKS_AS_DATA).then(|| {
+    has(MASK_INSERT_ERROR).then(|| {
         DiagnosticMessage::error(
             sqlstate::REFUSED,
             "cannot insert masked values into a table that holds real values",

@@ -4,9 +4,9 @@
 
 use crate::wire::frame;
 
-const FIELDS: [(&str, &str); 4] =
+const DUMMY_COST_FIELDS: [(&str, &str); 4] =
     [("Startup Cost", "0.00"), ("Total Cost", "0.00"), ("Plan Rows", "1"), ("Plan Width", "0")];
-const AS_TEXT: &[u8] = b"  (cost=0.00..0.00 rows=1 width=0)";
+const DUMMY_COST_TEXT: &[u8] = b"  (cost=0.00..0.00 rows=1 width=0)";
 
 /// Returns the body of a DataRow of EXPLAIN with estimates, or `None` if the row has another form.
 pub(super) fn add_costs_to_row(body: &[u8]) -> Option<Vec<u8>> {
@@ -38,7 +38,7 @@ fn add_document_costs(line: &[u8]) -> Vec<u8> {
         };
         Some(format!("{:indent$}{text}\n", "").into_bytes())
     };
-    line.iter().copied().chain(FIELDS.into_iter().map_while(field).flatten()).collect()
+    line.iter().copied().chain(DUMMY_COST_FIELDS.into_iter().map_while(field).flatten()).collect()
 }
 
 /// Returns a line of the text format with the estimates, or `None` if it is not a node.
@@ -49,7 +49,7 @@ fn add_text_costs(line: &[u8]) -> Option<Vec<u8>> {
     let end = find_bytes(line, b" (actual ").or_else(|| find_bytes(line, b" (never executed)"));
     let (node, measured) = line.split_at(end.unwrap_or(line.len()));
     (is_root || line.trim_ascii_start().starts_with(b"->  "))
-        .then(|| [node, AS_TEXT, measured].concat())
+        .then(|| [node, DUMMY_COST_TEXT, measured].concat())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
-use crate::session::{SQL_PREPARED_MAX, Session, StatementDecider, StepContext};
+use crate::session::{PREPARES_PER_NAME_MAX, Session, StatementDecider, StepContext};
 
 /// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]
@@ -164,7 +164,7 @@ impl ScreeningState {
             };
             let known =
                 self.ensure_retained_data().cursors.entry(name.as_bytes().into()).or_default();
-            if known.len() < SQL_PREPARED_MAX {
+            if known.len() < PREPARES_PER_NAME_MAX {
                 known.push(opened);
             }
         }
@@ -204,7 +204,7 @@ impl ScreeningState {
             let Some(known) = known else { continue };
             let mut replaced = false;
             // At the limit, further cursors with this name were not tracked.
-            let mut outdated = known.len() >= SQL_PREPARED_MAX;
+            let mut outdated = known.len() >= PREPARES_PER_NAME_MAX;
             for opened in known.iter_mut().filter(|opened| opened.version != stamp) {
                 let before = Arc::clone(&opened.decision);
                 let now = gate.decide_execute(decision, &[Some(Arc::clone(&before))], cx.now);

@@ -20,7 +20,7 @@ use crate::session::protocol::replies::ReplyTracker;
 
 /// The number of rows assumed for a change that reports no row count, as in WITH or EXPLAIN
 /// ANALYZE.
-const UNCOUNTED_ROWS: u64 = 100;
+const ASSUMED_ROW_COUNT: u64 = 100;
 
 /// The information that the open transaction would leak if it were rolled back.
 #[derive(Debug, Default)]
@@ -102,13 +102,14 @@ impl UncommittedGuesses {
         if run.decision.leaks_after_commit {
             let freed = match tag_counts_changes(tag) && !run.decision.facts.uncounted_changes {
                 true => rows_affected(tag),
-                false => rows_affected(tag).max(UNCOUNTED_ROWS),
+                false => rows_affected(tag).max(ASSUMED_ROW_COUNT),
             };
             charge_bits(gate, freed.saturating_sub(on_conflict_guesses(&run.decision)), cx);
         }
         let bits = u64::from(run.decision.guesses_per_row);
         if bits > 0 {
-            let uncounted = if run.decision.facts.uncounted_changes { UNCOUNTED_ROWS } else { 1 };
+            let uncounted =
+                if run.decision.facts.uncounted_changes { ASSUMED_ROW_COUNT } else { 1 };
             let rows = rows_affected(tag).max(uncounted);
             self.add_bits(bits.saturating_mul(rows));
         }
@@ -265,6 +266,6 @@ pub(crate) fn charge_suspended_portal(
     if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
         && run.decision.leaks_after_commit
     {
-        charge_bits(gate, UNCOUNTED_ROWS, cx);
+        charge_bits(gate, ASSUMED_ROW_COUNT, cx);
     }
 }

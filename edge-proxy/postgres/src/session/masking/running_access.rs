@@ -10,7 +10,7 @@ use crate::session::freshness::ddl_race::statements_run_by;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
 
-const ENDED: &str = "the access that the running statement depends on has ended";
+const ACCESS_ENDED_MESSAGE: &str = "the access that the running statement depends on has ended";
 
 /// The time from its start in which a write without result rows may finish although its access has ended.
 const WRITE_GRACE: DurationMs = DurationMs(250);
@@ -72,7 +72,7 @@ pub fn lost_access_reason<G: Gate>(
                 has_stricter_masks(before, &gate.decide_with_names(before, &names, cx.now))
             })
     };
-    running.iter().any(is_lost).then(|| ENDED.to_owned())
+    running.iter().any(is_lost).then(|| ACCESS_ENDED_MESSAGE.to_owned())
 }
 
 /// Returns true if the decision `now` hides something that `before`, on the same SQL, did not.

@@ -11,9 +11,9 @@ use crate::session::pipeline::LimitCheck;
 use crate::wire::frame;
 
 /// The comment with which a client says that it means the text as it is.
-const VERBATIM: &str = "/* writ:verbatim */";
+const VERBATIM_COMMENT: &str = "/* writ:verbatim */";
 /// The number of hidden characters from which a run is not ordinary text, such as Markdown's `** **`.
-const HIDDEN_MIN: usize = 6;
+const REDACTED_CHARS_MIN: usize = 6;
 /// The punctuation that recognized values have between their words.
 const SEPARATORS: &[u8] = b" -.@+()_/:=%!$#&";
 
@@ -30,7 +30,7 @@ fn looks_screened(value: &[u8]) -> bool {
         // Dates, times and IDs can have several ones.
         let is_number =
             count(b'1') >= 9 && run.trim_ascii().iter().skip(1).all(|byte| *byte != b':');
-        is_address || is_number || (count(b'*') > 0 && hidden >= HIDDEN_MIN)
+        is_address || is_number || (count(b'*') > 0 && hidden >= REDACTED_CHARS_MIN)
     })
 }
 
@@ -42,7 +42,7 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
         bytes.contains(&b'*') || bytes.windows(3).any(|it| it == b"111" || it == b"1.1")
     };
     let text = String::from_utf8_lossy(&decision.text);
-    if !(may_have(&decision.text) || may_have(bind)) || text.contains(VERBATIM) {
+    if !(may_have(&decision.text) || may_have(bind)) || text.contains(VERBATIM_COMMENT) {
         return false;
     }
     let mut parameters = Vec::new();
@@ -78,7 +78,7 @@ pub(in crate::session) fn refuse_write_back(
         LimitCheck::Refused(gate.refuse(
             sqlstate::REFUSED,
             "the statement would overwrite real text with what looks like a copy in which Writ hid sensitive values",
-            &format!("save only the columns that you changed; to store that text on purpose, add {VERBATIM} to the statement"),
+            &format!("save only the columns that you changed; to store that text on purpose, add {VERBATIM_COMMENT} to the statement"),
         ))
     })
 }

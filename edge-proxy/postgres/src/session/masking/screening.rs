@@ -52,7 +52,7 @@ impl ScreeningState {
         self.retained.as_deref_mut().map(|kept| &mut kept.data)
     }
 
-    /// Like `taken`, but creates the state if necessary.
+    /// Like `retained_data`, but creates the state if necessary.
     pub(crate) fn ensure_retained_data(&mut self) -> &mut RetainedData {
         &mut self.retained.get_or_insert_default().data
     }

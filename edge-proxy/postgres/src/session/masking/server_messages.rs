@@ -6,7 +6,7 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate::SqlState;
 
 use crate::gate::Gate;
-use crate::message_redaction::{MARKER, RedactionRules, redact_message, redact_quoted};
+use crate::message_redaction::{REDACTION_MARKER, RedactionRules, redact_message, redact_quoted};
 use crate::screen::ValueDetector;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::limits::metering::PostgresUsage;
@@ -19,7 +19,7 @@ use crate::wire::frame;
 use crate::wire::write::{self, DiagnosticFrame};
 
 /// The reported settings that can hold arbitrary text.
-const FREE_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
+const FREE_TEXT_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
 
 /// A detector that finds nothing.
 struct NoopDetector;
@@ -44,9 +44,9 @@ fn is_raised_by_code(body: &[u8]) -> bool {
 }
 
 /// The message that replaces an error which may quote masked values.
-const DETAILS_HIDDEN: &[u8] = b"the statement failed; the details are hidden because they can contain data that is masked for you";
+const DETAILS_HIDDEN_MESSAGE: &[u8] = b"the statement failed; the details are hidden because they can contain data that is masked for you";
 /// The SQLSTATEs, or their classes, whose messages are about the session or an object and quote no row.
-const WITHOUT_VALUES: [&[u8]; 9] =
+const SQLSTATES_WITHOUT_ROW_DATA: [&[u8]; 9] =
     [b"00", b"01", b"25", b"40", b"42501", b"42809", b"53", b"55", b"57"];
 
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
@@ -123,7 +123,7 @@ pub(crate) fn redact_fields(
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
     if may_quote_masked(gate, &protocol.replies, ddl_race)
-        && !WITHOUT_VALUES.iter().any(|code| field(b'C').starts_with(code))
+        && !SQLSTATES_WITHOUT_ROW_DATA.iter().any(|code| field(b'C').starts_with(code))
     {
         return Some(
             [
@@ -134,7 +134,7 @@ pub(crate) fn redact_fields(
                 b"\0C",
                 field(b'C'),
                 b"\0M",
-                DETAILS_HIDDEN,
+                DETAILS_HIDDEN_MESSAGE,
                 b"\0\0",
             ]
             .concat(),
@@ -190,7 +190,9 @@ pub(crate) fn redact_setting(
         settings.iter().any(|setting| setting.as_bytes() == name)
     };
     let front = protocol.replies.pending.front().and_then(PendingReply::running_statement);
-    if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.decision.facts.settings)) {
+    if !FREE_TEXT_SETTINGS.contains(&name)
+        || front.is_none_or(|run| own(&run.decision.facts.settings))
+    {
         return None;
     }
     redact_bytes(gate, value, &*gate.redaction_rules()?, protocol)
@@ -229,7 +231,7 @@ fn rewrite_encoded_text(
     let read = protocol.charset.decode(text);
     match read.as_deref().map(std::str::from_utf8) {
         Ok(Ok(text)) => rewrite(text).map(|text| protocol.charset.encode(&text)),
-        _ => Some(MARKER.as_bytes().to_vec()),
+        _ => Some(REDACTION_MARKER.as_bytes().to_vec()),
     }
 }
 

@@ -21,7 +21,7 @@ use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self, DiagnosticFrame};
 
 /// query_canceled.
-const CANCELLED: SqlState = SqlState("57014");
+const CANCELLED_SQLSTATE: SqlState = SqlState("57014");
 
 impl ConnectionLease {
     /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
@@ -44,7 +44,7 @@ impl ConnectionLease {
         let held = enforcer.admission.held().is_some();
         match self {
             ConnectionLease::None { asked, instead } if *asked || held => {
-                *instead = Some(CANCELLED);
+                *instead = Some(CANCELLED_SQLSTATE);
                 true
             }
             _ => false,
@@ -191,7 +191,9 @@ fn send_ready_for_query(usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
 
 fn aborted_wait_error(code: SqlState) -> DiagnosticMessage {
     let what = match code {
-        CANCELLED => "cancelled by the client while it waited for a connection to the database",
+        CANCELLED_SQLSTATE => {
+            "cancelled by the client while it waited for a connection to the database"
+        }
         _ => "the session ended while the statement waited for a connection to the database",
     };
     DiagnosticMessage::error(code, what, "nothing was run; send it again")

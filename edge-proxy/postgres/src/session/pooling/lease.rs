@@ -31,7 +31,7 @@ use crate::wire::write;
 /// reused.
 pub const BACKEND_STATEMENTS_MAX: usize = 1_024;
 /// A statement name that is never prepared.
-const NOTHING_NAME: &[u8] = b"writ_nothing";
+const UNUSED_STATEMENT_NAME: &[u8] = b"writ_nothing";
 
 /// A prepared statement as it exists on a connection.
 #[derive(Debug, Clone)]
@@ -291,7 +291,7 @@ impl ConnectionLease {
             Some(permit) => {
                 (protocol.encoded_sql(&prepared.decision), cx.out.prepare_buffer(permit))
             }
-            None => (write::REFUSED_TEXT, cx.out.control_buffer()),
+            None => (write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer()),
         };
         write::close(b'S', name, out);
         write::parse(name, text, &prepared.types, out);
@@ -408,7 +408,7 @@ impl ConnectionLease {
         {
             // The server already has the statement. Send a no-op, so that the reply arrives in
             // order.
-            write::close(b'S', NOTHING_NAME, cx.out.control_buffer());
+            write::close(b'S', UNUSED_STATEMENT_NAME, cx.out.control_buffer());
             protocol.replies.mark_series_open();
             let undo = protocol.prepared.set_statement(name, Some(prepared.clone()));
             protocol.replies.pending.push_back(PendingReply::Known(undo));

@@ -4,7 +4,7 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, StatementKind};
 
 /// The built-in functions that leave state in the connection or change its later behaviour.
-const KEEPING: &[&str] = &[
+const STATEFUL_FUNCTIONS: &[&str] = &[
     "pg_advisory_lock",
     "pg_advisory_lock_shared",
     "pg_try_advisory_lock",
@@ -22,12 +22,12 @@ const KEEPING: &[&str] = &[
     "pg_replication_origin_session_reset",
 ];
 /// The schema prefix of built-in functions.
-const CATALOG: &str = "pg_catalog.";
+const PG_CATALOG_PREFIX: &str = "pg_catalog.";
 
 /// Returns true if calling `function` may leave session state. User-defined functions may do
 /// anything (E2).
 fn may_leave_state(function: &str) -> bool {
-    function.strip_prefix(CATALOG).is_none_or(|name| KEEPING.contains(&name))
+    function.strip_prefix(PG_CATALOG_PREFIX).is_none_or(|name| STATEFUL_FUNCTIONS.contains(&name))
 }
 
 fn kind_pin_reason(kind: StatementKind) -> Option<&'static str> {

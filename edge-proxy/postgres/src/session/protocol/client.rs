@@ -21,14 +21,14 @@ use crate::session::pipeline::send_refused;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{
-    BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_MAX, PostgresEnforcer, RequestHandler,
-    SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session, StatementDecider, StepContext,
+    BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_REPLIES_MAX, PREPARES_PER_NAME_MAX,
+    PostgresEnforcer, RequestHandler, STATEMENT_BYTES_MAX, Session, StatementDecider, StepContext,
 };
 use crate::wire::frame::{self, FrameHeader, FrameScan};
 use crate::wire::write;
 
 /// out_of_memory.
-const NO_MEMORY: SqlState = SqlState("53200");
+const OUT_OF_MEMORY_SQLSTATE: SqlState = SqlState("53200");
 
 /// The result of handling a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,7 +144,7 @@ impl<G: Gate> Session<G> {
         }
         for name in &facts.prepares {
             let known = self.protocol.prepared.by_sql.entry(name.as_bytes().into()).or_default();
-            if known.len() <= SQL_PREPARED_MAX {
+            if known.len() <= PREPARES_PER_NAME_MAX {
                 known.push(Arc::clone(decision));
             }
         }
@@ -215,7 +215,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         {
             return self.answer_aborted_wait(tag, whole, cx).then_some(total_len);
         }
-        if protocol.replies.pending.len() >= PENDING_MAX {
+        if protocol.replies.pending.len() >= PENDING_REPLIES_MAX {
             protocol.replies.flush(cx);
             return None;
         }
@@ -268,7 +268,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             )
         } else {
             self.session.gate.refuse(
-                NO_MEMORY,
+                OUT_OF_MEMORY_SQLSTATE,
                 &format!("out of memory for a message of {total} bytes: this edge's session buffers are at their limit"),
                 "try again in a moment, split the statement, or load the data with COPY",
             )
@@ -423,7 +423,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         known.extend(protocol.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
         if lease.backend_may_have_other(name, &protocol.prepared)
             || known.is_empty()
-            || known.len() > SQL_PREPARED_MAX
+            || known.len() > PREPARES_PER_NAME_MAX
         {
             return Some(vec![None]);
         }

@@ -17,7 +17,7 @@ use crate::session::protocol::ProtocolState;
 use crate::wire::write;
 
 /// untranslatable_character.
-const UNTRANSLATABLE: SqlState = SqlState("22P05");
+const UNTRANSLATABLE_SQLSTATE: SqlState = SqlState("22P05");
 
 impl ProtocolState {
     /// Records the server's `client_encoding`. An unknown name is an encoding that PostgreSQL
@@ -40,7 +40,7 @@ impl ProtocolState {
     ) -> Result<Cow<'t, [u8]>, Arc<PostgresDecision>> {
         self.charset.decode(text).map_err(|error| match error {
             CharsetError::Character { .. } => gate.refuse(
-                UNTRANSLATABLE,
+                UNTRANSLATABLE_SQLSTATE,
                 &error.to_string(),
                 "send the SQL in the encoding set by client_encoding, or SET client_encoding",
             ),
@@ -84,7 +84,7 @@ impl ProtocolState {
             return sent;
         }
         // A statement without an ASCII form was already refused. If not, fail closed.
-        decision.ascii_sql().unwrap_or(write::REFUSED_TEXT)
+        decision.ascii_sql().unwrap_or(write::FAILING_SUBSTITUTE_SQL)
     }
 
     /// Returns true if the server is certain to read a portal or statement name as the edge does.

@@ -28,11 +28,11 @@ use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
 use crate::session::{PREPARED_MAX, RequestHandler, Session, StatementDecider, StepContext};
 use crate::wire::frame::{self, BindParameters};
-use crate::wire::write::{self, AS_THE_SERVER};
+use crate::wire::write::{self, NO_HINT};
 
 /// The statement name used to make the server raise a refusal. No statement is ever stored under
 /// it.
-pub(crate) const REFUSED_NAME: &[u8] = b"writ_refused";
+pub(crate) const REFUSAL_STATEMENT_NAME: &[u8] = b"writ_refused";
 
 /// A prepared statement, revalidated for reuse.
 #[derive(Debug)]
@@ -431,7 +431,7 @@ impl PreparedNames {
                 format!("prepared statement \"{}\" does not exist", String::from_utf8_lossy(name))
             }
         };
-        gate.refuse(sqlstate::UNKNOWN_STATEMENT, &words, AS_THE_SERVER)
+        gate.refuse(sqlstate::UNKNOWN_STATEMENT, &words, NO_HINT)
     }
 }
 
@@ -439,7 +439,12 @@ impl ReplyTracker {
     /// Sends a Parse that fails in place of the refused message, so that the server raises the
     /// error and skips to Sync (E4).
     pub(crate) fn send_refused_series(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
-        write::parse(REFUSED_NAME, write::REFUSED_TEXT, &[], cx.out.control_buffer());
+        write::parse(
+            REFUSAL_STATEMENT_NAME,
+            write::FAILING_SUBSTITUTE_SQL,
+            &[],
+            cx.out.control_buffer(),
+        );
         self.mark_series_open();
         self.pending.push_back(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
     }

@@ -220,7 +220,7 @@ impl ProtocolState {
         cx: &mut StepContext<'_>,
     ) {
         lease.note_unnamed_dropped(&mut self.prepared);
-        write::query(write::REFUSED_TEXT, cx.out.control_buffer());
+        write::query(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
         self.replies.push_query(run);
     }
 }

@@ -33,7 +33,7 @@ pub const TLS_ACCEPTED: &[u8] = b"S";
 pub const ENCRYPTION_DECLINED: &[u8] = b"N";
 
 /// The first byte of a TLS handshake. As a packet's length it would be hundreds of megabytes.
-const TLS_RECORD: u8 = 0x16;
+const TLS_HANDSHAKE_FIRST_BYTE: u8 = 0x16;
 /// The size of a packet's length field, in bytes. The length includes the field itself.
 const LENGTH_BYTES: usize = 4;
 /// A packet's version or request code, in bytes.
@@ -73,7 +73,7 @@ impl ProtocolVersion {
 /// Returns true if a connection with this first byte starts TLS directly, without an SSLRequest.
 #[must_use]
 pub fn is_direct_tls(first: u8) -> bool {
-    first == TLS_RECORD
+    first == TLS_HANDSHAKE_FIRST_BYTE
 }
 
 /// Returns true if ALPN selected PostgreSQL, which direct TLS requires. This prevents

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use writ_edge_postgres::catalog::{
-    CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, NAMES_QUERY, parse_catalog, parse_names,
+    CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, NAME_RESOLUTION_QUERY, parse_catalog, parse_names,
 };
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
@@ -230,7 +230,9 @@ impl Session {
     /// Reloads the name context, and the catalog if it may have changed. Set `plain` if the last
     /// query cannot have changed the catalog.
     fn reload_names_and_catalog(&mut self, plain: bool) -> io::Result<()> {
-        let Ok(rows) = self.upstream.run_query(&format!("{NAMES_QUERY};{TRANSACTIONS}"))? else {
+        let Ok(rows) =
+            self.upstream.run_query(&format!("{NAME_RESOLUTION_QUERY};{TRANSACTIONS}"))?
+        else {
             return Ok(());
         };
         let [names, transactions] = rows.as_slice() else {

@@ -9,7 +9,9 @@ use writ_edge_postgres::pre_approval::{
 };
 use writ_edge_testkit::rig::*;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate};
-use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
+use writ_model::pre_approval::{
+    PreApproval, REQUEST_SQL_PREFIX, REQUEST_SQL_SUFFIX, VALIDITY_PERIOD,
+};
 use writ_model::{DurationMs, Timestamp};
 
 fn take_submission(rig: &mut Rig) -> ApprovalSubmission {
@@ -52,7 +54,7 @@ fn approved_change(ahead: &PreApproval) -> ApprovedChange {
         statements: ahead.statements.0.clone(),
         dependencies: DependencyDigests::from(&ahead.footing),
         used_positions: [].into(),
-        usable_until: Timestamp(0).plus(USABLE),
+        usable_until: Timestamp(0).plus(VALIDITY_PERIOD),
     }
 }
 
@@ -337,7 +339,7 @@ fn unavailable_pre_approval_falls_back_to_a_normal_request() {
 /// refusal.
 fn request_change(change: &str) -> Result<ApprovalSubmission, (String, String)> {
     let mut rig = Rig::new();
-    let text = format!("{REQUEST_START}{}{REQUEST_END}", change.replace('\'', "''"));
+    let text = format!("{REQUEST_SQL_PREFIX}{}{REQUEST_SQL_SUFFIX}", change.replace('\'', "''"));
     rig.client(&query(&text));
     let effects = rig.effects();
     if let Some(Effect::RequestApproval(ask)) = effects.into_iter().next_back() {

@@ -6,7 +6,7 @@ use writ_edge_testkit::gates::{
     Timestamp, Verdict,
 };
 use writ_edge_testkit::rig::*;
-use writ_enforcement::usage::ledger::{BITS_PER_HOUR_MAX, UsageLedger};
+use writ_enforcement::usage::ledger::{LEAKED_BITS_PER_HOUR_MAX, UsageLedger};
 use writ_enforcement::{Budgets, EndReason};
 
 fn rig(bits_max: u64) -> Rig {
@@ -232,7 +232,7 @@ fn a_person_and_its_agents_have_one_budget() {
     let decision = dana.decide(change, NOW);
     assert!(matches!(decision.policy.verdict, Verdict::Allow));
     assert_eq!(decision.guesses_per_row, 1);
-    copilot.budgets().charge_bits(NOW, BITS_PER_HOUR_MAX - 1);
+    copilot.budgets().charge_bits(NOW, LEAKED_BITS_PER_HOUR_MAX - 1);
     let left = |gate: &PolicyGate, now| {
         gate.budgets().bits_left(&decision.policy.limits, now).map(|b| b.left)
     };
@@ -240,7 +240,7 @@ fn a_person_and_its_agents_have_one_budget() {
     dana.budgets().charge_bits(NOW, 1);
     assert_eq!(left(&copilot, NOW), Some(0));
     let later = Timestamp(NOW.0 + 3_700_000_000);
-    assert_eq!(left(&dana, later), Some(BITS_PER_HOUR_MAX));
+    assert_eq!(left(&dana, later), Some(LEAKED_BITS_PER_HOUR_MAX));
     // A user who sees the column unmasked is charged no guesses.
     assert_eq!(ada.decide(change, NOW).guesses_per_row, 0);
     assert_eq!(dana.decide(b"UPDATE orders SET status = 'x' WHERE id = 1", NOW).guesses_per_row, 0);

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 
 use writ_edge_postgres::catalog::{
-    ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
-    PRINT_PLAINLY, SET_MARK,
+    APPLY_PROBE_SETTINGS_SQL, CREATE_SAVEPOINT_SQL, LOCAL_CATALOG_QUERY, NAME_RESOLUTION_QUERY,
+    RELEASE_SAVEPOINT_SQL, RESTORE_SETTINGS_SQL, ROLLBACK_TO_SAVEPOINT_SQL,
+    SAVE_AND_APPLY_SETTINGS_SQL,
 };
 use writ_enforcement::ApprovalSubmission;
 use writ_model::{BindingDigest, Epoch};
@@ -63,14 +64,14 @@ fn is_internal_statement(text: &[u8]) -> bool {
         "BEGIN",
         "COMMIT",
         "ROLLBACK",
-        NAMES_QUERY,
-        &OWN_CATALOG_QUERY,
-        PRINT_PLAINLY,
-        PRINT_AS_BEFORE,
-        ASK_PLAINLY,
-        SET_MARK,
-        BACK_TO_MARK,
-        DROP_MARK,
+        NAME_RESOLUTION_QUERY,
+        &LOCAL_CATALOG_QUERY,
+        SAVE_AND_APPLY_SETTINGS_SQL,
+        RESTORE_SETTINGS_SQL,
+        APPLY_PROBE_SETTINGS_SQL,
+        CREATE_SAVEPOINT_SQL,
+        ROLLBACK_TO_SAVEPOINT_SQL,
+        RELEASE_SAVEPOINT_SQL,
         LOCKS,
     ];
     own.iter().any(|known| known.as_bytes() == text)

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 
 use writ_edge_postgres::catalog::{
-    ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
-    PRINT_PLAINLY, SET_MARK,
+    APPLY_PROBE_SETTINGS_SQL, CREATE_SAVEPOINT_SQL, LOCAL_CATALOG_QUERY, NAME_RESOLUTION_QUERY,
+    RELEASE_SAVEPOINT_SQL, RESTORE_SETTINGS_SQL, ROLLBACK_TO_SAVEPOINT_SQL,
+    SAVE_AND_APPLY_SETTINGS_SQL,
 };
 
 use super::words::{first_word, statement_number};
@@ -112,7 +113,7 @@ pub fn ends_transaction(text: &[u8]) -> bool {
 
 /// Returns true for the savepoint commands that wrap an internal query in a transaction.
 fn is_probe_savepoint(text: &str) -> bool {
-    matches!(text, SET_MARK | BACK_TO_MARK | DROP_MARK)
+    matches!(text, CREATE_SAVEPOINT_SQL | ROLLBACK_TO_SAVEPOINT_SQL | RELEASE_SAVEPOINT_SQL)
 }
 
 /// Returns the result row of the name resolution query, with this client encoding.
@@ -123,13 +124,14 @@ pub fn names_row(encoding: &str) -> Act {
 
 /// Returns the result row if `text` is one of the gateway's internal queries.
 fn internal_query_row(text: &str) -> Option<Act> {
-    if text == NAMES_QUERY {
+    if text == NAME_RESOLUTION_QUERY {
         return Some(names_row("UTF8"));
     }
-    if text == *OWN_CATALOG_QUERY {
+    if text == *LOCAL_CATALOG_QUERY {
         return Some(row(&[b"{}"]));
     }
-    matches!(text, PRINT_PLAINLY | PRINT_AS_BEFORE | ASK_PLAINLY).then(|| row(&[b"x"]))
+    matches!(text, SAVE_AND_APPLY_SETTINGS_SQL | RESTORE_SETTINGS_SQL | APPLY_PROBE_SETTINGS_SQL)
+        .then(|| row(&[b"x"]))
 }
 
 const ROWS: [&str; 11] = [

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use writ_edge_postgres::catalog::NAMES_QUERY;
+use writ_edge_postgres::catalog::NAME_RESOLUTION_QUERY;
 use writ_sql::Charset;
 
 use super::programs::{self, Act, Change};
@@ -389,7 +389,7 @@ impl Server {
         self.executed.push(executed);
         self.limit = (1..i32::MAX as u32).contains(&limit).then_some(limit);
         self.work = match left {
-            Some(_) if text == NAMES_QUERY.as_bytes() => {
+            Some(_) if text == NAME_RESOLUTION_QUERY.as_bytes() => {
                 let names = programs::names_row(self.reads.now);
                 [names, Act::Done(b"SELECT 1".to_vec(), Change::None)].into()
             }
