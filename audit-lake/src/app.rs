@@ -133,9 +133,9 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &chain_end_file), clock, rule);
     let begun = recorder.record_startup().await;
-    let follower = start_follower(node, identity, follow_ports(&ports.clock))?;
+    let follower = start_follower(node, identity, config_follower_ports(&ports.clock))?;
     let engine = lake.engine();
-    let shared = lake.shared();
+    let shared = lake.lake_state();
     let mut running = RunningLake {
         ingest_address: bound_address(&ingest_listener, "ingest_listen")?,
         sql_address: bound_address(&sql_listener, "sql_listen")?,
@@ -148,12 +148,17 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
-    running.supervise_sql(&engine, supervisor, config.workers);
+    running.supervise_sql_and_workers(&engine, supervisor, config.workers);
     if let Some(listener) = metrics_listener {
         running.serve_metrics(listener, shared);
     }
-    running.spawn(begun);
-    running.serve(ingest_listener, sql_listener, configs, (connector, recorder, ports.clock));
+    running.spawn_until_stopped(begun);
+    running.spawn_ingest_and_sql_servers(
+        ingest_listener,
+        sql_listener,
+        configs,
+        (connector, recorder, ports.clock),
+    );
     Ok(running)
 }
 
@@ -182,7 +187,7 @@ impl LakeConfig {
     }
 }
 
-pub(crate) fn follow_ports(clock: &Clock) -> FollowPorts {
+pub(crate) fn config_follower_ports(clock: &Clock) -> FollowPorts {
     FollowPorts {
         clock: Arc::clone(clock),
         apply: Arc::new(|_| Ok(())),
@@ -204,7 +209,7 @@ pub(crate) fn bound_address(
 impl RunningLake {
     /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
     /// process runs SQL.
-    fn supervise_sql(
+    fn supervise_sql_and_workers(
         &self,
         engine: &SqlEngine,
         supervisor: Option<SessionSupervisors>,
@@ -214,9 +219,11 @@ impl RunningLake {
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
         // Without workers, the SQL process needs no private key.
         if !team.addresses.is_empty() {
-            self.spawn(WorkerRoster::follow(team, &self.follower, move |roster| match &here {
-                Some(workers) => workers.set_roster(roster),
-                None => drop(rosters.send_replace(roster)),
+            self.spawn_until_stopped(WorkerRoster::follow(team, &self.follower, move |roster| {
+                match &here {
+                    Some(workers) => workers.set_roster(roster),
+                    None => drop(rosters.send_replace(roster)),
+                }
             }));
         }
         if let Some(supervisor) = supervisor {
@@ -224,7 +231,7 @@ impl RunningLake {
         }
     }
 
-    fn serve(
+    fn spawn_ingest_and_sql_servers(
         &mut self,
         ingest_listener: TcpListener,
         sql_listener: TcpListener,
@@ -235,9 +242,14 @@ impl RunningLake {
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
         let (end_sessions, _) = broadcast::channel(END_SESSION_QUEUE_MAX);
         let commands = std::mem::replace(&mut self.follower.commands, mpsc::channel(1).1);
-        self.spawn(end_sessions_on_command(commands, end_sessions.clone()));
+        self.spawn_until_stopped(end_sessions_on_command(commands, end_sessions.clone()));
         let identity = self.follower.identity.clone();
-        self.tasks.spawn(tls::apply_renewals(identity, ingest_tls, sql_tls, self.stop.clone()));
+        self.tasks.spawn(tls::apply_certificate_renewals(
+            identity,
+            ingest_tls,
+            sql_tls,
+            self.stop.clone(),
+        ));
         if let Some(lake) = &self.lake {
             let config = self.follower.config.clone();
             let stop = self.stop.clone();
@@ -261,14 +273,14 @@ impl RunningLake {
         };
         let router = metrics::router(lake, Arc::clone(&self.usage), not_ready);
         let (stop, stopped) = watch::channel(false);
-        self.spawn(async move {
+        self.spawn_until_stopped(async move {
             metrics_port::serve(listener, router, stopped).await;
             drop(stop);
         });
     }
 
     /// Runs `task` until it ends or the lake stops.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move { stop.run_until_cancelled(task).await });
     }

@@ -36,7 +36,10 @@ impl TokenAuthenticator {
     }
 
     /// Returns the configuration, if it is fresh enough to authorize readers.
-    pub(crate) fn fresh_config(&self, now: Timestamp) -> Result<Arc<EdgeConfig>, AuthError> {
+    pub(crate) fn require_fresh_config(
+        &self,
+        now: Timestamp,
+    ) -> Result<Arc<EdgeConfig>, AuthError> {
         if let Some(removal) = *self.removed.borrow() {
             let text = format!(
                 "this lake no longer accepts queries: {removal}; its log tells the operator how to restore it"
@@ -68,7 +71,7 @@ impl Authenticator for TokenAuthenticator {
         password: &str,
         now: Timestamp,
     ) -> Result<AuditorIdentity, AuthError> {
-        let config = self.fresh_config(now)?;
+        let config = self.require_fresh_config(now)?;
         let token = TokenVerifier::from(&*config).verify(password, &Audience::Lake, now);
         let token = token.map_err(to_auth_error)?;
         let id = token.principal();
@@ -80,7 +83,7 @@ impl Authenticator for TokenAuthenticator {
             );
             return Err(AuthError::BadToken(text));
         }
-        let scope = read_scope(token.actor(), &config)?;
+        let scope = readable_scope_for_actor(token.actor(), &config)?;
         Ok(AuditorIdentity { token, scope })
     }
 
@@ -89,14 +92,14 @@ impl Authenticator for TokenAuthenticator {
         identity: &AuditorIdentity,
         now: Timestamp,
     ) -> Result<(), AuthError> {
-        let config = self.fresh_config(now)?;
+        let config = self.require_fresh_config(now)?;
         let AuditorIdentity { token, scope: begun_with } = identity;
         // C6: reading stops when the token is revoked or expires, or when the reader leaves the
         // group.
         token.check_still_valid(&*config, now).map_err(to_auth_error)?;
         let actor =
             config.actor(token.principal()).map_err(TokenError::Actor).map_err(to_auth_error)?;
-        if read_scope(&actor, &config)?.covers(begun_with) {
+        if readable_scope_for_actor(&actor, &config)?.covers(begun_with) {
             return Ok(());
         }
         let text = "your access was reduced after you logged in; reconnect";
@@ -113,7 +116,7 @@ fn to_auth_error(error: TokenError) -> AuthError {
 
 /// Returns the scope that an actor may read. An agent may read only what every principal in its
 /// chain may read.
-fn read_scope(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
+fn readable_scope_for_actor(actor: &Actor, config: &EdgeConfig) -> Result<ReadScope, AuthError> {
     let all = std::iter::once(&actor.principal).chain(&actor.chain);
     let limited = all.filter_map(|principal| {
         Some((principal, PrincipalReach::for_principal(principal, config)?))

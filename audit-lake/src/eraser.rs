@@ -60,7 +60,7 @@ struct StoredRecordRow<'a> {
     record: Record,
 }
 
-fn damaged_error(what: &str) -> StoreError {
+fn damaged_lake_error(what: &str) -> StoreError {
     StoreError::State(format!("{what}: erasure stopped; run `writ audit verify`"))
 }
 
@@ -82,12 +82,12 @@ fn decode_rows(
         })
     };
     (0..part.num_rows())
-        .map(move |row| stored(row).ok_or_else(|| damaged_error("a record is damaged")))
+        .map(move |row| stored(row).ok_or_else(|| damaged_lake_error("a record is damaged")))
 }
 
 impl Eraser {
     /// Opens the lake exclusively and finds the selected records. Erases nothing yet.
-    pub async fn find_records(
+    pub async fn open_and_find_records(
         config: &StorageConfig,
         (filter, now): (ErasureFilter, Timestamp),
         progress: ProgressCallback<'_>,
@@ -198,7 +198,7 @@ impl Eraser {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
             if sha256(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
-                return Err(damaged_error(&format!("{} was altered", file.path)));
+                return Err(damaged_lake_error(&format!("{} was altered", file.path)));
             }
             let parts = data_files::read(table.directory(), std::slice::from_ref(&file));
             let parts = parts.map(|part| erase_from_batch(&part?, &erasure.order));

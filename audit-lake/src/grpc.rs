@@ -115,7 +115,7 @@ impl IngestPeer {
     }
 }
 
-pub(crate) fn check_source(certified: &str, said: &str) -> Result<(), Status> {
+pub(crate) fn check_source_matches_cert(certified: &str, said: &str) -> Result<(), Status> {
     if peer::may_ship_as(certified, said) {
         return Ok(());
     }
@@ -140,7 +140,7 @@ async fn submit_batch(
 ) -> Result<PendingCommit, Status> {
     let v1::ShipBatch { source: said, records } = batch;
     shipper.check_enrolled()?;
-    check_source(&shipper.source, &said)?;
+    check_source_matches_cert(&shipper.source, &said)?;
     let records = records.into_iter().map(record_from_proto).collect::<Result<Vec<_>, _>>()?;
     ingest
         .submit(&said, shipper.environment(), records)
@@ -150,7 +150,7 @@ async fn submit_batch(
 
 /// Reads batches until the client or the lake stops, at most [`BATCHES_IN_FLIGHT_MAX`] ahead of the
 /// acknowledgements.
-async fn read_batches(
+async fn receive_and_submit_batches(
     ingest: IngestHandle,
     shipper: IngestPeer,
     mut batches: Streaming<v1::ShipBatch>,
@@ -198,7 +198,7 @@ impl IngestService for IngestHandler {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let said = &request.get_ref().source;
-        check_source(&IngestPeer::from_request(&request, &self.config)?.source, said)?;
+        check_source_matches_cert(&IngestPeer::from_request(&request, &self.config)?.source, said)?;
         let state = self.ingest.resume(said).await.map_err(|error| to_grpc_status(&error))?;
         Ok(Response::new(v1::ResumeReply {
             seq: state.seq,
@@ -217,7 +217,13 @@ impl IngestService for IngestHandler {
         let (pending, waiting) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (acks, replies) = mpsc::channel(BATCHES_IN_FLIGHT_MAX);
         let (ingest, stop) = (self.ingest.clone(), self.stop.clone());
-        self.tasks.spawn(read_batches(ingest, shipper, request.into_inner(), pending, stop));
+        self.tasks.spawn(receive_and_submit_batches(
+            ingest,
+            shipper,
+            request.into_inner(),
+            pending,
+            stop,
+        ));
         self.tasks.spawn(acknowledge_batches(waiting, acks));
         Ok(Response::new(ReceiverStream::new(replies)))
     }
@@ -232,7 +238,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let read_back = read_back::service(Arc::clone(ingest.shared()), config.clone());
+    let read_back = read_back::control_log_service(Arc::clone(ingest.shared()), config.clone());
     let service = IngestHandler { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
@@ -263,7 +269,7 @@ pub(crate) fn incoming_connections(
     (accept_connections(listener, tls, accepted, stop), ReceiverStream::new(incoming))
 }
 
-fn is_control_plane(stream: &TlsStream<TcpStream>) -> bool {
+fn is_control_plane_peer(stream: &TlsStream<TcpStream>) -> bool {
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let peer = leaf.and_then(|leaf| PeerIdentity::from_certificate(leaf).ok());
     peer.is_some_and(|peer| peer.role == PeerRole::ControlPlane)
@@ -295,7 +301,7 @@ async fn accept_connections(
                 Some(Ok(stream)) => {
                     // C6: only the CA vouches for a control plane node, and a renewal may replace
                     // the CA. Other peers are also checked against their enrolled keys.
-                    let rests_on_ca = is_control_plane(&stream);
+                    let rests_on_ca = is_control_plane_peer(&stream);
                     let end = async move {
                         tokio::select! {
                             () = goodbye => {}

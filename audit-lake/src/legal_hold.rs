@@ -21,7 +21,7 @@ const LEGAL_HOLD_FILE: &str = "legal_hold.txt";
 
 /// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
 /// `private`. `records` is `None` if the lake has no records.
-pub(crate) async fn effective_retention(
+pub(crate) async fn resolve_retention_and_holds(
     options: &RetentionConfig,
     private: &Path,
     records: Option<&SqlEngine>,
@@ -35,7 +35,7 @@ pub(crate) async fn effective_retention(
         (None, Some(records)) => last_recorded_holds(records).await?,
         _ => kept.clone(),
     };
-    let holds = apply_hold_options(before.as_deref(), options)?;
+    let holds = add_and_lift_holds(before.as_deref(), options)?;
     if kept.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
@@ -63,7 +63,7 @@ fn split_holds(holds: Option<&str>) -> BTreeSet<&str> {
     holds.unwrap_or_default().split(';').map(str::trim).filter(|hold| !hold.is_empty()).collect()
 }
 
-fn apply_hold_options(
+fn add_and_lift_holds(
     before: Option<&str>,
     options: &RetentionConfig,
 ) -> Result<String, StoreError> {
@@ -106,7 +106,7 @@ mod tests {
                 legal_hold_lifted: Some(lifted.into()),
             };
             assert_eq!(
-                apply_hold_options(Some(before), &options).ok().as_deref(),
+                add_and_lift_holds(Some(before), &options).ok().as_deref(),
                 left,
                 "{options:?}"
             );

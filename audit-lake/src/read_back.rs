@@ -29,7 +29,7 @@ use writ_node::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
 
-use crate::grpc::{IngestPeer, check_source};
+use crate::grpc::{IngestPeer, check_source_matches_cert};
 
 /// The maximum size of a stored log head, in bytes.
 const LOG_HEAD_BYTES_MAX: usize = 1_024;
@@ -44,7 +44,7 @@ pub(crate) struct ControlLogHandler {
 }
 
 /// Returns the gRPC service for control planes.
-pub(crate) fn service(
+pub(crate) fn control_log_service(
     shared: Arc<LakeState>,
     config: watch::Receiver<Arc<EdgeConfig>>,
 ) -> ControlLogServiceServer<ControlLogHandler> {
@@ -57,15 +57,15 @@ fn internal_error(error: &dyn std::fmt::Display) -> Status {
 
 impl ControlLogHandler {
     /// C6: checks that the caller is a control-plane node and that `source` is its own.
-    fn authorize_caller<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
+    fn authorize_control_plane<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
         let shipper = IngestPeer::from_request(request, &self.config)?;
         if shipper.peer.role != PeerRole::ControlPlane {
             return Err(Status::permission_denied("only control-plane nodes may use this service"));
         }
-        check_source(&shipper.source, source)
+        check_source_matches_cert(&shipper.source, source)
     }
 
-    fn head_file(&self, source: &str) -> PathBuf {
+    fn log_head_path(&self, source: &str) -> PathBuf {
         self.shared.directory.join(LOG_HEADS_DIRECTORY).join(source)
     }
 }
@@ -83,12 +83,12 @@ impl ControlLogService for ControlLogHandler {
         &self,
         request: Request<v1::LogHead>,
     ) -> Result<Response<v1::KeepHeadReply>, Status> {
-        self.authorize_caller(&request, &request.get_ref().source)?;
+        self.authorize_control_plane(&request, &request.get_ref().source)?;
         let head = request.into_inner();
         if head.encoded_len() > LOG_HEAD_BYTES_MAX {
             return Err(Status::invalid_argument("the log head is too large"));
         }
-        let path = self.head_file(&head.source);
+        let path = self.log_head_path(&head.source);
         let kept =
             tokio::task::spawn_blocking(move || store_log_head(&path, &head.encode_to_vec())).await;
         kept.map_err(|e| internal_error(&e))?.map_err(|e| internal_error(&e))?;
@@ -102,8 +102,8 @@ impl ControlLogService for ControlLogHandler {
         request: Request<v1::ReadBackRequest>,
     ) -> Result<Response<Self::ReadBackStream>, Status> {
         let v1::ReadBackRequest { source, after } = request.get_ref().clone();
-        self.authorize_caller(&request, &source)?;
-        let head = fs::read(self.head_file(&source)).ok();
+        self.authorize_control_plane(&request, &source)?;
+        let head = fs::read(self.log_head_path(&source)).ok();
         let head = head.and_then(|bytes| v1::LogHead::decode(bytes.as_slice()).ok());
         let (replies, stream) = mpsc::channel(1);
         let shared = Arc::clone(&self.shared);
@@ -127,7 +127,7 @@ fn typed_column<'b, T: 'static>(batch: &'b RecordBatch, name: &str) -> Option<&'
 }
 
 /// Returns, for each row, its sequence number if it is a record of `source` later than `after`.
-fn matching_seqs(batch: &RecordBatch, source: &str, after: u64) -> Vec<Option<u64>> {
+fn source_seqs_after(batch: &RecordBatch, source: &str, after: u64) -> Vec<Option<u64>> {
     let columns =
         typed_column::<StringArray>(batch, "source").zip(typed_column::<Int64Array>(batch, "seq"));
     let Some((sources, numbers)) = columns else { return vec![None; batch.num_rows()] };
@@ -148,7 +148,7 @@ fn open_data_file(
 }
 
 /// Returns the sequence number of a file's first record of `source` later than `after`.
-fn first_matching_seq(
+fn first_source_seq_after(
     directory: &Path,
     file: &DataFile,
     (source, after): (&str, u64),
@@ -157,7 +157,8 @@ fn first_matching_seq(
     let columns = ProjectionMask::columns(builder.parquet_schema(), ["source", "seq"]);
     for batch in builder.with_projection(columns).build()? {
         // A source's records are stored in order.
-        if let Some(first) = matching_seqs(&batch?, source, after).into_iter().flatten().next() {
+        if let Some(first) = source_seqs_after(&batch?, source, after).into_iter().flatten().next()
+        {
             return Ok(Some(first));
         }
     }
@@ -165,7 +166,7 @@ fn first_matching_seq(
 }
 
 /// Returns a reader of only those records in a file that are of `source` and later than `after`.
-fn read_matching_records(
+fn read_source_records_after(
     directory: &Path,
     file: &DataFile,
     (source, after): (&str, u64),
@@ -176,7 +177,7 @@ fn read_matching_records(
     let (looked_at, given) = (mask(&["source", "seq"]), mask(&["seq", "chain", RECORD_COLUMN]));
     let source = source.to_owned();
     let is_wanted = move |batch: RecordBatch| {
-        let rows = matching_seqs(&batch, &source, after);
+        let rows = source_seqs_after(&batch, &source, after);
         Ok(rows.iter().map(|number| Some(number.is_some())).collect::<BooleanArray>())
     };
     let filter = RowFilter::new(vec![Box::new(ArrowPredicateFn::new(looked_at, is_wanted))]);
@@ -184,7 +185,7 @@ fn read_matching_records(
     Ok(builder.with_batch_size(read_batch_size(file)).build()?)
 }
 
-fn batch_to_proto(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
+fn batch_to_framed_records(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
     let numbers = typed_column::<Int64Array>(batch, "seq");
     let chains = typed_column::<BinaryArray>(batch, "chain");
     let records = typed_column::<BinaryArray>(batch, RECORD_COLUMN);
@@ -213,7 +214,7 @@ fn stream_source_records(
     // Search the newest files first, because the requested records are recent.
     let mut from = VecDeque::new();
     for file in files.iter().rev() {
-        let first = first_matching_seq(&directory, file, (source, after))?;
+        let first = first_source_seq_after(&directory, file, (source, after))?;
         if first.is_some() {
             from.push_front(file);
         }
@@ -223,8 +224,8 @@ fn stream_source_records(
     }
     let (mut records, mut bytes) = (Vec::new(), 0);
     for file in from {
-        for batch in read_matching_records(&directory, file, (source, after))? {
-            for record in batch_to_proto(&batch?) {
+        for batch in read_source_records_after(&directory, file, (source, after))? {
+            for record in batch_to_framed_records(&batch?) {
                 bytes += record.record.len();
                 records.push(record);
                 if bytes >= REPLY_BYTES_MAX {

@@ -185,7 +185,7 @@ impl Lake {
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = RetentionClock::open(private, uptime.now(), now, sealed);
-        let retention = legal_hold::effective_retention(
+        let retention = legal_hold::resolve_retention_and_holds(
             &config.retention,
             private,
             (status.records > 0).then_some(&engine),
@@ -247,7 +247,7 @@ impl Lake {
     }
 
     /// Returns the lake's shared state.
-    pub(crate) fn shared(&self) -> Arc<LakeState> {
+    pub(crate) fn lake_state(&self) -> Arc<LakeState> {
         Arc::clone(&self.shared)
     }
 
@@ -291,7 +291,7 @@ async fn open_table(
     now: Timestamp,
 ) -> Result<(OpenedTable, Option<Checkpoint>), StoreError> {
     let mut opened = RecordsTable::open(directory).await?;
-    let checkpoint = load_checkpoint(directory, &opened.position)?;
+    let checkpoint = load_and_check_last_checkpoint(directory, &opened.position)?;
     run_blocking(|| {
         mirror.map_or(Ok(()), |mirror| opened.table.attach_mirror(mirror))?;
         opened.table.remove_leftovers(&opened.files)?;
@@ -319,7 +319,7 @@ fn lock_directory(directory: &Path) -> Result<std::fs::File, StoreError> {
 }
 
 /// Reads the latest checkpoint. Fails if the table is behind it or has diverged from it (L2).
-fn load_checkpoint(
+fn load_and_check_last_checkpoint(
     directory: &Path,
     position: &LakePosition,
 ) -> Result<Option<Checkpoint>, StoreError> {

@@ -44,10 +44,12 @@ pub(crate) fn build_configs(identity: &NodeIdentity) -> Result<PortTlsConfigs, L
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .build()
             .map_err(tls_error)?;
-    let mut ingest =
-        with_identity(config_builder(&provider)?.with_client_cert_verifier(verifier), identity)?;
+    let mut ingest = finish_with_node_cert(
+        config_builder(&provider)?.with_client_cert_verifier(verifier),
+        identity,
+    )?;
     ingest.alpn_protocols = vec![ALPN_H2.to_vec()];
-    let sql = with_identity(config_builder(&provider)?.with_no_client_auth(), identity)?;
+    let sql = finish_with_node_cert(config_builder(&provider)?.with_no_client_auth(), identity)?;
     Ok(PortTlsConfigs { ingest: Arc::new(ingest), sql: Arc::new(sql) })
 }
 
@@ -59,7 +61,7 @@ fn config_builder(
         .map_err(tls_error)
 }
 
-fn with_identity(
+fn finish_with_node_cert(
     builder: rustls::ConfigBuilder<ServerConfig, rustls::server::WantsServerCert>,
     identity: &NodeIdentity,
 ) -> Result<ServerConfig, LakeError> {
@@ -68,7 +70,7 @@ fn with_identity(
 }
 
 /// Applies each renewed certificate to new connections.
-pub(crate) async fn apply_renewals(
+pub(crate) async fn apply_certificate_renewals(
     mut identity: watch::Receiver<Arc<NodeIdentity>>,
     ingest: watch::Sender<Arc<ServerConfig>>,
     sql: watch::Sender<Arc<ServerConfig>>,

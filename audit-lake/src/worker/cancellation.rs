@@ -63,7 +63,7 @@ struct RequestEndGuard(QueryTasks, StuckWorkDetector);
 
 impl Drop for RequestEndGuard {
     fn drop(&mut self) {
-        self.1.track_abandoned(self.0.clone());
+        self.1.track_abandoned_work(self.0.clone());
     }
 }
 

@@ -109,7 +109,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let address = app::bound_address(&listener, "listen")?;
     let identity = enroll_or_load(&node).await?;
     let configs = tls::build_configs(&identity)?;
-    let followed = start_follower(node, identity, app::follow_ports(&clock))?;
+    let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);
@@ -119,7 +119,12 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;
-    tokio::spawn(tls::apply_renewals(followed.identity.clone(), own_tls, unused, stop.clone()));
+    tokio::spawn(tls::apply_certificate_renewals(
+        followed.identity.clone(),
+        own_tls,
+        unused,
+        stop.clone(),
+    ));
     let known = Arc::new(TokenAuthenticator::from_follower(&followed));
     let admit = move |request| admit_enrolled_lake(request, &known, &clock);
     let (worker, stuck_work) =
@@ -166,7 +171,8 @@ fn admit_enrolled_lake(
     clock: &Clock,
 ) -> Result<Request<()>, Status> {
     let (peer, key) = grpc::peer_identity(&request)?;
-    let config = known.fresh_config(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
+    let config =
+        known.require_fresh_config(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
     if peer.role != PeerRole::Lake
         || writ_lake_query::workers::enrolled_key_digests(&config).get(&peer.name) != Some(&key)
     {

@@ -34,17 +34,17 @@ fn process_cpu_time() -> Duration {
 
 impl StuckWorkDetector {
     /// Notes that the request of `work` has ended.
-    pub(super) fn track_abandoned(&self, work: QueryTasks) {
+    pub(super) fn track_abandoned_work(&self, work: QueryTasks) {
         let end = async move { work.end().await }.boxed();
         self.0.lock().push(AbandonedWork {
             end,
             since: Instant::now(),
             cpu_time_at_end: process_cpu_time(),
         });
-        self.is_any_overdue();
+        self.has_overdue_abandoned_work();
     }
 
-    fn is_any_overdue(&self) -> bool {
+    fn has_overdue_abandoned_work(&self) -> bool {
         let mut all = self.0.lock();
         all.retain_mut(|it| (&mut it.end).now_or_never().is_none());
         all.iter().any(|it| {
@@ -61,7 +61,9 @@ impl StuckWorkDetector {
             resident_memory::resident_bytes(std::process::id())
                 .is_some_and(|bytes| bytes > PROCESS_BYTES_MAX)
         };
-        while !self.is_any_overdue() && asked.1.elapsed() < UNRESPONSIVE_TIME_MAX && !is_too_large()
+        while !self.has_overdue_abandoned_work()
+            && asked.1.elapsed() < UNRESPONSIVE_TIME_MAX
+            && !is_too_large()
         {
             std::thread::sleep(5 * MEMORY_CHECK_INTERVAL);
             if asked.0.is_finished() {

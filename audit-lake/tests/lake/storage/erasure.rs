@@ -33,8 +33,9 @@ pub fn statements(edge: &mut Source, id: &str) -> Vec<ChainedRecord> {
 }
 
 pub async fn erase(config: &StorageConfig, of: ErasureFilter) -> Result<ErasureCounts, String> {
-    let eraser =
-        Eraser::find_records(config, (of, NOW), &|_, _| ()).await.map_err(|e| e.to_string())?;
+    let eraser = Eraser::open_and_find_records(config, (of, NOW), &|_, _| ())
+        .await
+        .map_err(|e| e.to_string())?;
     let tally = eraser.counts();
     let erased = tokio::task::block_in_place(|| eraser.erase("ticket 7", &|_, _| ()));
     erased.map(|()| tally).map_err(|error| error.to_string())
