@@ -7,7 +7,7 @@ use writ_audit::{
 };
 
 use crate::columns::{
-    column_error, decode_hash, decode_hex, parse_timestamp, parse_u64, required_text,
+    decode_hash, decode_hex, invalid_column_error, parse_timestamp, parse_u64, required_column_text,
 };
 use crate::{LakeError, LakeReader, Result};
 
@@ -24,18 +24,20 @@ impl LakeReader {
         let take = |row: &SimpleQueryRow| {
             let previous: Option<&str> = row.try_get("previous").ok().flatten();
             let content = Checkpoint {
-                lake: required_text(row, "lake")?.to_owned(),
+                lake: required_column_text(row, "lake")?.to_owned(),
                 number: parse_u64(row, "number")?,
                 tree_size: parse_u64(row, "tree_size")?,
-                root: MerkleHash(decode_hash(required_text(row, "root")?, "root")?),
+                root: MerkleHash(decode_hash(required_column_text(row, "root")?, "root")?),
                 heads: Vec::new(),
                 at: parse_timestamp(row, "time")?,
                 previous: previous
                     .map(|previous| decode_hash(previous, "previous").map(CheckpointHash))
                     .transpose()?,
             };
-            let (key, signature) =
-                (KeyId(required_text(row, "key")?.to_owned()), required_text(row, "signature")?);
+            let (key, signature) = (
+                KeyId(required_column_text(row, "key")?.to_owned()),
+                required_column_text(row, "signature")?,
+            );
             let signed =
                 SignedCheckpoint { content, key, signature: decode_hex(signature, "signature")? };
             found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
@@ -46,24 +48,25 @@ impl LakeReader {
     }
 
     /// Returns the proof for records removed by retention, if any were removed.
-    pub async fn retention_proof(&self) -> Result<Option<Retirement>> {
+    pub async fn fetch_retention_proof(&self) -> Result<Option<Retirement>> {
         if self.query_number("SELECT min(lake_index) FROM records").await?.unwrap_or(0) == 0 {
             return Ok(None);
         }
         let mut found = None;
         let take = |row: &SimpleQueryRow| {
-            let proof = decode_hex(required_text(row, "proof")?, "proof")?;
-            found = Some(SignedRetirement::decode(&proof).map_err(|_| column_error("proof"))?);
+            let proof = decode_hex(required_column_text(row, "proof")?, "proof")?;
+            found =
+                Some(SignedRetirement::decode(&proof).map_err(|_| invalid_column_error("proof"))?);
             Ok::<_, LakeError>(())
         };
         self.for_each_row("SELECT proof FROM retirement", take).await?;
-        let signed =
-            found.ok_or_else(|| column_error("proof for the records removed by retention"))?;
+        let signed = found
+            .ok_or_else(|| invalid_column_error("proof for the records removed by retention"))?;
         Ok(Some(signed.content))
     }
 
     /// Returns each source's last record among the first `records`, including removed ones.
-    pub async fn source_heads(
+    pub async fn fetch_source_heads(
         &self,
         records: u64,
         gone: Option<&Retirement>,
@@ -74,9 +77,9 @@ impl LakeReader {
         );
         let take = |row: &SimpleQueryRow| {
             heads.push(SourceHead {
-                source: required_text(row, "source")?.to_owned(),
+                source: required_column_text(row, "source")?.to_owned(),
                 seq: parse_u64(row, "seq")?,
-                chain: ChainHash(decode_hash(required_text(row, "chain")?, "chain")?),
+                chain: ChainHash(decode_hash(required_column_text(row, "chain")?, "chain")?),
             });
             Ok::<_, LakeError>(())
         };

@@ -11,7 +11,7 @@ use writ_audit::merkle::{self, verify_inclusion};
 use writ_audit::{MerkleFrontier, MerkleHash, PublicKey, SignedCheckpoint};
 use writ_evidence::merkle::MerkleTree;
 
-use crate::columns::{column_error, decode_hash, decode_hex, required_text};
+use crate::columns::{decode_hash, decode_hex, invalid_column_error, required_column_text};
 use crate::{LakeError, LakeReader, Result};
 
 /// The height of a cached subtree, and its number of leaves.
@@ -65,42 +65,51 @@ impl RecordProof {
 impl LakeReader {
     /// Returns the unverified proof for the record at `index`, or `None` if no checkpoint covers it
     /// yet. A call that is cancelled keeps its progress in `cache`.
-    pub async fn prove(&self, index: u64, cache: &SubtreeCache) -> Result<Option<RecordProof>> {
+    pub async fn build_inclusion_proof(
+        &self,
+        index: u64,
+        cache: &SubtreeCache,
+    ) -> Result<Option<RecordProof>> {
         let covering = format!("WHERE tree_size > {index} ORDER BY number");
         let Some((mut checkpoint, key)) = self.find_checkpoint(&covering).await? else {
             return Ok(None);
         };
-        let key = key.and_then(|key| key.parse().ok()).ok_or_else(|| column_error("public_key"))?;
-        let (size, retired) = (checkpoint.content.tree_size, self.retention_proof().await?);
-        checkpoint.content.heads = self.source_heads(size, retired.as_ref()).await?;
+        let key = key
+            .and_then(|key| key.parse().ok())
+            .ok_or_else(|| invalid_column_error("public_key"))?;
+        let (size, retired) = (checkpoint.content.tree_size, self.fetch_retention_proof().await?);
+        checkpoint.content.heads = self.fetch_source_heads(size, retired.as_ref()).await?;
         let removed = retired.map(|it| MerkleFrontier::from_bytes(&it.frontier)).transpose();
-        let removed = removed.map_err(|_| column_error("proof"))?.unwrap_or_default();
+        let removed = removed.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
         let rows = self
             .query_rows(&format!("SELECT record FROM records WHERE lake_index = {index}"))
             .await?;
         let record = decode_hex(
-            required_text(rows.first().ok_or_else(|| column_error("record"))?, "record")?,
+            required_column_text(
+                rows.first().ok_or_else(|| invalid_column_error("record"))?,
+                "record",
+            )?,
             "record",
         )?;
-        let path = self.inclusion_path((index, size), &removed, cache).await?;
+        let path = self.compute_inclusion_path((index, size), &removed, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
         if proof.verify().is_err() {
             // The cache is outdated if the lake was restored from a copy.
             cache.0.lock().clear();
-            proof.path = self.inclusion_path((index, size), &removed, cache).await?;
+            proof.path = self.compute_inclusion_path((index, size), &removed, cache).await?;
         }
         Ok(Some(proof))
     }
 
     /// Returns the path of leaf `index` in the tree of `size` leaves.
-    async fn inclusion_path(
+    async fn compute_inclusion_path(
         &self,
         (index, size): (u64, u64),
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {
         let mut tree = MerkleTree::with_proofs_for([index].into());
-        let misaligned = || column_error("proof");
+        let misaligned = || invalid_column_error("proof");
         for (_, level, root) in removed.subtrees() {
             tree.push(level, root).ok_or_else(misaligned)?;
         }
@@ -129,7 +138,7 @@ impl LakeReader {
     async fn fetch_leaf_hashes(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {
         let mut leaves = Vec::new();
         let take = |row: &SimpleQueryRow| {
-            leaves.push(MerkleHash(decode_hash(required_text(row, "leaf")?, "leaf")?));
+            leaves.push(MerkleHash(decode_hash(required_column_text(row, "leaf")?, "leaf")?));
             Ok::<_, LakeError>(())
         };
         let query = format!(

@@ -13,7 +13,7 @@ use writ_evidence::{
 };
 use writ_lake_client::LakeReader;
 use writ_lake_client::columns::{
-    column_error, decode_hash, decode_hex, parse_timestamp, parse_u64, required_text,
+    decode_hash, decode_hex, invalid_column_error, parse_timestamp, parse_u64, required_column_text,
 };
 
 use super::directory::StagingDirectory;
@@ -43,7 +43,7 @@ pub(super) struct EvidenceReader {
 fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let (index, leaf) = (
         parse_u64(row, "lake_index")?,
-        MerkleHash(decode_hash(required_text(row, "leaf")?, "leaf")?),
+        MerkleHash(decode_hash(required_column_text(row, "leaf")?, "leaf")?),
     );
     let given = |column: &str| row.try_get(column).ok().flatten();
     if let Some(record) = given("record") {
@@ -54,13 +54,13 @@ fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     };
     let event = ControlEvent {
         event_seq: parse_u64(row, "event_seq")?,
-        kind: required_text(row, "event_kind")?.to_owned(),
-        actor: required_text(row, "actor")?.to_owned(),
+        kind: required_column_text(row, "event_kind")?.to_owned(),
+        actor: required_column_text(row, "actor")?.to_owned(),
         payload: payload.to_owned(),
-        hash: decode_hash(required_text(row, "event_hash")?, "event_hash")?,
+        hash: decode_hash(required_column_text(row, "event_hash")?, "event_hash")?,
     };
     let record = Record {
-        source: required_text(row, "source")?.to_owned(),
+        source: required_column_text(row, "source")?.to_owned(),
         seq: parse_u64(row, "seq")?,
         at: parse_timestamp(row, "at")?,
         body: RecordBody::ControlEvent(event),
@@ -129,10 +129,10 @@ impl EvidenceReader {
         period: &Period,
     ) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.wait_for_checkpoint(period.period_end).await?;
-        let retired = self.lake.retention_proof().await?;
+        let retired = self.lake.fetch_retention_proof().await?;
         let gone =
             retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
-        let gone = gone.map_err(|_| column_error("proof"))?.unwrap_or_default();
+        let gone = gone.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
         let before = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
         let after = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
         let left = format!("tree_size >= {}", gone.size());
@@ -157,13 +157,15 @@ impl EvidenceReader {
         };
         let (mut last, key) = last.ok_or_else(|| Failure::other("the lake has no records"))?;
         last.content.heads =
-            self.lake.source_heads(last.content.tree_size, retired.as_ref()).await?;
+            self.lake.fetch_source_heads(last.content.tree_size, retired.as_ref()).await?;
         let mut first = first.map(|(first, _)| first);
         if let Some(first) = &mut first {
             first.content.heads =
-                self.lake.source_heads(first.content.tree_size, retired.as_ref()).await?;
+                self.lake.fetch_source_heads(first.content.tree_size, retired.as_ref()).await?;
         }
-        let key = key.map(|key| key.parse().map_err(|_| column_error("public_key"))).transpose()?;
+        let key = key
+            .map(|key| key.parse().map_err(|_| invalid_column_error("public_key")))
+            .transpose()?;
         Ok((CheckpointRange { first, last, key }, gone))
     }
 

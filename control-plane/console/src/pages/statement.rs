@@ -145,8 +145,10 @@ async fn load_record_proof(
     index: u64,
 ) -> PageResult<Option<RecordProof>> {
     let console = Arc::clone(&user.console);
-    lake.with_reader(|reader| Box::pin(async move { reader.prove(index, &console.subtrees).await }))
-        .await
+    lake.with_reader(|reader| {
+        Box::pin(async move { reader.build_inclusion_proof(index, &console.subtrees).await })
+    })
+    .await
 }
 
 /// Checks that the proven record says what the page shows. The page reads the lake's derived tables,
