@@ -37,7 +37,7 @@ impl CancelFlag {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(crate) fn check_not_cancelled(&self) -> Result<()> {
         match self.0.load(Ordering::Relaxed) {
             true => Err(pg_error(QUERY_CANCELED, "canceling statement")),
             false => Ok(()),

@@ -58,7 +58,9 @@ pub fn pg_error(state: SqlState, text: impl Into<String>) -> DataFusionError {
 }
 
 /// Wraps a library's error as a DataFusion error.
-pub fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+pub fn wrap_external_error(
+    error: impl std::error::Error + Send + Sync + 'static,
+) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
@@ -68,7 +70,7 @@ pub fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
 }
 
 /// Quotes a value for an error message, truncating it if it is long.
-pub fn quote_value(text: &str) -> String {
+pub fn quote_for_error(text: &str) -> String {
     let shown: String = text.chars().take(QUOTED_CHARS_MAX).collect();
     format!("\"{shown}{}\"", if shown.len() < text.len() { "…" } else { "" })
 }
@@ -82,7 +84,7 @@ impl PgError {
         {
             return own.clone();
         }
-        let text = super::strip_name_suffixes(&root.message());
+        let text = super::strip_internal_name_suffixes(&root.message());
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
             return Self { state: DISK_FULL, text: text.to_owned() };

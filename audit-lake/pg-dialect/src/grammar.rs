@@ -24,7 +24,7 @@ pub struct BoundedDialect {
 
 impl BoundedDialect {
     /// Creates a parser for `tokens`, and resets the step budget according to their number.
-    pub fn parser(&self, tokens: Vec<Token>) -> Parser<'_> {
+    pub fn parser_with_step_budget(&self, tokens: Vec<Token>) -> Parser<'_> {
         self.steps_left.set(PARSER_STEPS_MAX.0 + PARSER_STEPS_MAX.1 * tokens.len());
         Parser::new(self).with_tokens(tokens)
     }

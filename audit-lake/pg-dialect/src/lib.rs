@@ -49,7 +49,7 @@ pub const SUFFIX_MARKER: char = '\u{1f}';
 const NAME_BYTES_MAX: usize = 63;
 
 /// Returns a column name as the client sees it: without its suffix, and truncated.
-fn display_name(name: &str) -> &str {
+fn client_column_name(name: &str) -> &str {
     &name[..name
         .find(SUFFIX_MARKER)
         .unwrap_or(name.len())
@@ -57,7 +57,7 @@ fn display_name(name: &str) -> &str {
 }
 
 /// Removes the internal name suffixes from a DataFusion message.
-pub fn strip_name_suffixes(text: &str) -> String {
+pub fn strip_internal_name_suffixes(text: &str) -> String {
     let mut parts = text.split(SUFFIX_MARKER);
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -133,12 +133,12 @@ pub struct PlannedQuery {
 
 impl PlannedQuery {
     /// Returns the name and type of each result column.
-    pub fn columns(&self) -> Vec<(String, PgType)> {
+    pub fn result_columns(&self) -> Vec<(String, PgType)> {
         let fields = self.plan.schema().fields();
         fields
             .iter()
             .map(|field| {
-                (display_name(field.name()).to_owned(), PgType::from_arrow(field.data_type()))
+                (client_column_name(field.name()).to_owned(), PgType::from_arrow(field.data_type()))
             })
             .collect()
     }
@@ -151,14 +151,14 @@ impl PlannedQuery {
 }
 
 /// Plans a query. Refuses a query that would modify anything.
-pub fn plan(
+pub fn plan_read_only_query(
     mut query: Query,
     state: SessionState,
     scene: StatementContext,
     parameters: Vec<QueryParameter>,
 ) -> BoxFuture<'static, Result<PlannedQuery>> {
     Box::pin(async move {
-        syntax::rewrite(&mut query)?;
+        syntax::rewrite_for_datafusion(&mut query)?;
         let typing = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
             .with_expr_planners(vec![Arc::<TypeResolver>::clone(&typing)])
@@ -166,11 +166,13 @@ pub fn plan(
         let mut state = builder.build();
         datafusion::execution::FunctionRegistry::register_udf(
             &mut state,
-            typing::placeholder_udf(),
+            typing::unresolved_call_udf(),
         )?;
         let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
-        let plan =
-            subqueries::rewrite_as_joins(state.statement_to_plan(statement).await?, &typing)?;
+        let plan = subqueries::rewrite_subqueries_as_joins(
+            state.statement_to_plan(statement).await?,
+            &typing,
+        )?;
         // The syntax tree was already checked for writes. This is DataFusion's own check of the
         // plan.
         SQLOptions::new()
@@ -178,7 +180,7 @@ pub fn plan(
             .with_allow_dml(false)
             .with_allow_statements(false)
             .verify_plan(&plan)?;
-        Ok(typing.finish_plan(plan))
+        Ok(typing.build_planned_query(plan))
     })
 }
 

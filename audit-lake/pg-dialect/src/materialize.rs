@@ -40,7 +40,7 @@ pub(crate) struct MaterializedRows(Arc<OnceCell<(Vec<RecordBatch>, MemoryReserva
 
 impl MaterializedRows {
     /// Returns a plan that yields the rows, and computes them from `input` on first use.
-    pub(crate) fn wrap_plan(self, input: LogicalPlan) -> LogicalPlan {
+    pub(crate) fn wrap_in_materialize_node(self, input: LogicalPlan) -> LogicalPlan {
         LogicalPlan::Extension(Extension { node: Arc::new(MaterializeNode { input, cache: self }) })
     }
 
@@ -117,7 +117,7 @@ impl UserDefinedLogicalNodeCore for MaterializeNode {
 }
 
 /// Returns DataFusion's physical planner, extended with the materialization node.
-pub fn extended_planner() -> DefaultPhysicalPlanner {
+pub fn planner_with_materialization() -> DefaultPhysicalPlanner {
     DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(MaterializePlanner)])
 }
 

@@ -32,7 +32,7 @@ pub struct SemiJoinDedup(pub Vec<usize>);
 impl SemiJoinDedup {
     /// Wraps the lookup side of a join of this kind. `read` returns the columns that the join uses
     /// from a side.
-    pub fn wrap_lookup_side(
+    pub fn dedup_lookup_side(
         kind: JoinType,
         [left, right]: [JoinInputPlan; 2],
         read: impl Fn(JoinSide, &JoinInputPlan) -> Vec<usize>,
@@ -64,7 +64,7 @@ impl ExecutionStrategy for SemiJoinDedup {
             let rows = rows?;
             Ok(filter_record_batch(
                 &rows,
-                &mark_unseen_rows(&rows.project(&columns)?, &mut known)?,
+                &flag_and_remember_new_rows(&rows.project(&columns)?, &mut known)?,
             )?)
         });
         let new = new.try_filter(|rows| ready(rows.num_rows() > 0));
@@ -78,7 +78,7 @@ fn nullable_schema(schema: &Schema) -> SchemaRef {
 }
 
 /// Returns a mask of the rows that were not seen before, and adds them to `known`.
-fn mark_unseen_rows(
+fn flag_and_remember_new_rows(
     rows: &RecordBatch,
     known: &mut Option<Box<dyn GroupValues>>,
 ) -> Result<BooleanArray> {

@@ -43,7 +43,7 @@ pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
     let (mut pieces, mut tokens, mut begin, mut is_new_line) = (Vec::new(), Vec::new(), 0, false);
-    let mut places = char_locations(text);
+    let mut places = char_offsets_and_locations(text);
     for TokenWithSpan { token, span } in
         all.into_iter().chain([TokenWithSpan::wrap(Token::SemiColon)])
     {
@@ -72,7 +72,7 @@ pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
 }
 
 /// Yields the byte offset and the tokenizer's line and column for each character.
-fn char_locations(text: &str) -> impl Iterator<Item = (usize, Location)> {
+fn char_offsets_and_locations(text: &str) -> impl Iterator<Item = (usize, Location)> {
     text.char_indices().scan(Location::new(1, 1), |next, (at, letter)| {
         let behind = if letter == '\n' {
             Location::new(next.line + 1, 1)
@@ -150,7 +150,7 @@ pub fn parse_query(text: &str) -> Result<Query> {
         .filter(|_| pieces.is_empty())
         .ok_or_else(|| pg_error(SYNTAX_ERROR, "expected exactly one query"))?;
     let grammar = BoundedDialect::default();
-    let mut parser = grammar.parser(one.tokens);
+    let mut parser = grammar.parser_with_step_budget(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;
     parser.expect_token(&Token::EOF).map(|_| *query).map_err(syntax_error)
 }

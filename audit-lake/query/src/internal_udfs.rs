@@ -28,7 +28,7 @@ pub fn all_udfs() -> Vec<Arc<ScalarUDF>> {
     let of_plans = [leaf_hash_udf(), redact_location_udf(), ocsf_event_udf()]
         .map(Arc::new)
         .into_iter()
-        .chain(DispatchUdf::plain_and_growing());
+        .chain(DispatchUdf::all_udfs());
     context.state().scalar_functions().values().cloned().chain(of_plans).collect()
 }
 

@@ -218,8 +218,10 @@ impl SqlEngine {
             analyzer.rules.push(Arc::new(LimitResultSizes));
         }
         let builder = builder
-            .with_optimizer_rules(writ_lake_pg_dialect::optimizer::rules())
-            .with_physical_optimizer_rules(writ_lake_pg_dialect::optimizer::physical::rules())
+            .with_optimizer_rules(writ_lake_pg_dialect::optimizer::logical_optimizer_rules())
+            .with_physical_optimizer_rules(
+                writ_lake_pg_dialect::optimizer::physical::physical_optimizer_rules(),
+            )
             .with_physical_optimizer_rule(Arc::new(ReserveWindowMemory))
             .with_physical_optimizer_rule(Arc::new(CooperativeJoins))
             .with_query_planner(Arc::new(DistributingPlanner(Arc::clone(&self.workers))));
@@ -294,7 +296,7 @@ impl SqlEngine {
             settings: Vec::new(),
             who: SessionIdentity::default(),
         };
-        let planned = writ_lake_pg_dialect::plan(
+        let planned = writ_lake_pg_dialect::plan_read_only_query(
             tokens::parse_query(sql)?,
             session.state(),
             scene,
@@ -303,7 +305,7 @@ impl SqlEngine {
         .await?;
         let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
         let named = |batch: RecordBatch| {
-            let columns = planned.columns().into_iter().zip(batch.columns());
+            let columns = planned.result_columns().into_iter().zip(batch.columns());
             RecordBatch::try_from_iter_with_nullable(
                 columns.map(|((name, _), column)| (name, Arc::clone(column), true)),
             )

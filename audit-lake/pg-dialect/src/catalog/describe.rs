@@ -5,9 +5,9 @@ use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
 
 use super::populate::{PG_CATALOG_OID, PUBLIC_SCHEMA_OID};
 use super::{CatalogRow, PgCatalog};
-use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_for_error, unsupported};
 use crate::functions::quote_ident;
-use crate::typing::type_and_modifiers;
+use crate::typing::split_type_name_and_modifiers;
 use crate::values::PgValue;
 
 /// The OID and name of the role that owns every object.
@@ -53,20 +53,20 @@ pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
     } else {
         Err(pg_error(
             INVALID_VALUE,
-            format!("string is not a valid identifier: {}", quote_value(name)),
+            format!("string is not a valid identifier: {}", quote_for_error(name)),
         ))
     }
 }
 
 impl PgCatalog {
     /// Returns the name of a type as `format_type` prints it.
-    pub(crate) fn type_name(&self, number: i64, modifier: Option<i64>) -> String {
+    pub(crate) fn format_type_name(&self, number: i64, modifier: Option<i64>) -> String {
         let Some(kind) = self.row_by_oid("pg_type", number) else {
             return if number == 0 { "-" } else { "???" }.to_owned();
         };
         let own = kind.text("typname");
         if own.starts_with('_') && kind.int("typelem") != 0 {
-            return format!("{}[]", self.type_name(kind.int("typelem"), modifier));
+            return format!("{}[]", self.format_type_name(kind.int("typelem"), modifier));
         }
         let name =
             SQL_TYPE_NAMES.iter().find(|(short, _)| *short == own).map_or(own, |(_, long)| long);
@@ -84,7 +84,7 @@ impl PgCatalog {
     }
 
     /// Returns true if the object is on the search path, or `None` if it does not exist.
-    pub(crate) fn is_visible(&self, table: &str, number: i64) -> Option<bool> {
+    pub(crate) fn is_on_search_path(&self, table: &str, number: i64) -> Option<bool> {
         let row = self.row_by_oid(table, number)?;
         let columns = [
             "relnamespace",
@@ -108,16 +108,20 @@ impl PgCatalog {
             |table, column| self.row_by_oid(table, number).map(|row| quote_ident(row.text(column)));
         match kind {
             _ if number == 0 => Some("-".to_owned()),
-            "regclass" if self.is_visible("pg_class", number) == Some(false) => Some(format!(
-                "{}.{}",
-                self.oid_to_name(
-                    "regnamespace",
-                    self.row_by_oid("pg_class", number)?.int("relnamespace")
-                )?,
-                of("pg_class", "relname")?
-            )),
+            "regclass" if self.is_on_search_path("pg_class", number) == Some(false) => {
+                Some(format!(
+                    "{}.{}",
+                    self.oid_to_name(
+                        "regnamespace",
+                        self.row_by_oid("pg_class", number)?.int("relnamespace")
+                    )?,
+                    of("pg_class", "relname")?
+                ))
+            }
             "regclass" => of("pg_class", "relname"),
-            "regtype" => self.row_by_oid("pg_type", number).map(|_| self.type_name(number, None)),
+            "regtype" => {
+                self.row_by_oid("pg_type", number).map(|_| self.format_type_name(number, None))
+            }
             "regnamespace" => of("pg_namespace", "nspname"),
             "regproc" | "regprocedure" => self.functions.get(&number).cloned(),
             "regoper" | "regoperator" => {
@@ -128,7 +132,7 @@ impl PgCatalog {
     }
 
     /// Resolves a name to an OID, as a cast to `regclass` or another OID alias type does.
-    pub(crate) fn resolve_oid(&self, kind: &str, said: &str) -> Result<i64> {
+    pub(crate) fn resolve_name_to_oid(&self, kind: &str, said: &str) -> Result<i64> {
         if let Ok(number) = said.parse() {
             return Ok(number);
         }
@@ -175,11 +179,14 @@ impl PgCatalog {
             }
             other => return Err(unsupported(format!("names as {other}"))),
         };
-        found.ok_or_else(|| pg_error(state, format!("{what} {} does not exist", quote_value(said))))
+        found.ok_or_else(|| {
+            pg_error(state, format!("{what} {} does not exist", quote_for_error(said)))
+        })
     }
 
     fn type_oid(&self, said: &str) -> Option<i64> {
-        let (name, _) = type_and_modifiers(&said.to_lowercase().replace("pg_catalog.", ""));
+        let (name, _) =
+            split_type_name_and_modifiers(&said.to_lowercase().replace("pg_catalog.", ""));
         let item = name.trim_end_matches("[]");
         let short = SQL_TYPE_NAMES
             .iter()
@@ -242,6 +249,11 @@ impl PgCatalog {
 
     pub(crate) fn format_argument_types(&self, function: i64) -> Option<String> {
         let kinds = self.row_by_oid("pg_proc", function)?.get("proargtypes").items().iter();
-        Some(kinds.map(|kind| self.type_name(kind.int(), None)).collect::<Vec<_>>().join(", "))
+        Some(
+            kinds
+                .map(|kind| self.format_type_name(kind.int(), None))
+                .collect::<Vec<_>>()
+                .join(", "),
+        )
     }
 }

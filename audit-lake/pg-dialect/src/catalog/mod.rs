@@ -136,10 +136,10 @@ impl PgCatalog {
             .rows("pg_proc")
             .map(|row| (row.int("oid"), row.text("proname").to_owned()))
             .collect();
-        catalog.convert_column_types();
+        catalog.convert_array_and_regproc_columns();
         catalog.add_system_objects()?;
         catalog.add_lake_tables(LAKE_TABLE_SCHEMAS.get().into_iter().flatten())?;
-        catalog.tables.values_mut().try_for_each(CatalogTable::finish)?;
+        catalog.tables.values_mut().try_for_each(CatalogTable::build_record_batch)?;
         Ok(catalog)
     }
 
@@ -181,7 +181,8 @@ impl SchemaProvider for CatalogSchemaProvider {
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let Some(rows) = PgCatalog::get()?.tables.get(name).and_then(CatalogTable::batch) else {
+        let Some(rows) = PgCatalog::get()?.tables.get(name).and_then(CatalogTable::record_batch)
+        else {
             return Ok(None);
         };
         Ok(Some(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)))

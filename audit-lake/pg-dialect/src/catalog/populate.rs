@@ -34,7 +34,7 @@ const FOREIGN_KEYS: [(&str, &str); 3] =
     [("access", "statements"), ("decisions", "statements"), ("statements", "sessions")];
 
 /// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
-fn parse_stored_array(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
+fn parse_array_from_string(said: &PgValue<'static>, of_numbers: bool) -> PgValue<'static> {
     let items = said
         .text()
         .split([' ', ',', '[', ']', '{', '}', '\'', '"'])
@@ -51,7 +51,7 @@ impl PgCatalog {
     }
 
     /// Converts array columns from strings to arrays, and function columns from names to OIDs.
-    pub(super) fn convert_column_types(&mut self) {
+    pub(super) fn convert_array_and_regproc_columns(&mut self) {
         let numbers: HashMap<&str, i64> =
             self.functions.iter().map(|(number, name)| (name.as_str(), *number)).collect();
         let number = |name: &PgValue<'static>| {
@@ -61,18 +61,18 @@ impl PgCatalog {
             for (column, _) in table.columns().to_vec() {
                 let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
                 if is_among(INT_ARRAY_COLUMNS) {
-                    table.map_column(&column, PgType::Int4.array_type(), |said| {
-                        parse_stored_array(said, true)
+                    table.map_or_add_column(&column, PgType::Int4.array_type(), |said| {
+                        parse_array_from_string(said, true)
                     });
                 } else if is_among(TEXT_ARRAY_COLUMNS)
                     || column.ends_with("acl")
                     || column.ends_with("options")
                 {
-                    table.map_column(&column, PgType::Text.array_type(), |said| {
-                        parse_stored_array(said, false)
+                    table.map_or_add_column(&column, PgType::Text.array_type(), |said| {
+                        parse_array_from_string(said, false)
                     });
                 } else if is_among(REGPROC_COLUMNS) {
-                    table.map_column(&column, PgType::Oid, number);
+                    table.map_or_add_column(&column, PgType::Oid, number);
                 }
             }
         }
@@ -86,7 +86,7 @@ impl PgCatalog {
             (PUBLIC_SCHEMA_OID, "public"),
             (FIRST_USER_OID - 2, "information_schema"),
         ] {
-            self.table_mut("pg_namespace")?.add_row(&format!(
+            self.table_mut("pg_namespace")?.add_row_from_pairs(&format!(
                 "oid={number} nspname={name} nspowner={} nspacl={{=U/{}}}",
                 OWNER_ROLE.0, OWNER_ROLE.1
             ))?;
@@ -106,7 +106,7 @@ impl PgCatalog {
             )?;
             if columns.first().is_some_and(|(first, _)| first == "oid") {
                 // Tools join descriptions by it.
-                self.table_mut(name)?.map_column("tableoid", PgType::Oid, |_| number.into());
+                self.table_mut(name)?.map_or_add_column("tableoid", PgType::Oid, |_| number.into());
             }
         }
         let is_of_relation = |kind: &str| {
@@ -117,13 +117,13 @@ impl PgCatalog {
         });
         // `\df` should list only functions that can be called.
         self.table_mut("pg_proc")?.retain(|row| {
-            functions::exists(row.text("proname"))
-                || typing::is_special_function(row.text("proname"))
+            functions::has_function(row.text("proname"))
+                || typing::is_special_cased_function(row.text("proname"))
         });
         self.table_mut("pg_language")?.retain(|row| row.int("lanispl") == 0);
         // psql 15 and 16 expect this locale column.
         self.table_mut("pg_collation")?
-            .map_column("colliculocale", PgType::Text, |_| PgValue::Null);
+            .map_or_add_column("colliculocale", PgType::Text, |_| PgValue::Null);
         self.table_mut("pg_collation")?
             .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));
         Ok(())
@@ -140,14 +140,14 @@ impl PgCatalog {
             OWNER_ROLE.0, OWNER_ROLE.1
         );
         self.table_mut("pg_class")?
-            .add_row(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
+            .add_row_from_pairs(&format!("oid={number} relnatts={} {all} {said}", columns.len()))?;
         for ((name, kind), place) in columns.iter().zip(1..) {
             let of_type = self.row_by_oid("pg_type", kind.to_wire().oid().into()).map(|it| {
                 let [number, length, collation] = ["oid", "typlen", "typcollation"].map(|column| it.int(column));
                 format!("atttypid={number} attlen={length} attcollation={collation} attstorage={} attalign={}", it.text("typstorage"), it.text("typalign"))
             });
             let all = "atttypmod=-1 attcacheoff=-1 attstattarget=-1 attislocal=t attidentity= attgenerated= attcompression=";
-            self.table_mut("pg_attribute")?.add_row(&format!(
+            self.table_mut("pg_attribute")?.add_row_from_pairs(&format!(
                 "attrelid={number} attname={name} attnum={place} {all} {}",
                 of_type.unwrap_or_default()
             ))?;
@@ -188,7 +188,7 @@ impl PgCatalog {
                 ),
                 &[(column.to_owned(), PgType::Text)],
             )?;
-            self.table_mut("pg_index")?.add_row(&format!(
+            self.table_mut("pg_index")?.add_row_from_pairs(&format!(
                 "indexrelid={index} indrelid={number} indkey={{{at}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
@@ -198,10 +198,10 @@ impl PgCatalog {
                 ),
                 self.table_mut("pg_constraint")?,
             );
-            constraints.add_row(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
+            constraints.add_row_from_pairs(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
             for (from, _) in FOREIGN_KEYS.into_iter().filter(|(_, to)| *to == table) {
                 let Some((relation, its)) = place(from, column) else { continue };
-                constraints.add_row(&format!(
+                constraints.add_row_from_pairs(&format!(
                     "{all} oid={} conname={from}_{column}_fkey contype=f conrelid={relation} conkey={{{its}}} confrelid={number} confkey={{{at}}} \
                      confupdtype=a confdeltype=a confmatchtype=s",
                     next()

@@ -110,7 +110,7 @@ impl CatalogTable {
 
     /// Changes a column's type and maps its values with `new`. A missing column is added and filled
     /// with `new(NULL)`.
-    pub(super) fn map_column(
+    pub(super) fn map_or_add_column(
         &mut self,
         column: &str,
         kind: PgType,
@@ -134,7 +134,7 @@ impl CatalogTable {
 
     /// Adds a row from space-separated `column=value` pairs. Omitted numbers are zero, omitted
     /// booleans are false, and other omitted columns are NULL.
-    pub(super) fn add_row(&mut self, said: &str) -> Result<()> {
+    pub(super) fn add_row_from_pairs(&mut self, said: &str) -> Result<()> {
         let unsaid = |(_, kind): &(String, PgType)| {
             PgValue::from((kind.is_number() || *kind == PgType::Bool).then_some(0))
         };
@@ -149,7 +149,7 @@ impl CatalogTable {
         Ok(())
     }
 
-    pub(super) fn finish(&mut self) -> Result<()> {
+    pub(super) fn build_record_batch(&mut self) -> Result<()> {
         let column = |(at, (name, kind)): (usize, &(String, PgType))| {
             let mut column = ValueWriter::new(kind, self.rows.len());
             self.rows.iter().try_for_each(|row| column.push(&row[at]).map(drop))?;
@@ -161,7 +161,7 @@ impl CatalogTable {
         Ok(())
     }
 
-    pub(super) fn batch(&self) -> Option<RecordBatch> {
+    pub(super) fn record_batch(&self) -> Option<RecordBatch> {
         self.batch.clone()
     }
 }

@@ -12,19 +12,21 @@ use crate::values::{Decimal, PgValue, text};
 pub(super) const ALL: &[FunctionEntry] = &[
     per_row("array(item...) list", |a| a.build_array(a.values.iter().cloned().map(Ok)))
         .non_strict()
-        .growing(),
-    per_row("|| array_cat(list, list) list", |a| match (a.non_null(0), a.non_null(1)) {
-        (None, None) => Ok(PgValue::Null),
-        _ => concat_arrays(a, a.items(0), a.items(1)),
+        .with_growing_result(),
+    per_row("|| array_cat(list, list) list", |a| {
+        match (a.non_null_value(0), a.non_null_value(1)) {
+            (None, None) => Ok(PgValue::Null),
+            _ => concat_arrays(a, a.items(0), a.items(1)),
+        }
     })
     .non_strict()
-    .growing(),
+    .with_growing_result(),
     per_row("|| array_append(list, item) list", |a| concat_arrays(a, a.items(0), &a.values[1..]))
         .non_strict()
-        .growing(),
+        .with_growing_result(),
     per_row("|| array_prepend(item, list) list", |a| concat_arrays(a, &a.values[..1], a.items(1)))
         .non_strict()
-        .growing(),
+        .with_growing_result(),
     // NULL elements sort last in PostgreSQL, but first in DataFusion.
     per_row("order of(list, list) int4", |a| {
         let order = |(one, other): (&PgValue<'_>, _)| {
@@ -46,29 +48,30 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
     per_row("cardinality(list) int4", |a| ok(a.items(0).len())),
     per_row("array_length|array_upper(list, int4) int4", |a| {
-        ok(nonempty_length(a).filter(|_| a.int(1) == 1))
+        ok(array_length_if_nonempty(a).filter(|_| a.int(1) == 1))
     }),
     per_row("array_lower(list, int4) int4", |a| {
-        ok(nonempty_length(a).filter(|_| a.int(1) == 1).map(|_| 1))
+        ok(array_length_if_nonempty(a).filter(|_| a.int(1) == 1).map(|_| 1))
     }),
-    per_row("array_ndims(list) int4", |a| ok(nonempty_length(a).map(|_| 1))),
+    per_row("array_ndims(list) int4", |a| ok(array_length_if_nonempty(a).map(|_| 1))),
     per_row("array_dims(list) text", |a| {
-        ok(nonempty_length(a).map(|length| format!("[1:{length}]")))
+        ok(array_length_if_nonempty(a).map(|length| format!("[1:{length}]")))
     }),
     per_row("generate_subscripts(list, int4) int4[]", |a| {
         Ok((1..=a.items(0).len()).filter(|_| a.int(1) == 1).collect())
     }),
-    per_row("array_position(list, item) int4", |a| ok(matching_positions(a).next())).non_strict(),
+    per_row("array_position(list, item) int4", |a| ok(find_element_positions(a).next()))
+        .non_strict(),
     per_row("array_position(list, item, int4) int4", |a| {
-        ok(matching_positions(a).find(|place| *place >= clamp_to_usize(a.int(2))))
+        ok(find_element_positions(a).find(|place| *place >= clamp_to_usize(a.int(2))))
     })
     .non_strict(),
     per_row("array_positions(list, item) int4[]", |a| {
-        ok(a.non_null(0).map(|_| matching_positions(a).collect::<PgValue<'_>>()))
+        ok(a.non_null_value(0).map(|_| find_element_positions(a).collect::<PgValue<'_>>()))
     })
     .non_strict(),
     per_row("array_remove(list, item) list", |a| {
-        ok(a.non_null(0).map(|_| {
+        ok(a.non_null_value(0).map(|_| {
             a.items(0)
                 .iter()
                 .filter(|item| !is_not_distinct(item, a.value(1)))
@@ -81,33 +84,41 @@ pub(super) const ALL: &[FunctionEntry] = &[
         let items = a.items(0).iter().map(|item| {
             Ok(if is_not_distinct(item, a.value(1)) { a.value(2) } else { item }.clone())
         });
-        a.non_null(0).map_or(Ok(PgValue::Null), |_| a.build_array(items))
+        a.non_null_value(0).map_or(Ok(PgValue::Null), |_| a.build_array(items))
     })
     .non_strict()
-    .growing(),
+    .with_growing_result(),
     per_row("@>(list, list) bool", |a| {
-        ok(membership_flags(a.items(1), a.items(0)).all(|is_there| is_there))
+        ok(test_membership_of_each(a.items(1), a.items(0)).all(|is_there| is_there))
     }),
     per_row("<@(list, list) bool", |a| {
-        ok(membership_flags(a.items(0), a.items(1)).all(|is_there| is_there))
+        ok(test_membership_of_each(a.items(0), a.items(1)).all(|is_there| is_there))
     }),
     per_row("&&(list, list) bool", |a| {
-        ok(membership_flags(a.items(0), a.items(1)).any(|is_there| is_there))
+        ok(test_membership_of_each(a.items(0), a.items(1)).any(|is_there| is_there))
     }),
     per_row(
         "=any <>any <any <=any >any >=any =all <>all <all <=all >all >=all(item, list) bool",
         eval_any_or_all,
     )
     .non_strict(),
-    per_row("array_to_string(list, text) text", array_to_string).growing(),
-    per_row("array_to_string(list, text, text) text", array_to_string).non_strict().growing(),
-    per_row("string_to_array(text, text) text[]", string_to_array).non_strict().growing(),
-    per_row("string_to_array(text, text, text) text[]", string_to_array).non_strict().growing(),
-    per_row("generate_series(INT, INT) INT[]", generate_series).growing(),
-    per_row("generate_series(INT, INT, INT) INT[]", generate_series).growing(),
-    per_row("generate_series(numeric, numeric) numeric[]", generate_series).growing(),
-    per_row("generate_series(numeric, numeric, numeric) numeric[]", generate_series).growing(),
-    per_row("generate_series(STAMP, STAMP, interval) STAMP[]", generate_series).growing(),
+    per_row("array_to_string(list, text) text", array_to_string).with_growing_result(),
+    per_row("array_to_string(list, text, text) text", array_to_string)
+        .non_strict()
+        .with_growing_result(),
+    per_row("string_to_array(text, text) text[]", string_to_array)
+        .non_strict()
+        .with_growing_result(),
+    per_row("string_to_array(text, text, text) text[]", string_to_array)
+        .non_strict()
+        .with_growing_result(),
+    per_row("generate_series(INT, INT) INT[]", generate_series).with_growing_result(),
+    per_row("generate_series(INT, INT, INT) INT[]", generate_series).with_growing_result(),
+    per_row("generate_series(numeric, numeric) numeric[]", generate_series).with_growing_result(),
+    per_row("generate_series(numeric, numeric, numeric) numeric[]", generate_series)
+        .with_growing_result(),
+    per_row("generate_series(STAMP, STAMP, interval) STAMP[]", generate_series)
+        .with_growing_result(),
     per_row("mode of(list) item", |a| {
         ok(a.items(0)
             .chunk_by(is_not_distinct)
@@ -127,7 +138,7 @@ fn concat_arrays<'a>(
 }
 
 /// Returns the array's length, or `None` if it is empty, because an empty array has no dimensions.
-fn nonempty_length(a: &CallArgs<'_>) -> Option<usize> {
+fn array_length_if_nonempty(a: &CallArgs<'_>) -> Option<usize> {
     Some(a.items(0).len()).filter(|length| *length > 0)
 }
 
@@ -136,7 +147,7 @@ fn is_not_distinct(one: &PgValue<'_>, other: &PgValue<'_>) -> bool {
     one.compare(other).map_or(one.is_null() && other.is_null(), Ordering::is_eq)
 }
 
-fn matching_positions<'a>(a: &'a CallArgs<'a>) -> impl Iterator<Item = usize> {
+fn find_element_positions<'a>(a: &'a CallArgs<'a>) -> impl Iterator<Item = usize> {
     a.items(0)
         .iter()
         .zip(1..)
@@ -145,7 +156,7 @@ fn matching_positions<'a>(a: &'a CallArgs<'a>) -> impl Iterator<Item = usize> {
 }
 
 /// Yields, for each element of `wanted`, whether `all` contains it. NULL never matches.
-fn membership_flags<'a>(
+fn test_membership_of_each<'a>(
     wanted: &'a [PgValue<'a>],
     all: &'a [PgValue<'a>],
 ) -> impl Iterator<Item = bool> {
@@ -159,7 +170,7 @@ fn membership_flags<'a>(
 /// Evaluates `ANY` or `ALL` over an array. If no element decides the result and a comparison is
 /// NULL, the result is NULL.
 fn eval_any_or_all<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (operator, quantifier) = a.name().split_at(a.name().len() - 3);
+    let (operator, quantifier) = a.function_name().split_at(a.function_name().len() - 3);
     let (is_any, mut is_open) = (quantifier == "any", a.value(1).is_null());
     for item in a.items(1) {
         let holds = a.value(0).compare(item).map(|order| match order {
@@ -176,21 +187,21 @@ fn eval_any_or_all<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn array_to_string<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let kind = a.kind(0).element_type().unwrap_or(a.kind(0));
+    let kind = a.arg_type(0).element_type().unwrap_or(a.arg_type(0));
     let items = a.items(0).iter().filter_map(|item| {
-        Some(text::format(if item.is_null() { a.non_null(2)? } else { item }, kind, a.zone()))
+        Some(text::format(if item.is_null() { a.non_null_value(2)? } else { item }, kind, a.zone()))
     });
-    ok(a.non_null(0)
-        .and(a.non_null(1))
+    ok(a.non_null_value(0)
+        .and(a.non_null_value(1))
         .map(|between| a.join_strings(items, between.text()))
         .transpose()?)
 }
 
 fn string_to_array<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let item = |item: &'a str| {
-        Ok(Some(item).filter(|item| a.non_null(2).is_none_or(|null| null.text() != *item)))
+        Ok(Some(item).filter(|item| a.non_null_value(2).is_none_or(|null| null.text() != *item)))
     };
-    match (a.non_null(0).map(PgValue::text), a.non_null(1).map(PgValue::text)) {
+    match (a.non_null_value(0).map(PgValue::text), a.non_null_value(1).map(PgValue::text)) {
         (None, _) => Ok(PgValue::Null),
         (Some(""), _) => Ok(PgValue::List(Vec::new())),
         (Some(text), None) => a.build_array(text.split_inclusive(|_| true).map(item)),
@@ -204,7 +215,7 @@ fn string_to_array<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn generate_series<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let step = a.non_null(2).unwrap_or(&PgValue::Int(1));
+    let step = a.non_null_value(2).unwrap_or(&PgValue::Int(1));
     let direction = match step {
         PgValue::Interval(step) => step.total_micros().cmp(&0),
         number => number.numeric().compare(Decimal::default()),

@@ -37,7 +37,7 @@ pub struct DispatchUdf(&'static str, Signature);
 
 impl DispatchUdf {
     /// Returns the `PLAIN` and `GROWING` UDFs, in that order.
-    pub fn plain_and_growing() -> [Arc<ScalarUDF>; 2] {
+    pub fn all_udfs() -> [Arc<ScalarUDF>; 2] {
         [false, true].map(dispatch_udf)
     }
 }
@@ -63,7 +63,7 @@ impl CallDescriptor {
         format!(
             "{} {} {}",
             self.function.name,
-            self.return_type.code(),
+            self.return_type.short_name_with_scale(),
             self.zone.datafusion_name()
         )
     }
@@ -106,17 +106,20 @@ impl ScalarUDFImpl for DispatchUdf {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        invoke(&args, usize::MAX)
+        evaluate_call_on_batch(&args, usize::MAX)
     }
 }
 
 /// Returns true if the first argument of a call names `generate_series`.
-pub fn is_series(said: &ScalarValue) -> bool {
+pub fn is_generate_series_call(said: &ScalarValue) -> bool {
     said.try_as_str().flatten().is_some_and(|said| said.starts_with("generate_series("))
 }
 
 /// Evaluates a call for every row of a batch. Fails if the results exceed `bytes_max` in total.
-pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarValue> {
+pub fn evaluate_call_on_batch(
+    call: &ScalarFunctionArgs,
+    bytes_max: usize,
+) -> Result<ColumnarValue> {
     let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
     let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
         return Err(unknown());
@@ -127,7 +130,7 @@ pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarVal
         && let Some(all) = first
             .try_as_str()
             .flatten()
-            .and_then(|said| time_parts::eval_vectorized(&described, said, times))
+            .and_then(|said| time_parts::try_vectorized_fast_path(&described, said, times))
     {
         return Ok(ColumnarValue::Array(all));
     }
@@ -162,10 +165,10 @@ pub fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarVal
         let is_null = described.function.entry.is_strict && values.iter().any(PgValue::is_null);
         let value = if is_null { PgValue::Null } else { body(&call)? };
         if value.bytes().len() > VALUE_BYTES_MAX {
-            return Err(call.too_long_error());
+            return Err(call.result_too_long_error());
         }
         let bytes = written.push(&value)?;
-        call.check_size(bytes)?;
+        call.check_size_and_cancel(bytes)?;
         room -= bytes;
     }
     let array = written.finish()?;
@@ -196,11 +199,11 @@ impl<'a> CallArgs<'a> {
     }
 
     /// Returns the argument, or `None` if it is NULL.
-    pub(super) fn non_null(&self, at: usize) -> Option<&'a PgValue<'a>> {
+    pub(super) fn non_null_value(&self, at: usize) -> Option<&'a PgValue<'a>> {
         self.values.get(at).filter(|value| !value.is_null())
     }
 
-    pub(super) fn kind(&self, at: usize) -> &'a PgType {
+    pub(super) fn arg_type(&self, at: usize) -> &'a PgType {
         self.kinds.get(at).unwrap_or(&PgType::Unknown)
     }
 
@@ -233,7 +236,7 @@ impl<'a> CallArgs<'a> {
     }
 
     /// Returns the function name without its argument types.
-    pub(super) fn name(&self) -> &'a str {
+    pub(super) fn function_name(&self) -> &'a str {
         self.descriptor.function.name.split('(').next().unwrap_or_default()
     }
 
@@ -249,19 +252,23 @@ impl<'a> CallArgs<'a> {
     /// Returns the zone in which to interpret an argument: the session's for `timestamptz`, and UTC
     /// for types that already hold local time.
     pub(super) fn zone_for_arg(&self, at: usize) -> PgTimeZone {
-        if *self.kind(at) == PgType::Timestamptz { self.zone() } else { PgTimeZone::UTC }
+        if *self.arg_type(at) == PgType::Timestamptz { self.zone() } else { PgTimeZone::UTC }
     }
 
     /// Checks that a result of `bytes` fits and that the statement was not cancelled. Call it
     /// before allocating.
-    pub(super) fn check_size(&self, bytes: usize) -> Result<()> {
-        if bytes <= self.bytes_max { self.cancel.check() } else { Err(self.too_long_error()) }
+    pub(super) fn check_size_and_cancel(&self, bytes: usize) -> Result<()> {
+        if bytes <= self.bytes_max {
+            self.cancel.check_not_cancelled()
+        } else {
+            Err(self.result_too_long_error())
+        }
     }
 
-    fn too_long_error(&self) -> DataFusionError {
+    fn result_too_long_error(&self) -> DataFusionError {
         let text = format!(
             "{} produces strings or arrays that exceed the memory limit per batch of rows; use shorter values, or fewer of them in one statement",
-            self.name()
+            self.function_name()
         );
         pg_error(OUT_OF_MEMORY, text)
     }
@@ -275,7 +282,7 @@ impl<'a> CallArgs<'a> {
         let item = |item: Result<T>| {
             let item: PgValue<'a> = item?.into();
             bytes += size_of_val(&item) + item.bytes().len();
-            self.check_size(bytes).map(|()| item)
+            self.check_size_and_cancel(bytes).map(|()| item)
         };
         items.map(item).collect()
     }
@@ -289,7 +296,7 @@ impl<'a> CallArgs<'a> {
         let mut text = String::new();
         for (at, part) in parts.enumerate() {
             text.extend([if at > 0 { between } else { "" }, part?.as_ref()]);
-            self.check_size(text.len())?;
+            self.check_size_and_cancel(text.len())?;
         }
         Ok(text)
     }

@@ -10,18 +10,18 @@ use crate::values::{Decimal, PgType, PgValue, json};
 
 pub(super) const ALL: &[FunctionEntry] = &[
     per_row("->(JSON, text) JSON", |a| {
-        json_or_text(a, ShallowJson::parse(a.text(0))?.member(a.text(1)))
+        return_as_json_or_text(a, ShallowJson::parse(a.text(0))?.member_by_key(a.text(1)))
     }),
     per_row("->>(JSON, text) text", |a| {
-        json_or_text(a, ShallowJson::parse(a.text(0))?.member(a.text(1)))
+        return_as_json_or_text(a, ShallowJson::parse(a.text(0))?.member_by_key(a.text(1)))
     }),
-    per_row("->(JSON, int4) JSON", array_element),
-    per_row("->>(JSON, int4) text", array_element),
+    per_row("->(JSON, int4) JSON", array_element_at_index),
+    per_row("->>(JSON, int4) text", array_element_at_index),
     per_row("#>(JSON, text[]) JSON", |a| extract_path(a, a.items(1))),
     per_row("#>>(JSON, text[]) text", |a| extract_path(a, a.items(1))),
     per_row("JSON_extract_path(JSON, text...) JSON", |a| extract_path(a, &a.values[1..])),
     per_row("JSON_extract_path_text(JSON, text...) text", |a| extract_path(a, &a.values[1..])),
-    per_row("bare of(jsonb) text", trim_number_zeros),
+    per_row("bare of(jsonb) text", trim_fractional_zeros),
     per_row("rank of(jsonb) bytea", jsonb_sort_key),
     per_row("JSON_typeof(JSON) text", |a| {
         ok(match a.text(0).trim_ascii().bytes().next() {
@@ -35,38 +35,48 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
     per_row("JSON_array_length(JSON) int4", |a| ok(array_elements(a)?.len())),
     per_row("JSON_array_elements(JSON) JSON[]", |a| {
-        a.build_array(array_elements(a)?.into_iter().map(|element| json_or_text(a, Some(element))))
+        a.build_array(
+            array_elements(a)?.into_iter().map(|element| return_as_json_or_text(a, Some(element))),
+        )
     })
-    .growing(),
+    .with_growing_result(),
     per_row("JSON_array_elements_text(JSON) text[]", |a| {
-        a.build_array(array_elements(a)?.into_iter().map(|element| json_or_text(a, Some(element))))
+        a.build_array(
+            array_elements(a)?.into_iter().map(|element| return_as_json_or_text(a, Some(element))),
+        )
     })
-    .growing(),
+    .with_growing_result(),
     per_row("JSON_object_keys(JSON) text[]", |a| {
         a.build_array(object_members(a)?.into_iter().map(|(name, _)| Ok(name)))
     })
-    .growing(),
+    .with_growing_result(),
     per_row("JSON_each(JSON) JSON[]", |a| {
-        a.build_array(object_members(a)?.into_iter().map(|(_, value)| json_or_text(a, Some(value))))
+        a.build_array(
+            object_members(a)?.into_iter().map(|(_, value)| return_as_json_or_text(a, Some(value))),
+        )
     })
-    .growing(),
+    .with_growing_result(),
     per_row("JSON_each_text(JSON) text[]", |a| {
-        a.build_array(object_members(a)?.into_iter().map(|(_, value)| json_or_text(a, Some(value))))
+        a.build_array(
+            object_members(a)?.into_iter().map(|(_, value)| return_as_json_or_text(a, Some(value))),
+        )
     })
-    .growing(),
+    .with_growing_result(),
     per_row("to_JSON(any) JSON", |a| {
-        json_result(a, json::from_value(a.value(0), a.kind(0), a.zone())?)
+        normalize_if_jsonb(a, json::from_pg_value(a.value(0), a.arg_type(0), a.zone())?)
     })
-    .growing(),
-    per_row("array_to_json(list) json", |a| ok(json::from_value(a.value(0), a.kind(0), a.zone())?))
-        .growing(),
+    .with_growing_result(),
+    per_row("array_to_json(list) json", |a| {
+        ok(json::from_pg_value(a.value(0), a.arg_type(0), a.zone())?)
+    })
+    .with_growing_result(),
     per_row("JSON_build_array(any...) JSON", |a| {
-        json_result(
+        normalize_if_jsonb(
             a,
             format!(
                 "[{}]",
                 a.join_strings(
-                    a.values.iter().zip(a.kinds).map(|(value, kind)| json::from_value(
+                    a.values.iter().zip(a.kinds).map(|(value, kind)| json::from_pg_value(
                         value,
                         kind,
                         a.zone()
@@ -77,18 +87,20 @@ pub(super) const ALL: &[FunctionEntry] = &[
         )
     })
     .non_strict()
-    .growing(),
-    per_row("JSON_build_object(any...) JSON", |a| build_object(a, ", ", " : "))
+    .with_growing_result(),
+    per_row("JSON_build_object(any...) JSON", |a| build_object_from_args(a, ", ", " : "))
         .non_strict()
-        .growing(),
-    per_row("json of row(any...) json", |a| build_object(a, ",", ":")).non_strict().growing(),
+        .with_growing_result(),
+    per_row("json of row(any...) json", |a| build_object_from_args(a, ",", ":"))
+        .non_strict()
+        .with_growing_result(),
     per_row("JSON_agg of(list) JSON", |a| {
-        json_result(
+        normalize_if_jsonb(
             a,
             format!(
                 "[{}]",
                 a.join_strings(
-                    a.items(0).iter().map(|item| json::from_value(
+                    a.items(0).iter().map(|item| json::from_pg_value(
                         item,
                         element_type(a, 0),
                         a.zone()
@@ -98,29 +110,32 @@ pub(super) const ALL: &[FunctionEntry] = &[
             ),
         )
     })
-    .growing(),
+    .with_growing_result(),
     per_row("JSON_object_agg of(any, any) JSON", |a| {
         let members = a.items(0).iter().zip(a.items(1)).map(|(name, value)| {
-            format_member(a, (name, element_type(a, 0)), (value, element_type(a, 1)), " : ")
+            format_key_value_pair(a, (name, element_type(a, 0)), (value, element_type(a, 1)), " : ")
         });
-        json_result(a, format!("{{ {} }}", a.join_strings(members, ", ")?))
+        normalize_if_jsonb(a, format!("{{ {} }}", a.join_strings(members, ", ")?))
     })
-    .growing(),
-    per_row("jsonb_pretty(jsonb) text", |a| ok(pretty_print(a, a.text(0), "\n")?)).growing(),
-    per_row("jsonb_strip_nulls(jsonb) jsonb", |a| json_result(a, strip_nulls(a, a.text(0))?))
-        .growing(),
-    per_row("@>(jsonb, jsonb) bool", |a| ok(contains(a.text(0), a.text(1), true)?)),
-    per_row("<@(jsonb, jsonb) bool", |a| ok(contains(a.text(1), a.text(0), true)?)),
+    .with_growing_result(),
+    per_row("jsonb_pretty(jsonb) text", |a| ok(pretty_print(a, a.text(0), "\n")?))
+        .with_growing_result(),
+    per_row("jsonb_strip_nulls(jsonb) jsonb", |a| {
+        normalize_if_jsonb(a, strip_null_members(a, a.text(0))?)
+    })
+    .with_growing_result(),
+    per_row("@>(jsonb, jsonb) bool", |a| ok(jsonb_contains(a.text(0), a.text(1), true)?)),
+    per_row("<@(jsonb, jsonb) bool", |a| ok(jsonb_contains(a.text(1), a.text(0), true)?)),
     per_row("? jsonb_exists(jsonb, text) bool", |a| {
         ok(has_key(&ShallowJson::parse(a.text(0))?, a.text(1)))
     }),
     per_row("?| jsonb_exists_any(jsonb, text[]) bool", |a| {
-        ok(has_each_key(a)?.any(|is_there| is_there))
+        ok(test_presence_of_each_key(a)?.any(|is_there| is_there))
     }),
     per_row("?& jsonb_exists_all(jsonb, text[]) bool", |a| {
-        ok(has_each_key(a)?.all(|is_there| is_there))
+        ok(test_presence_of_each_key(a)?.all(|is_there| is_there))
     }),
-    per_row("||(jsonb, jsonb) jsonb", jsonb_concat).growing(),
+    per_row("||(jsonb, jsonb) jsonb", jsonb_concat).with_growing_result(),
     per_row("-(jsonb, text) jsonb", |a| match ShallowJson::parse(a.text(0))? {
         ShallowJson::Object(members) => {
             object_from_members(a, members.into_iter().filter(|(name, _)| name != a.text(1)))
@@ -136,7 +151,7 @@ pub(super) const ALL: &[FunctionEntry] = &[
 /// Prints each member and element on its own line. `line` is a newline followed by the current
 /// indentation.
 fn pretty_print(a: &CallArgs<'_>, value: &str, line: &str) -> Result<String> {
-    a.cancel.check()?;
+    a.cancel.check_not_cancelled()?;
     let (open, close, parts): (_, _, Vec<_>) = match ShallowJson::parse(value)? {
         ShallowJson::Scalar(alone) => return Ok(alone.to_owned()),
         ShallowJson::Array(all) => {
@@ -156,57 +171,61 @@ fn pretty_print(a: &CallArgs<'_>, value: &str, line: &str) -> Result<String> {
 }
 
 /// Recursively removes object members that are null. Null array elements are kept.
-fn strip_nulls(a: &CallArgs<'_>, value: &str) -> Result<String> {
-    a.cancel.check()?;
+fn strip_null_members(a: &CallArgs<'_>, value: &str) -> Result<String> {
+    a.cancel.check_not_cancelled()?;
     Ok(match ShallowJson::parse(value)? {
         ShallowJson::Scalar(alone) => alone.to_owned(),
         ShallowJson::Array(all) => {
-            format!("[{}]", a.join_strings(all.into_iter().map(|it| strip_nulls(a, it)), ",")?)
+            format!(
+                "[{}]",
+                a.join_strings(all.into_iter().map(|it| strip_null_members(a, it)), ",")?
+            )
         }
         ShallowJson::Object(all) => {
             let known = all.into_iter().filter(|(_, it)| *it != "null");
-            let members =
-                known.map(|(name, it)| Ok(json::quote_string(&name) + ":" + &strip_nulls(a, it)?));
+            let members = known.map(|(name, it)| {
+                Ok(json::quote_string(&name) + ":" + &strip_null_members(a, it)?)
+            });
             format!("{{{}}}", a.join_strings(members, ",")?)
         }
     })
 }
 
 /// Returns `found` as JSON or as text, depending on the function's result type.
-fn json_or_text<'a>(a: &CallArgs<'a>, found: Option<&'a str>) -> Result<PgValue<'a>> {
+fn return_as_json_or_text<'a>(a: &CallArgs<'a>, found: Option<&'a str>) -> Result<PgValue<'a>> {
     match (found, a.return_type().element_type().unwrap_or(a.return_type())) {
-        (Some(found), PgType::Text) => ok(json::unquote(found)?),
+        (Some(found), PgType::Text) => ok(json::to_unquoted_text(found)?),
         _ => ok(found),
     }
 }
 
 /// Returns an array element by index. `jsonb` treats a scalar as an array of one element.
-fn array_element<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn array_element_at_index<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     match ShallowJson::parse(a.text(0))? {
-        ShallowJson::Scalar(alone) if *a.kind(0) == PgType::Jsonb => {
-            json_or_text(a, ShallowJson::Array(vec![alone]).element(a.int(1)))
+        ShallowJson::Scalar(alone) if *a.arg_type(0) == PgType::Jsonb => {
+            return_as_json_or_text(a, ShallowJson::Array(vec![alone]).element_at(a.int(1)))
         }
-        json => json_or_text(a, json.element(a.int(1))),
+        json => return_as_json_or_text(a, json.element_at(a.int(1))),
     }
 }
 
 fn extract_path<'a>(a: &CallArgs<'a>, path: &[PgValue<'_>]) -> Result<PgValue<'a>> {
     let mut found = Some(a.text(0).trim_ascii());
     for step in path {
-        a.cancel.check()?;
+        a.cancel.check_not_cancelled()?;
         let Some(level) = found.filter(|_| !step.is_null()).map(ShallowJson::parse).transpose()?
         else {
             return Ok(PgValue::Null);
         };
         found = level
-            .member(step.text())
-            .or_else(|| level.element(step.text().parse::<i32>().ok()?.into()));
+            .member_by_key(step.text())
+            .or_else(|| level.element_at(step.text().parse::<i32>().ok()?.into()));
     }
-    json_or_text(a, found)
+    return_as_json_or_text(a, found)
 }
 
 /// Strips trailing fractional zeros from numbers, so that equal values have identical text.
-fn trim_number_zeros<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn trim_fractional_zeros<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (mut out, mut in_text, mut is_escaped, mut in_fraction) =
         (String::new(), false, false, false);
     for letter in a.text(0).chars().chain([' ']) {
@@ -230,7 +249,9 @@ fn jsonb_sort_key<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             return Err(unsupported("ORDER BY of objects and arrays in jsonb; write ::text"));
         }
         (Some(b'n'), _) => vec![0],
-        (Some(b'"'), _) => [&[1], json::unquote(text)?.unwrap_or_default().as_bytes()].concat(),
+        (Some(b'"'), _) => {
+            [&[1], json::to_unquoted_text(text)?.unwrap_or_default().as_bytes()].concat()
+        }
         (_, Ok(number)) => {
             let bits = if number < 0.0 { !number.to_bits() } else { number.to_bits() | 1 << 63 };
             [&[2], &bits.to_be_bytes()[..]].concat()
@@ -242,26 +263,32 @@ fn jsonb_sort_key<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 fn array_elements<'a>(a: &CallArgs<'a>) -> Result<Vec<&'a str>> {
     match ShallowJson::parse(a.text(0))? {
         ShallowJson::Array(elements) => Ok(elements),
-        _ => Err(pg_error(INVALID_VALUE, format!("cannot call {} on a non-array", a.name()))),
+        _ => Err(pg_error(
+            INVALID_VALUE,
+            format!("cannot call {} on a non-array", a.function_name()),
+        )),
     }
 }
 
 fn object_members<'a>(a: &CallArgs<'a>) -> Result<Vec<(String, &'a str)>> {
     match ShallowJson::parse(a.text(0))? {
         ShallowJson::Object(members) => Ok(members),
-        _ => Err(pg_error(INVALID_VALUE, format!("cannot call {} on a non-object", a.name()))),
+        _ => Err(pg_error(
+            INVALID_VALUE,
+            format!("cannot call {} on a non-object", a.function_name()),
+        )),
     }
 }
 
-fn json_result<'a>(a: &CallArgs<'a>, text: String) -> Result<PgValue<'a>> {
-    ok(if *a.return_type() == PgType::Jsonb { json::normalize(&text)? } else { text })
+fn normalize_if_jsonb<'a>(a: &CallArgs<'a>, text: String) -> Result<PgValue<'a>> {
+    ok(if *a.return_type() == PgType::Jsonb { json::normalize_as_jsonb(&text)? } else { text })
 }
 
 fn element_type<'a>(a: &CallArgs<'a>, at: usize) -> &'a PgType {
-    a.kind(at).element_type().unwrap_or(&PgType::Unknown)
+    a.arg_type(at).element_type().unwrap_or(&PgType::Unknown)
 }
 
-fn format_member(
+fn format_key_value_pair(
     a: &CallArgs<'_>,
     (name, of_name): (&PgValue<'_>, &PgType),
     (value, kind): (&PgValue<'_>, &PgType),
@@ -276,30 +303,29 @@ fn format_member(
             "key value must be scalar, not array, composite, or json",
         ));
     }
-    let name = json::from_value(name, of_name, a.zone())?;
+    let name = json::from_pg_value(name, of_name, a.zone())?;
     Ok(format!(
         "{}{colon}{}",
         if name.starts_with('"') { name } else { json::quote_string(&name) },
-        json::from_value(value, kind, a.zone())?
+        json::from_pg_value(value, kind, a.zone())?
     ))
 }
 
-fn build_object<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Result<PgValue<'a>> {
+fn build_object_from_args<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Result<PgValue<'a>> {
     if !a.values.len().is_multiple_of(2) {
         return Err(pg_error(INVALID_VALUE, "argument list must have even number of elements"));
     }
-    let members =
-        a.values.chunks(2).zip(a.kinds.chunks(2)).map(|(pair, kinds)| {
-            format_member(a, (&pair[0], &kinds[0]), (&pair[1], &kinds[1]), colon)
-        });
-    json_result(a, format!("{{{}}}", a.join_strings(members, comma)?))
+    let members = a.values.chunks(2).zip(a.kinds.chunks(2)).map(|(pair, kinds)| {
+        format_key_value_pair(a, (&pair[0], &kinds[0]), (&pair[1], &kinds[1]), colon)
+    });
+    normalize_if_jsonb(a, format!("{{{}}}", a.join_strings(members, comma)?))
 }
 
 fn object_from_members<'a, 'j>(
     a: &CallArgs<'a>,
     members: impl Iterator<Item = (String, &'j str)>,
 ) -> Result<PgValue<'a>> {
-    json_result(
+    normalize_if_jsonb(
         a,
         format!(
             "{{{}}}",
@@ -337,13 +363,13 @@ fn jsonb_concat<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 /// itself.
 fn has_key(json: &ShallowJson<'_>, name: &str) -> bool {
     match json {
-        ShallowJson::Object(_) => json.member(name).is_some(),
+        ShallowJson::Object(_) => json.member_by_key(name).is_some(),
         ShallowJson::Array(elements) => elements.contains(&json::quote_string(name).as_str()),
         ShallowJson::Scalar(text) => *text == json::quote_string(name),
     }
 }
 
-fn has_each_key<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
+fn test_presence_of_each_key<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
     let json = ShallowJson::parse(a.text(0))?;
     Ok(a.items(1)
         .iter()
@@ -352,13 +378,13 @@ fn has_each_key<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item = bool> + use
 }
 
 /// Implements `@>`. An array can contain a bare scalar only at the top level.
-fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
+fn jsonb_contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
     /// The maximum number of element pairs to compare. Every element of one array is compared with
     /// every element of the other.
     const PAIRS_MAX: usize = 1_000_000;
     let among = |all: &[&str], part| {
         all.iter().try_fold(false, |is_there, whole| {
-            Result::<_>::Ok(is_there || contains(whole, part, false)?)
+            Result::<_>::Ok(is_there || jsonb_contains(whole, part, false)?)
         })
     };
     match (ShallowJson::parse(whole)?, ShallowJson::parse(part)?) {
@@ -366,8 +392,8 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
             members.iter().try_fold(true, |all, (name, part)| {
                 Ok(all
                     && whole
-                        .member(name)
-                        .map_or(Ok(false), |whole| contains(whole, part, false))?)
+                        .member_by_key(name)
+                        .map_or(Ok(false), |whole| jsonb_contains(whole, part, false))?)
             })
         }
         (ShallowJson::Array(all), ShallowJson::Array(parts))

@@ -17,7 +17,9 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 pub(super) use call::{CallArgs, CallDescriptor, dispatch_udf};
-pub use call::{DispatchUdf, GROWING_UDF_NAME, PLAIN_UDF_NAME, invoke, is_series};
+pub use call::{
+    DispatchUdf, GROWING_UDF_NAME, PLAIN_UDF_NAME, evaluate_call_on_batch, is_generate_series_call,
+};
 use datafusion::error::Result;
 pub use strings::quote_ident;
 
@@ -65,7 +67,7 @@ impl FunctionEntry {
         Self { is_strict: false, ..self }
     }
 
-    const fn growing(self) -> Self {
+    const fn with_growing_result(self) -> Self {
         Self { grows: true, ..self }
     }
 }
@@ -184,14 +186,14 @@ impl FunctionEntry {
 }
 
 /// Returns the names of the functions that SQL can call by name.
-pub fn callable_names() -> impl Iterator<Item = &'static str> {
+pub fn callable_function_names() -> impl Iterator<Item = &'static str> {
     OVERLOADS_BY_NAME
         .keys()
         .map(String::as_str)
         .filter(|name| name.chars().all(|letter| letter.is_alphanumeric() || letter == '_'))
 }
 
-pub(super) fn exists(name: &str) -> bool {
+pub(super) fn has_function(name: &str) -> bool {
     OVERLOADS_BY_NAME.contains_key(name)
 }
 
@@ -208,7 +210,7 @@ pub(super) fn resolve_overload(name: &str, given: &[PgType]) -> Option<&'static 
         && !name.starts_with(char::is_alphabetic)
         && let Some(alike) = all.iter().find(|function| {
             function
-                .match_score(&[other.clone(), other.clone()])
+                .score_argument_match(&[other.clone(), other.clone()])
                 .is_some_and(|(exact, _)| exact == 2)
         })
     {
@@ -217,7 +219,7 @@ pub(super) fn resolve_overload(name: &str, given: &[PgType]) -> Option<&'static 
     // On a tie, the first overload wins.
     all.iter()
         .rev()
-        .filter_map(|function| Some((function.match_score(given)?, function)))
+        .filter_map(|function| Some((function.score_argument_match(given)?, function)))
         .max_by_key(|(fit, _)| *fit)
         .map(|(_, function)| function)
 }
@@ -230,7 +232,7 @@ impl FunctionOverload {
 
     /// Scores this overload as (exact matches, preference score of the coerced arguments). Returns
     /// `None` if it does not accept the arguments.
-    fn match_score(&self, given: &[PgType]) -> Option<(usize, usize)> {
+    fn score_argument_match(&self, given: &[PgType]) -> Option<(usize, usize)> {
         if given.len() + usize::from(self.is_variadic) < self.param_types.len() {
             return None;
         }
@@ -238,7 +240,7 @@ impl FunctionOverload {
         for (at, kind) in given.iter().enumerate() {
             match self.param_type(at)? {
                 SignatureType::Kind(wanted) if kind.eq_ignoring_scale(wanted) => exact += 1,
-                SignatureType::Kind(wanted) if !kind.widens_to(wanted) => return None,
+                SignatureType::Kind(wanted) if !kind.can_implicitly_cast_to(wanted) => return None,
                 SignatureType::Kind(PgType::Text) => liked += 2,
                 SignatureType::Kind(PgType::Float8 | PgType::Timestamptz | PgType::Interval) => {
                     liked += 1
@@ -267,7 +269,7 @@ mod tests {
         let words: Vec<&str> =
             cases.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
         assert_eq!(
-            callable_names().filter(|name| !words.contains(name)).collect::<Vec<_>>(),
+            callable_function_names().filter(|name| !words.contains(name)).collect::<Vec<_>>(),
             [""; 0],
             "these have no case"
         );

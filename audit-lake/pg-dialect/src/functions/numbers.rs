@@ -10,13 +10,15 @@ use crate::values::decimal::{RoundingRule, division_by_zero};
 use crate::values::{Decimal, PgType, PgValue};
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    per_row("+(INT, INT) INT", |a| checked_int(a, a.int(0).checked_add(a.int(1)))),
-    per_row("-(INT, INT) INT", |a| checked_int(a, a.int(0).checked_sub(a.int(1)))),
-    per_row("*(INT, INT) INT", |a| checked_int(a, a.int(0).checked_mul(a.int(1)))),
-    per_row("/(INT, INT) INT", |a| checked_int(a, a.int(0).checked_div(nonzero_divisor(a)?))),
-    per_row("% mod(INT, INT) INT", |a| ok(a.int(0).wrapping_rem(nonzero_divisor(a)?))),
-    per_row("-(INT) INT", |a| checked_int(a, a.int(0).checked_neg())),
-    per_row("@ abs(INT) INT", |a| checked_int(a, a.int(0).checked_abs())),
+    per_row("+(INT, INT) INT", |a| int_or_overflow_error(a, a.int(0).checked_add(a.int(1)))),
+    per_row("-(INT, INT) INT", |a| int_or_overflow_error(a, a.int(0).checked_sub(a.int(1)))),
+    per_row("*(INT, INT) INT", |a| int_or_overflow_error(a, a.int(0).checked_mul(a.int(1)))),
+    per_row("/(INT, INT) INT", |a| {
+        int_or_overflow_error(a, a.int(0).checked_div(require_nonzero_divisor(a)?))
+    }),
+    per_row("% mod(INT, INT) INT", |a| ok(a.int(0).wrapping_rem(require_nonzero_divisor(a)?))),
+    per_row("-(INT) INT", |a| int_or_overflow_error(a, a.int(0).checked_neg())),
+    per_row("@ abs(INT) INT", |a| int_or_overflow_error(a, a.int(0).checked_abs())),
     per_row("&(INT, INT) INT", |a| ok(a.int(0) & a.int(1))),
     per_row("|(INT, INT) INT", |a| ok(a.int(0) | a.int(1))),
     per_row("#(INT, INT) INT", |a| ok(a.int(0) ^ a.int(1))),
@@ -25,11 +27,11 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row(">>(int4, int4) int4", |a| ok((a.int(0) as i32).wrapping_shr(a.int(1) as u32))),
     per_row("<<(int8, int4) int8", |a| ok(a.int(0).wrapping_shl(a.int(1) as u32))),
     per_row(">>(int8, int4) int8", |a| ok(a.int(0).wrapping_shr(a.int(1) as u32))),
-    per_row("gcd(INT, INT) INT", |a| checked_int(a, gcd(a).try_into().ok())),
+    per_row("gcd(INT, INT) INT", |a| int_or_overflow_error(a, gcd(a).try_into().ok())),
     per_row("lcm(INT, INT) INT", |a| {
         let multiple =
             (a.int(0).unsigned_abs() / gcd(a).max(1)).checked_mul(a.int(1).unsigned_abs());
-        checked_int(a, multiple.and_then(|multiple| multiple.try_into().ok()))
+        int_or_overflow_error(a, multiple.and_then(|multiple| multiple.try_into().ok()))
     }),
     per_row("factorial(int8) numeric.0", |a| match a.int(0) {
         ..0 => Err(pg_error(OUT_OF_RANGE, "factorial of a negative number is undefined")),
@@ -79,14 +81,14 @@ pub(super) const ALL: &[FunctionEntry] = &[
             .is_none_or(|log| i64::from(log) < digits - a.int(1).min(0));
         if fits { ok(number) } else { Err(pg_error(OUT_OF_RANGE, "numeric field overflow")) }
     }),
-    per_row("+(FLOAT, FLOAT) FLOAT", |a| check_finite(a, a.float(0) + a.float(1))),
-    per_row("-(FLOAT, FLOAT) FLOAT", |a| check_finite(a, a.float(0) - a.float(1))),
-    per_row("*(FLOAT, FLOAT) FLOAT", |a| check_float_range(a, a.float(0) * a.float(1))),
+    per_row("+(FLOAT, FLOAT) FLOAT", |a| check_float_overflow(a, a.float(0) + a.float(1))),
+    per_row("-(FLOAT, FLOAT) FLOAT", |a| check_float_overflow(a, a.float(0) - a.float(1))),
+    per_row("*(FLOAT, FLOAT) FLOAT", |a| check_overflow_and_underflow(a, a.float(0) * a.float(1))),
     per_row("/(FLOAT, FLOAT) FLOAT", |a| {
         if a.float(1) == 0.0 && !a.float(0).is_nan() {
             Err(division_by_zero())
         } else {
-            check_float_range(a, a.float(0) / a.float(1))
+            check_overflow_and_underflow(a, a.float(0) / a.float(1))
         }
     }),
     per_row("-(FLOAT) FLOAT", |a| ok(-a.float(0))),
@@ -102,17 +104,26 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row("^ power pow(numeric, numeric) numeric", power),
     per_row("|/ sqrt(float8) float8", square_root),
     per_row("sqrt(numeric) numeric", square_root),
-    per_row("exp(float8) float8", |a| check_float_range(a, a.float(0).exp())),
-    per_row("exp(numeric) numeric", |a| check_finite(a, a.float(0).exp())),
-    per_row("ln(float8) float8", |a| check_finite(a, logarithm_arg(a, 0)?.ln())),
-    per_row("ln(numeric) numeric", |a| check_finite(a, logarithm_arg(a, 0)?.ln())),
-    per_row("log|log10(float8) float8", |a| check_finite(a, logarithm_arg(a, 0)?.log10())),
-    per_row("log|log10(numeric) numeric", |a| check_finite(a, logarithm_arg(a, 0)?.log10())),
+    per_row("exp(float8) float8", |a| check_overflow_and_underflow(a, a.float(0).exp())),
+    per_row("exp(numeric) numeric", |a| check_float_overflow(a, a.float(0).exp())),
+    per_row("ln(float8) float8", |a| check_float_overflow(a, require_positive_log_arg(a, 0)?.ln())),
+    per_row("ln(numeric) numeric", |a| {
+        check_float_overflow(a, require_positive_log_arg(a, 0)?.ln())
+    }),
+    per_row("log|log10(float8) float8", |a| {
+        check_float_overflow(a, require_positive_log_arg(a, 0)?.log10())
+    }),
+    per_row("log|log10(numeric) numeric", |a| {
+        check_float_overflow(a, require_positive_log_arg(a, 0)?.log10())
+    }),
     per_row("log(numeric, numeric) numeric", |a| {
         if a.float(0) == 1.0 {
             Err(division_by_zero())
         } else {
-            check_finite(a, logarithm_arg(a, 1)?.log(logarithm_arg(a, 0)?))
+            check_float_overflow(
+                a,
+                require_positive_log_arg(a, 1)?.log(require_positive_log_arg(a, 0)?),
+            )
         }
     }),
     native("||/ cbrt(float8) float8", "cbrt"),
@@ -120,14 +131,14 @@ pub(super) const ALL: &[FunctionEntry] = &[
     native("random() float8", "random"),
     native("degrees(float8) float8", "degrees"),
     native("radians(float8) float8", "radians"),
-    per_row("sin(float8) float8", |a| apply_in_domain(a, f64::sin)),
-    per_row("cos(float8) float8", |a| apply_in_domain(a, f64::cos)),
-    per_row("tan(float8) float8", |a| apply_in_domain(a, f64::tan)),
-    per_row("cot(float8) float8", |a| apply_in_domain(a, |angle| 1.0 / angle.tan())),
-    per_row("asin(float8) float8", |a| apply_in_domain(a, f64::asin)),
-    per_row("acos(float8) float8", |a| apply_in_domain(a, f64::acos)),
-    per_row("acosh(float8) float8", |a| apply_in_domain(a, f64::acosh)),
-    per_row("atanh(float8) float8", |a| apply_in_domain(a, f64::atanh)),
+    per_row("sin(float8) float8", |a| apply_rejecting_nan_result(a, f64::sin)),
+    per_row("cos(float8) float8", |a| apply_rejecting_nan_result(a, f64::cos)),
+    per_row("tan(float8) float8", |a| apply_rejecting_nan_result(a, f64::tan)),
+    per_row("cot(float8) float8", |a| apply_rejecting_nan_result(a, |angle| 1.0 / angle.tan())),
+    per_row("asin(float8) float8", |a| apply_rejecting_nan_result(a, f64::asin)),
+    per_row("acos(float8) float8", |a| apply_rejecting_nan_result(a, f64::acos)),
+    per_row("acosh(float8) float8", |a| apply_rejecting_nan_result(a, f64::acosh)),
+    per_row("atanh(float8) float8", |a| apply_rejecting_nan_result(a, f64::atanh)),
     native("atan(float8) float8", "atan"),
     native("atan2(float8, float8) float8", "atan2"),
     native("sinh(float8) float8", "sinh"),
@@ -137,13 +148,13 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row("width_bucket(float8, float8, float8, int4) int4", width_bucket),
 ];
 
-fn checked_int<'a>(a: &CallArgs<'a>, result: Option<i64>) -> Result<PgValue<'a>> {
+fn int_or_overflow_error<'a>(a: &CallArgs<'a>, result: Option<i64>) -> Result<PgValue<'a>> {
     result
         .map(PgValue::Int)
         .ok_or_else(|| pg_error(OUT_OF_RANGE, format!("{} out of range", a.return_type())))
 }
 
-fn nonzero_divisor(a: &CallArgs<'_>) -> Result<i64> {
+fn require_nonzero_divisor(a: &CallArgs<'_>) -> Result<i64> {
     Some(a.int(1)).filter(|divisor| *divisor != 0).ok_or_else(division_by_zero)
 }
 
@@ -157,7 +168,7 @@ fn gcd(a: &CallArgs<'_>) -> u64 {
 
 /// Rejects an infinite result of finite arguments. A `numeric` result keeps only the significant
 /// digits of the float.
-fn check_finite<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
+fn check_float_overflow<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
     if result.is_infinite() && a.values.iter().all(|value| value.float().is_finite()) {
         return Err(pg_error(OUT_OF_RANGE, "value out of range: overflow"));
     }
@@ -170,14 +181,14 @@ fn check_finite<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
     }
 }
 
-/// Like [`check_finite`], but also rejects underflow: a zero result of finite, non-zero arguments.
-fn check_float_range<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
+/// Like [`check_float_overflow`], but also rejects underflow: a zero result of finite, non-zero arguments.
+fn check_overflow_and_underflow<'a>(a: &CallArgs<'a>, result: f64) -> Result<PgValue<'a>> {
     if result == 0.0
         && a.values.iter().all(|value| value.float().is_finite() && value.float() != 0.0)
     {
         return Err(pg_error(OUT_OF_RANGE, "value out of range: underflow"));
     }
-    check_finite(a, result)
+    check_float_overflow(a, result)
 }
 
 fn invalid_power_error(text: &str) -> DataFusionError {
@@ -200,7 +211,7 @@ fn power<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             ok((0..exponent as u8)
                 .try_fold(Decimal::from(1), |all, _| all.try_mul(*base, a.return_type().scale()))?)
         }
-        _ => check_float_range(a, base.powf(exponent)),
+        _ => check_overflow_and_underflow(a, base.powf(exponent)),
     }
 }
 
@@ -208,11 +219,11 @@ fn square_root<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     if a.float(0) < 0.0 {
         Err(invalid_power_error("cannot take square root of a negative number"))
     } else {
-        check_finite(a, a.float(0).sqrt())
+        check_float_overflow(a, a.float(0).sqrt())
     }
 }
 
-fn logarithm_arg(a: &CallArgs<'_>, at: usize) -> Result<f64> {
+fn require_positive_log_arg(a: &CallArgs<'_>, at: usize) -> Result<f64> {
     if a.float(at) <= 0.0 {
         return Err(pg_error(
             SqlState("2201E"),
@@ -222,7 +233,10 @@ fn logarithm_arg(a: &CallArgs<'_>, at: usize) -> Result<f64> {
     Ok(a.float(at))
 }
 
-fn apply_in_domain<'a>(a: &CallArgs<'a>, function: fn(f64) -> f64) -> Result<PgValue<'a>> {
+fn apply_rejecting_nan_result<'a>(
+    a: &CallArgs<'a>,
+    function: fn(f64) -> f64,
+) -> Result<PgValue<'a>> {
     let result = function(a.float(0));
     if result.is_nan() && !a.float(0).is_nan() {
         Err(pg_error(OUT_OF_RANGE, "input is out of range"))

@@ -15,7 +15,7 @@ use writ_model::sqlstate::SqlState;
 
 use super::strings::clamp_to_usize;
 use super::{CallArgs, FunctionEntry, ok, per_row};
-use crate::error::{INVALID_REGEX, INVALID_VALUE, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_REGEX, INVALID_VALUE, pg_error, quote_for_error, unsupported};
 use crate::values::PgValue;
 
 /// The maximum length of a regular expression, in bytes.
@@ -42,40 +42,42 @@ const POSIX_CHAR_CLASSES: [(&str, &str); 13] = [
 
 pub(super) const ALL: &[FunctionEntry] = &[
     per_row("~ regexp_like(text, text) bool", |a| {
-        with_regex(a, "", |it| ok(it.first.is_match(a.text(0))))
+        with_cached_regex(a, "", |it| ok(it.first.is_match(a.text(0))))
     }),
-    per_row("~*(text, text) bool", |a| with_regex(a, "i", |it| ok(it.first.is_match(a.text(0))))),
+    per_row("~*(text, text) bool", |a| {
+        with_cached_regex(a, "i", |it| ok(it.first.is_match(a.text(0))))
+    }),
     per_row("regexp_like(text, text, text) bool", |a| {
-        with_regex(a, non_global_flags(a, 2)?, |it| ok(it.first.is_match(a.text(0))))
+        with_cached_regex(a, require_non_global_flags(a, 2)?, |it| ok(it.first.is_match(a.text(0))))
     }),
-    per_row("like_escape(text, text) text", like_escape).growing(),
-    per_row("similar_to_escape(text) text", similar_to_regex).growing(),
-    per_row("similar_to_escape(text, text) text", similar_to_regex).growing(),
+    per_row("like_escape(text, text) text", normalize_like_escape).with_growing_result(),
+    per_row("similar_to_escape(text) text", similar_to_regex).with_growing_result(),
+    per_row("similar_to_escape(text, text) text", similar_to_regex).with_growing_result(),
     per_row("substring(text, text) text", |a| {
-        with_regex(a, "", |it| {
+        with_cached_regex(a, "", |it| {
             ok(it
                 .all_matches(a)
                 .next()
                 .and_then(|found| capture_group(a, &found, found.group_len().min(2) - 1)))
         })
     }),
-    per_row("regexp_match(text, text) text[]", first_match).growing(),
-    per_row("regexp_match(text, text, text) text[]", first_match).growing(),
-    per_row("regexp_matches(text, text) text[]", regexp_matches).growing(),
-    per_row("regexp_matches(text, text, text) text[]", regexp_matches).growing(),
-    per_row("regexp_replace(text, text, text) text", regexp_replace).growing(),
-    per_row("regexp_replace(text, text, text, text) text", regexp_replace).growing(),
+    per_row("regexp_match(text, text) text[]", first_match_groups).with_growing_result(),
+    per_row("regexp_match(text, text, text) text[]", first_match_groups).with_growing_result(),
+    per_row("regexp_matches(text, text) text[]", regexp_matches).with_growing_result(),
+    per_row("regexp_matches(text, text, text) text[]", regexp_matches).with_growing_result(),
+    per_row("regexp_replace(text, text, text) text", regexp_replace).with_growing_result(),
+    per_row("regexp_replace(text, text, text, text) text", regexp_replace).with_growing_result(),
     per_row("regexp_count(text, text) int4", regexp_count),
     per_row("regexp_count(text, text, int4) int4", regexp_count),
     per_row("regexp_count(text, text, int4, text) int4", regexp_count),
-    per_row("regexp_substr(text, text) text", nth_match),
-    per_row("regexp_substr(text, text, int4) text", nth_match),
-    per_row("regexp_substr(text, text, int4, int4) text", nth_match),
-    per_row("regexp_instr(text, text) int4", nth_match),
-    per_row("regexp_instr(text, text, int4) int4", nth_match),
-    per_row("regexp_instr(text, text, int4, int4) int4", nth_match),
-    per_row("regexp_split_to_array(text, text) text[]", regexp_split).growing(),
-    per_row("regexp_split_to_array(text, text, text) text[]", regexp_split).growing(),
+    per_row("regexp_substr(text, text) text", nth_match_text_or_position),
+    per_row("regexp_substr(text, text, int4) text", nth_match_text_or_position),
+    per_row("regexp_substr(text, text, int4, int4) text", nth_match_text_or_position),
+    per_row("regexp_instr(text, text) int4", nth_match_text_or_position),
+    per_row("regexp_instr(text, text, int4) int4", nth_match_text_or_position),
+    per_row("regexp_instr(text, text, int4, int4) int4", nth_match_text_or_position),
+    per_row("regexp_split_to_array(text, text) text[]", regexp_split).with_growing_result(),
+    per_row("regexp_split_to_array(text, text, text) text[]", regexp_split).with_growing_result(),
 ];
 
 /// A compiled regular expression.
@@ -88,7 +90,7 @@ pub(crate) struct CompiledRegex {
 }
 
 fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
-    pg_error(INVALID_REGEX, format!("invalid regular expression: {}", quote_value(pattern)))
+    pg_error(INVALID_REGEX, format!("invalid regular expression: {}", quote_for_error(pattern)))
 }
 
 impl CompiledRegex {
@@ -122,15 +124,19 @@ impl CompiledRegex {
     }
 
     fn all_matches(&self, a: &CallArgs<'_>) -> impl Iterator<Item = Captures> {
-        self.matches_from(a, 0)
+        self.matches_from_offset(a, 0)
     }
 
     /// Iterates over the matches from byte offset `from`. An empty match may directly follow
     /// another match.
-    fn matches_from(&self, a: &CallArgs<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
+    fn matches_from_offset(
+        &self,
+        a: &CallArgs<'_>,
+        mut from: usize,
+    ) -> impl Iterator<Item = Captures> {
         let text = a.text(0);
         std::iter::from_fn(move || {
-            a.cancel.check().ok()?;
+            a.cancel.check_not_cancelled().ok()?;
             let mut found = self.first.create_captures();
             self.first.search_captures(
                 &Input::new(text).range(Some(from).filter(|from| *from <= text.len())?..),
@@ -159,7 +165,7 @@ impl CompiledRegex {
 
 /// Validates a regular expression and translates it to the syntax of `regex_automata` and
 /// DataFusion.
-pub(crate) fn validate_and_translate(pattern: &str, flags: &str) -> Result<String> {
+pub(crate) fn validate_and_translate_regex(pattern: &str, flags: &str) -> Result<String> {
     CompiledRegex::new(pattern, flags).and_then(|_| translate_regex(pattern, flags))
 }
 
@@ -200,7 +206,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     let mut letters = rest.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
-            _ if is_plain => out.push_str(&escape_literal(letter)),
+            _ if is_plain => out.push_str(&escape_regex_char(letter)),
             '#' if is_spaced => {
                 letters.by_ref().take_while(|letter| *letter != '\n').for_each(drop)
             }
@@ -211,7 +217,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
                 &mut letters,
                 pattern,
             )?),
-            '[' => out.push_str(&translate_bracket(&mut letters, by_lines, pattern)?),
+            '[' => out.push_str(&translate_bracket_expr(&mut letters, by_lines, pattern)?),
             '(' if letters.peek() == Some(&'?') && letters.clone().nth(1) != Some(':') => {
                 return Err(unsupported(
                     "lookahead, lookbehind and options inside regular expressions",
@@ -227,7 +233,7 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     Ok(out)
 }
 
-fn escape_literal(letter: char) -> String {
+fn escape_regex_char(letter: char) -> String {
     format!(
         "{}{letter}",
         if letter.is_ascii_punctuation() && !"<>".contains(letter) { "\\" } else { "" }
@@ -260,12 +266,12 @@ fn translate_escape(
         'x' | 'U' => format!("\\x{{{}}}", digits(8)),
         '0'..='9' | 'c' => return Err(unsupported(format!("\\{letter} in regular expressions"))),
         _ if letter.is_alphanumeric() => return Err(invalid_regex_error(pattern)),
-        _ => escape_literal(letter),
+        _ => escape_regex_char(letter),
     })
 }
 
 /// Translates a bracket expression. `letters` starts after the opening `[`.
-fn translate_bracket(
+fn translate_bracket_expr(
     letters: &mut Peekable<Chars<'_>>,
     by_lines: bool,
     pattern: &str,
@@ -295,7 +301,7 @@ fn translate_bracket(
                 pattern,
             )?),
             '-' if !inside.is_empty() && letters.peek() != Some(&']') => inside.push('-'),
-            letter => inside.push_str(&escape_literal(letter)),
+            letter => inside.push_str(&escape_regex_char(letter)),
         }
     }
     Ok(format!(
@@ -311,7 +317,7 @@ fn translate_bracket(
 }
 
 /// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
-fn with_regex<'a>(
+fn with_cached_regex<'a>(
     a: &'a CallArgs<'a>,
     flags: &str,
     ask: impl FnOnce(&CompiledRegex) -> Result<PgValue<'a>>,
@@ -322,9 +328,12 @@ fn with_regex<'a>(
 }
 
 /// Returns the flags argument of a function that does not accept the `g` flag.
-fn non_global_flags<'a>(a: &CallArgs<'a>, at: usize) -> Result<&'a str> {
+fn require_non_global_flags<'a>(a: &CallArgs<'a>, at: usize) -> Result<&'a str> {
     let wrong = || {
-        pg_error(INVALID_VALUE, format!("{}() does not support the \"global\" option", a.name()))
+        pg_error(
+            INVALID_VALUE,
+            format!("{}() does not support the \"global\" option", a.function_name()),
+        )
     };
     Some(a.text(at)).filter(|flags| !flags.contains('g')).ok_or_else(wrong)
 }
@@ -341,8 +350,8 @@ fn capture_groups<'a>(a: &CallArgs<'a>, found: &Captures) -> Result<PgValue<'a>>
     )
 }
 
-fn first_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    with_regex(a, non_global_flags(a, 2)?, |it| {
+fn first_match_groups<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with_cached_regex(a, require_non_global_flags(a, 2)?, |it| {
         it.all_matches(a).next().map_or(Ok(PgValue::Null), |found| capture_groups(a, &found))
     })
 }
@@ -355,12 +364,12 @@ fn regexp_matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         Ok(crate::values::text::format(&capture_groups(a, &found)?, a.return_type(), a.zone())?
             .into_owned())
     };
-    with_regex(a, a.text(2), |it| a.build_array(it.all_matches(a).take(most).map(written)))
+    with_cached_regex(a, a.text(2), |it| a.build_array(it.all_matches(a).take(most).map(written)))
 }
 
 fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, most) = (a.text(0), if a.text(3).contains('g') { usize::MAX } else { 1 });
-    with_regex(a, a.text(3), |it| {
+    with_cached_regex(a, a.text(3), |it| {
         let (mut out, mut done) = (String::new(), 0);
         for found in it.all_matches(a).take(most) {
             let span = found.get_match().map_or(done..done, |found| found.range());
@@ -377,7 +386,7 @@ fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
                     ),
                     None => out.push(letter),
                 }
-                a.check_size(out.len())?;
+                a.check_size_and_cancel(out.len())?;
             }
             done = span.end;
         }
@@ -386,38 +395,40 @@ fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Converts a 1-based argument to a 0-based index.
-fn zero_based_arg(a: &CallArgs<'_>, at: usize) -> Result<usize> {
-    match a.non_null(at).map_or(1, PgValue::int) {
+fn arg_to_zero_based_index(a: &CallArgs<'_>, at: usize) -> Result<usize> {
+    match a.non_null_value(at).map_or(1, PgValue::int) {
         place @ 1.. => Ok(clamp_to_usize(place - 1)),
         other => Err(pg_error(
             INVALID_VALUE,
-            format!("invalid value for a parameter of {}: {other}", a.name()),
+            format!("invalid value for a parameter of {}: {other}", a.function_name()),
         )),
     }
 }
 
 /// Returns the byte offset at which the search starts.
-fn start_offset(a: &CallArgs<'_>) -> Result<usize> {
+fn search_start_byte_offset(a: &CallArgs<'_>) -> Result<usize> {
     let text = a.text(0);
     Ok(text
         .char_indices()
         .map(|(at, _)| at)
         .chain([text.len()])
-        .nth(zero_based_arg(a, 2)?)
+        .nth(arg_to_zero_based_index(a, 2)?)
         .unwrap_or(usize::MAX))
 }
 
 fn regexp_count<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    with_regex(a, non_global_flags(a, 3)?, |it| ok(it.matches_from(a, start_offset(a)?).count()))
+    with_cached_regex(a, require_non_global_flags(a, 3)?, |it| {
+        ok(it.matches_from_offset(a, search_start_byte_offset(a)?).count())
+    })
 }
 
-fn nth_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    with_regex(a, "", |it| {
+fn nth_match_text_or_position<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    with_cached_regex(a, "", |it| {
         let span = it
-            .matches_from(a, start_offset(a)?)
-            .nth(zero_based_arg(a, 3)?)
+            .matches_from_offset(a, search_start_byte_offset(a)?)
+            .nth(arg_to_zero_based_index(a, 3)?)
             .and_then(|found| found.get_match());
-        match a.name() {
+        match a.function_name() {
             "regexp_substr" => ok(span.map(|span| &a.text(0)[span.range()])),
             _ => ok(span.map_or(0, |span| a.text(0)[..span.start()].chars().count() + 1)),
         }
@@ -426,7 +437,7 @@ fn nth_match<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 fn regexp_split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
-    with_regex(a, non_global_flags(a, 2)?, |it| {
+    with_cached_regex(a, require_non_global_flags(a, 2)?, |it| {
         let (mut done, spans) =
             (0, it.all_matches(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
         // An empty match does not split at either end of the string, or directly after another
@@ -440,8 +451,8 @@ fn regexp_split<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Returns the `ESCAPE` character, or `None` if escaping is disabled.
-fn escape_char(a: &CallArgs<'_>) -> Result<Option<char>> {
-    let mut letters = a.non_null(1).map_or("\\", PgValue::text).chars();
+fn parse_escape_char_arg(a: &CallArgs<'_>) -> Result<Option<char>> {
+    let mut letters = a.non_null_value(1).map_or("\\", PgValue::text).chars();
     match (letters.next(), letters.next()) {
         (letter, None) => Ok(letter),
         _ => Err(pg_error(
@@ -452,8 +463,9 @@ fn escape_char(a: &CallArgs<'_>) -> Result<Option<char>> {
 }
 
 /// Rewrites a `LIKE` pattern to use backslash as its escape character.
-fn like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (escape, mut letters, mut out) = (escape_char(a)?, a.text(0).chars(), String::new());
+fn normalize_like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let (escape, mut letters, mut out) =
+        (parse_escape_char_arg(a)?, a.text(0).chars(), String::new());
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => {
@@ -472,7 +484,7 @@ fn like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 /// Translates a `SIMILAR TO` pattern to a regular expression.
 fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (escape, mut letters, mut out, mut in_brackets) =
-        (escape_char(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
+        (parse_escape_char_arg(a)?, a.text(0).chars(), "^(?:".to_owned(), false);
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => match letters.next() {

@@ -9,7 +9,7 @@ use datafusion::error::Result;
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::{CallArgs, FunctionEntry, native, ok, per_row};
-use crate::error::{INVALID_VALUE, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_VALUE, pg_error, quote_for_error, unsupported};
 use crate::values::{PgType, PgValue, binary, casts, text};
 
 /// The number of characters in a line of base64 output.
@@ -18,27 +18,27 @@ const BASE64_LINE_CHARS: usize = 76;
 const KEYWORDS: &str = include_str!("keywords.txt");
 
 pub(super) const ALL: &[FunctionEntry] = &[
-    per_row("cast of(any) same", cast),
-    per_row("cast longer(any) same", cast).growing(),
-    per_row("||(text, text) text", concat_args).growing(),
-    per_row("||(text, any) text", concat_args).growing(),
-    per_row("||(any, text) text", concat_args).growing(),
+    per_row("cast of(any) same", cast_arg_to_return_type),
+    per_row("cast longer(any) same", cast_arg_to_return_type).with_growing_result(),
+    per_row("||(text, text) text", concat_args).with_growing_result(),
+    per_row("||(text, any) text", concat_args).with_growing_result(),
+    per_row("||(any, text) text", concat_args).with_growing_result(),
     per_row("||(bytea, bytea) bytea", |a| {
-        a.check_size(a.bytes(0).len() + a.bytes(1).len())
+        a.check_size_and_cancel(a.bytes(0).len() + a.bytes(1).len())
             .and_then(|()| ok([a.bytes(0), a.bytes(1)].concat()))
     })
-    .growing(),
+    .with_growing_result(),
     per_row("concat(any, any...) text", |a| ok(a.join_strings(format_non_null_args(a, 0), "")?))
         .non_strict()
-        .growing(),
+        .with_growing_result(),
     per_row("concat_ws(text, any, any...) text", |a| {
-        ok(a.non_null(0)
+        ok(a.non_null_value(0)
             .map(|_| a.join_strings(format_non_null_args(a, 1), a.text(0)))
             .transpose()?)
     })
     .non_strict()
-    .growing(),
-    per_row("format(text, any...) text", format).non_strict().growing(),
+    .with_growing_result(),
+    per_row("format(text, any...) text", format).non_strict().with_growing_result(),
     native("length|char_length|character_length(text) int4", "character_length"),
     native("octet_length(text) int4", "octet_length"),
     native("bit_length(text) int4", "bit_length"),
@@ -90,28 +90,28 @@ pub(super) const ALL: &[FunctionEntry] = &[
     native("to_char(INT, text) text", "to_char"),
     native("to_char(float8, text) text", "to_char"),
     per_row("substr|substring(text, int4) text", |a| {
-        ok(char_slice(a.text(0), substring_range(a)?))
+        ok(substring_by_char_range(a.text(0), substring_range(a)?))
     }),
     per_row("substr|substring(text, int4, int4) text", |a| {
-        ok(char_slice(a.text(0), substring_range(a)?))
+        ok(substring_by_char_range(a.text(0), substring_range(a)?))
     }),
     per_row("substr|substring(bytea, int4) bytea", bytea_substring),
     per_row("substr|substring(bytea, int4, int4) bytea", bytea_substring),
-    per_row("overlay(text, text, int4) text", overlay).growing(),
-    per_row("overlay(text, text, int4, int4) text", overlay).growing(),
+    per_row("overlay(text, text, int4) text", overlay).with_growing_result(),
+    per_row("overlay(text, text, int4, int4) text", overlay).with_growing_result(),
     per_row("split_part(text, text, int4) text", split_part),
     per_row("replace(text, text, text) text", |a| match a.text(1) {
         "" => ok(a.text(0)),
         old => ok(a.join_strings(a.text(0).split(old).map(Ok), a.text(2))?),
     })
-    .growing(),
+    .with_growing_result(),
     per_row("repeat(text, int4) text", |a| {
-        a.check_size(a.text(0).len().saturating_mul(clamp_to_usize(a.int(1))))
+        a.check_size_and_cancel(a.text(0).len().saturating_mul(clamp_to_usize(a.int(1))))
             .and_then(|()| ok(a.text(0).repeat(clamp_to_usize(a.int(1)))))
     })
-    .growing(),
-    per_row("lpad|rpad(text, int4) text", pad_string).growing(),
-    per_row("lpad|rpad(text, int4, text) text", pad_string).growing(),
+    .with_growing_result(),
+    per_row("lpad|rpad(text, int4) text", pad_string).with_growing_result(),
+    per_row("lpad|rpad(text, int4, text) text", pad_string).with_growing_result(),
     per_row("chr(int4) text", |a| match u32::try_from(a.int(0)).map(char::from_u32) {
         Err(_) => Err(pg_error(INVALID_VALUE, "character number must be positive")),
         Ok(None | Some('\0')) => {
@@ -121,18 +121,21 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
     per_row("to_hex(int4) text", |a| ok(format!("{:x}", a.int(0) as i32))),
     per_row("to_hex(int8) text", |a| ok(format!("{:x}", a.int(0)))),
-    per_row("quote_ident(text) text", |a| ok(quote_ident(a.text(0)))).growing(),
-    per_row("quote_literal(any) text", |a| ok(quote_literal(arg_as_text(a, 0)?.text()))).growing(),
+    per_row("quote_ident(text) text", |a| ok(quote_ident(a.text(0)))).with_growing_result(),
+    per_row("quote_literal(any) text", |a| ok(quote_literal(arg_as_text(a, 0)?.text())))
+        .with_growing_result(),
     per_row("quote_nullable(any) text", |a| {
         if a.value(0).is_null() { ok("NULL") } else { ok(quote_literal(arg_as_text(a, 0)?.text())) }
     })
     .non_strict()
-    .growing(),
-    per_row("encode(bytea, text) text", encode).growing(),
-    per_row("decode(text, text) bytea", decode),
-    per_row("convert_to(text, text) bytea", |a| require_utf8(a).and_then(|()| ok(a.bytes(0)))),
+    .with_growing_result(),
+    per_row("encode(bytea, text) text", encode_bytea_as_text).with_growing_result(),
+    per_row("decode(text, text) bytea", decode_text_to_bytea),
+    per_row("convert_to(text, text) bytea", |a| {
+        require_utf8_encoding_arg(a).and_then(|()| ok(a.bytes(0)))
+    }),
     per_row("convert_from(bytea, text) text", |a| {
-        require_utf8(a).and_then(|()| ok(binary::decode_utf8(a.bytes(0))?))
+        require_utf8_encoding_arg(a).and_then(|()| ok(binary::decode_utf8(a.bytes(0))?))
     }),
     per_row("get_byte(bytea, int4) int4", |a| {
         match usize::try_from(a.int(1)).ok().and_then(|at| a.bytes(0).get(at)) {
@@ -144,8 +147,8 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
 ];
 
-fn cast<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    casts::cast(a.value(0), a.kind(0), a.return_type(), a.zone(), None)
+fn cast_arg_to_return_type<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    casts::cast(a.value(0), a.arg_type(0), a.return_type(), a.zone(), None)
 }
 
 /// Trims a set of characters. DataFusion's version scans the whole set for each character of the
@@ -153,7 +156,7 @@ fn cast<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 fn trim_chars<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let letters: BTreeSet<char> = a.text(1).chars().collect();
     let goes = |letter| letters.contains(&letter);
-    ok(match a.name() {
+    ok(match a.function_name() {
         "ltrim" => a.text(0).trim_start_matches(goes),
         "rtrim" => a.text(0).trim_end_matches(goes),
         _ => a.text(0).trim_matches(goes),
@@ -161,7 +164,7 @@ fn trim_chars<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 fn arg_as_text<'a>(a: &'a CallArgs<'a>, at: usize) -> Result<PgValue<'a>> {
-    casts::cast(a.value(at), a.kind(at), &PgType::Text, a.zone(), None)
+    casts::cast(a.value(at), a.arg_type(at), &PgType::Text, a.zone(), None)
 }
 
 fn concat_args<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
@@ -177,7 +180,7 @@ fn format_non_null_args<'a>(
     from: usize,
 ) -> impl Iterator<Item = Result<Cow<'a, str>>> {
     (from..a.values.len())
-        .filter_map(|at| Some(text::format(a.non_null(at)?, a.kind(at), a.zone())))
+        .filter_map(|at| Some(text::format(a.non_null_value(at)?, a.arg_type(at), a.zone())))
 }
 
 /// Converts one character to upper case. A character that would expand, such as `ß`, is unchanged.
@@ -196,7 +199,7 @@ pub(super) fn clamp_to_usize(number: i64) -> usize {
 }
 
 /// Returns the substring for a 0-based range of characters.
-fn char_slice(text: &str, places: std::ops::Range<usize>) -> &str {
+fn substring_by_char_range(text: &str, places: std::ops::Range<usize>) -> &str {
     let byte = |text: &str, place| text.char_indices().nth(place).map_or(text.len(), |(at, _)| at);
     let rest = &text[byte(text, places.start)..];
     &rest[..byte(rest, places.len())]
@@ -207,7 +210,7 @@ fn negative_length_error<T>() -> Result<T> {
 }
 
 fn substring_range(a: &CallArgs<'_>) -> Result<std::ops::Range<usize>> {
-    match a.non_null(2).map(PgValue::int) {
+    match a.non_null_value(2).map(PgValue::int) {
         Some(..0) => negative_length_error(),
         length => Ok(clamp_to_usize(a.int(1) - 1)
             ..length.map_or(usize::MAX, |length| clamp_to_usize(a.int(1) - 1 + length))),
@@ -224,11 +227,11 @@ fn overlay<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     if from < 0 {
         return negative_length_error();
     }
-    let length = a.non_null(3).map_or(new.chars().count() as i64, PgValue::int);
+    let length = a.non_null_value(3).map_or(new.chars().count() as i64, PgValue::int);
     ok([
-        char_slice(text, 0..clamp_to_usize(from)),
+        substring_by_char_range(text, 0..clamp_to_usize(from)),
         new,
-        char_slice(text, clamp_to_usize(from + length)..usize::MAX),
+        substring_by_char_range(text, clamp_to_usize(from + length)..usize::MAX),
     ]
     .concat())
 }
@@ -248,10 +251,13 @@ fn split_part<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 fn pad_string<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let length = clamp_to_usize(a.int(1));
-    a.check_size(length)?;
-    let (text, fill) = (char_slice(a.text(0), 0..length), a.non_null(2).map_or(" ", PgValue::text));
+    a.check_size_and_cancel(length)?;
+    let (text, fill) = (
+        substring_by_char_range(a.text(0), 0..length),
+        a.non_null_value(2).map_or(" ", PgValue::text),
+    );
     let fill: String = fill.chars().cycle().take(length - text.chars().count()).collect();
-    ok(if a.name() == "lpad" { fill + text } else { text.to_owned() + &fill })
+    ok(if a.function_name() == "lpad" { fill + text } else { text.to_owned() + &fill })
 }
 
 /// Quotes an identifier if SQL requires it.
@@ -278,7 +284,7 @@ fn quote_literal(text: &str) -> String {
 /// Implements `format()`, with specifiers of the form `%[position$][-][width]` followed by `s`, `I`
 /// or `L`.
 fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let Some(pattern) = a.non_null(0) else { return Ok(PgValue::Null) };
+    let Some(pattern) = a.non_null_value(0) else { return Ok(PgValue::Null) };
     let wrong = |text: &str| pg_error(INVALID_VALUE, format!("{text} for format()"));
     let (mut rest, mut out, mut place) = (pattern.text(), String::new(), 0);
     while let Some((before, after)) = rest.split_once('%') {
@@ -300,7 +306,7 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             .map_err(|_| wrong("invalid argument position"))?;
         let value =
             a.values.get(place).filter(|_| place > 0).ok_or_else(|| wrong("too few arguments"))?;
-        let text = text::format(value, a.kind(place), a.zone())?;
+        let text = text::format(value, a.arg_type(place), a.zone())?;
         let text = match (letter, value.is_null()) {
             ('s', _) => text.into_owned(),
             ('I', true) => {
@@ -318,19 +324,19 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         let fill = format!("0{}", width.trim_start_matches('-'))
             .parse::<usize>()
             .map_err(|_| wrong("invalid width"))?;
-        a.check_size(fill.saturating_add(out.len() + text.len()))?;
+        a.check_size_and_cancel(fill.saturating_add(out.len() + text.len()))?;
         let fill = " ".repeat(fill.saturating_sub(text.chars().count()));
         out.extend(if width.starts_with('-') { [text, fill] } else { [fill, text] });
     }
     ok(out + rest)
 }
 
-fn unknown_encoding<T>(name: &str) -> Result<T> {
-    Err(pg_error(INVALID_VALUE, format!("unrecognized encoding: {}", quote_value(name))))
+fn unknown_encoding_error<T>(name: &str) -> Result<T> {
+    Err(pg_error(INVALID_VALUE, format!("unrecognized encoding: {}", quote_for_error(name))))
 }
 
-fn encode<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    a.check_size(a.bytes(0).len())?;
+fn encode_bytea_as_text<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    a.check_size_and_cancel(a.bytes(0).len())?;
     let escaped = |byte: &u8| match byte {
         b'\\' => "\\\\".to_owned(),
         0 | 128.. => format!("\\{byte:03o}"),
@@ -344,24 +350,27 @@ fn encode<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         "hex" => ok(hex::encode(a.bytes(0))),
         "base64" => ok(a.bytes(0).chunks(BASE64_LINE_CHARS / 4 * 3).map(line).collect::<String>()),
         "escape" => ok(a.bytes(0).iter().map(escaped).collect::<String>()),
-        other => unknown_encoding(other),
+        other => unknown_encoding_error(other),
     }
 }
 
-fn decode<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn decode_text_to_bytea<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let letters = || a.text(0).replace([' ', '\n', '\r', '\t'], "");
     let bytes = match a.text(1).to_ascii_lowercase().as_str() {
         "hex" => hex::decode(letters()).ok(),
         "base64" => BASE64_STANDARD.decode(letters()).ok(),
         "escape" => text::unescape_bytea(a.text(0)),
-        other => return unknown_encoding(other),
+        other => return unknown_encoding_error(other),
     };
     ok(bytes.ok_or_else(|| {
-        pg_error(INVALID_VALUE, format!("invalid {} data: {}", a.text(1), quote_value(a.text(0))))
+        pg_error(
+            INVALID_VALUE,
+            format!("invalid {} data: {}", a.text(1), quote_for_error(a.text(0))),
+        )
     })?)
 }
 
-fn require_utf8(a: &CallArgs<'_>) -> Result<()> {
+fn require_utf8_encoding_arg(a: &CallArgs<'_>) -> Result<()> {
     let is_it = ["utf8", "utf-8"].iter().any(|name| name.eq_ignore_ascii_case(a.text(1)));
     if is_it { Ok(()) } else { Err(unsupported("encodings other than UTF8")) }
 }

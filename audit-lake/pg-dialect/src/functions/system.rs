@@ -40,7 +40,7 @@ pub(super) const ALL: &[FunctionEntry] = &[
     })
     .non_strict(),
     per_row("sum of(numeric, float8) same", |a| {
-        match a.float(1).abs() < 10_f64.powi((DIGITS_MAX - a.kind(0).scale()).into()) {
+        match a.float(1).abs() < 10_f64.powi((DIGITS_MAX - a.arg_type(0).scale()).into()) {
             true => ok(a.numeric(0)),
             false => Err(pg_error(
                 OUT_OF_RANGE,
@@ -60,13 +60,13 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row("parse_ident(text) text[]", |a| {
         Ok(describe::split_qualified_name(a.text(0))?.into_iter().collect())
     })
-    .growing(),
+    .with_growing_result(),
     per_row("number as(text, oid) oid", |a| ok(a.int(1))),
     per_row("number as(text, text) oid", |a| {
-        ok(PgCatalog::get()?.resolve_oid(a.text(0), a.text(1))?)
+        ok(PgCatalog::get()?.resolve_name_to_oid(a.text(0), a.text(1))?)
     }),
     per_row("number as(text, text, bool) oid", |a| {
-        ok(PgCatalog::get()?.resolve_oid(a.text(0), a.text(1)).ok())
+        ok(PgCatalog::get()?.resolve_name_to_oid(a.text(0), a.text(1)).ok())
     }),
     per_row("name as(text, oid) text", |a| {
         ok(PgCatalog::get()?
@@ -74,10 +74,11 @@ pub(super) const ALL: &[FunctionEntry] = &[
             .unwrap_or_else(|| a.int(1).to_string()))
     }),
     per_row("format_type(int8, int8) text", |a| {
-        ok(a.non_null(0)
+        ok(a.non_null_value(0)
             .map(|kind| {
-                PgCatalog::get()
-                    .map(|catalog| catalog.type_name(kind.int(), a.non_null(1).map(PgValue::int)))
+                PgCatalog::get().map(|catalog| {
+                    catalog.format_type_name(kind.int(), a.non_null_value(1).map(PgValue::int))
+                })
             })
             .transpose()?)
     })
@@ -103,7 +104,7 @@ pub(super) const ALL: &[FunctionEntry] = &[
         let catalog = PgCatalog::get()?;
         ok(catalog
             .row_by_oid("pg_proc", a.int(0))
-            .map(|function| catalog.type_name(function.int("prorettype"), None)))
+            .map(|function| catalog.format_type_name(function.int("prorettype"), None)))
     }),
     per_row("obj_description(int8, text...) text", |a| {
         ok(PgCatalog::get()?
@@ -111,33 +112,36 @@ pub(super) const ALL: &[FunctionEntry] = &[
             .map(|row| row.text("description")))
     }),
     per_row("pg_table_is_visible(int8) bool", |a| {
-        ok(PgCatalog::get()?.is_visible("pg_class", a.int(0)))
+        ok(PgCatalog::get()?.is_on_search_path("pg_class", a.int(0)))
     }),
     per_row("pg_function_is_visible(int8) bool", |a| {
-        ok(PgCatalog::get()?.is_visible("pg_proc", a.int(0)))
+        ok(PgCatalog::get()?.is_on_search_path("pg_proc", a.int(0)))
     }),
     per_row(
         "pg_type_is_visible|pg_operator_is_visible|pg_collation_is_visible|pg_opclass_is_visible|pg_opfamily_is_visible(int8) bool",
-        |a| ok(PgCatalog::get()?.is_visible(a.name().trim_end_matches("_is_visible"), a.int(0))),
+        |a| {
+            ok(PgCatalog::get()?
+                .is_on_search_path(a.function_name().trim_end_matches("_is_visible"), a.int(0)))
+        },
     ),
     per_row(
         "has_table_privilege|has_any_column_privilege|has_column_privilege(any, any, any...) bool",
         |a| {
-            let is_of_column = a.name() == "has_column_privilege";
+            let is_of_column = a.function_name() == "has_column_privilege";
             let table = a.values.len().saturating_sub(2 + usize::from(is_of_column));
-            if *a.kind(table) == PgType::Text {
-                PgCatalog::get()?.resolve_oid("regclass", a.text(table))?;
+            if *a.arg_type(table) == PgType::Text {
+                PgCatalog::get()?.resolve_name_to_oid("regclass", a.text(table))?;
             }
-            has_privilege(a)
+            eval_has_privilege(a)
         },
     ),
     per_row(
         "has_schema_privilege|has_database_privilege|has_function_privilege|has_type_privilege(any, any, any...) bool",
-        has_privilege,
+        eval_has_privilege,
     ),
     per_row("pg_tablespace_location(int8) text", |_| ok("")),
-    per_row("pg_size_pretty(int8) text", |a| ok(size_pretty(a.int(0)))),
-    per_row("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
+    per_row("pg_size_pretty(int8) text", |a| ok(format_byte_size(a.int(0)))),
+    per_row("pg_size_pretty(numeric) text", |a| ok(format_byte_size(a.float(0) as i64))),
     per_row("pg_stat_get_numscans(int8) int8", |_| ok(0)),
     per_row("pg_partition_ancestors(oid) oid[]", |_| Ok(PgValue::List(Vec::new()))),
     // These return NULL: the lake has no such objects, or does not report them.
@@ -162,7 +166,7 @@ fn always_null<'a>(_: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Implements the `has_*_privilege` functions. Every role has read privileges and no others.
-fn has_privilege<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn eval_has_privilege<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let reads = |right: &str| {
         ["select", "usage", "connect", "execute"]
             .iter()
@@ -173,7 +177,7 @@ fn has_privilege<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 /// Formats a size in the smallest unit that keeps the number below 10,240. Halves round away from
 /// zero.
-fn size_pretty(bytes: i64) -> String {
+fn format_byte_size(bytes: i64) -> String {
     if bytes.unsigned_abs() < 10_240 {
         return format!("{bytes} bytes");
     }

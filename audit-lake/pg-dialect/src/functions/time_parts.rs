@@ -9,7 +9,7 @@ use datafusion::arrow::datatypes::TimestampMicrosecondType;
 use datafusion::error::{DataFusionError, Result};
 
 use super::{CallArgs, CallDescriptor, FunctionEntry, ok, per_row, times};
-use crate::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_VALUE, TIME_OUT_OF_RANGE, pg_error, quote_for_error, unsupported};
 use crate::values::interval::{DAYS_PER_MONTH, DateTimeUnit};
 use crate::values::time::{DAY, HOUR, MINUTE, SECOND};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, time};
@@ -30,15 +30,15 @@ pub(super) const ALL: &[FunctionEntry] = &[
     per_row("date_part(text, interval) float8", extract_from_interval),
     per_row("date_trunc(text, STAMP) STAMP", |a| date_trunc(a, a.zone_for_arg(1))),
     per_row("date_trunc(text, timestamptz, text) timestamptz", |a| {
-        date_trunc(a, times::zone_arg(a, 2)?)
+        date_trunc(a, times::parse_time_zone_arg(a, 2)?)
     }),
     per_row("date_trunc(text, interval) interval", |a| {
         let (PgInterval { months, days, micros }, length) = (
             a.interval(1),
-            unit_arg(a)
+            parse_time_unit_arg(a)
                 .filter(|unit| *unit != DateTimeUnit::Week)
                 .ok_or_else(|| invalid_unit_error(a))?
-                .unit_interval(),
+                .interval_of_one_unit(),
         );
         ok(match length {
             PgInterval { months: 0, days: 0, .. } => {
@@ -59,7 +59,7 @@ pub(super) const ALL: &[FunctionEntry] = &[
 
 /// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
 /// other call. `said` is the first argument.
-pub(super) fn eval_vectorized(
+pub(super) fn try_vectorized_fast_path(
     call: &CallDescriptor,
     said: &str,
     times: &ArrayRef,
@@ -67,7 +67,7 @@ pub(super) fn eval_vectorized(
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
     let clocks = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
     let local = |zone: PgTimeZone| -> TimestampMicrosecondArray {
-        match zone.constant_utc_offset(|| min(times).zip(max(times))) {
+        match zone.utc_offset_if_constant_between(|| min(times).zip(max(times))) {
             Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
             None => times.unary(|moment| zone.to_local(moment)),
         }
@@ -91,7 +91,7 @@ fn weekday(local: i64) -> i64 {
 }
 
 /// Parses the field argument, which is already in lower case.
-fn unit_arg(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
+fn parse_time_unit_arg(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
     DateTimeUnit::from_name(a.text(0))
 }
 
@@ -107,11 +107,19 @@ fn invalid_unit_error(a: &CallArgs<'_>) -> DataFusionError {
         "timezone_hour",
         "timezone_minute",
     ];
-    match unit_arg(a).is_some() || others.contains(&a.text(0)) {
-        true => unsupported(format!("the unit {} for type {}", quote_value(a.text(0)), a.kind(1))),
+    match parse_time_unit_arg(a).is_some() || others.contains(&a.text(0)) {
+        true => unsupported(format!(
+            "the unit {} for type {}",
+            quote_for_error(a.text(0)),
+            a.arg_type(1)
+        )),
         false => pg_error(
             INVALID_VALUE,
-            format!("unit {} not recognized for type {}", quote_value(a.text(0)), a.kind(1)),
+            format!(
+                "unit {} not recognized for type {}",
+                quote_for_error(a.text(0)),
+                a.arg_type(1)
+            ),
         ),
     }
 }
@@ -130,10 +138,10 @@ fn extract_from_time(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>
 }
 
 fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let (kind, unit) = (a.kind(1), unit_arg(a));
+    let (kind, unit) = (a.arg_type(1), parse_time_unit_arg(a));
     let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
     let local = a.zone_for_arg(1).to_local(moment);
-    let has_clock = *kind != PgType::Date || a.name() == "date_part";
+    let has_clock = *kind != PgType::Date || a.function_name() == "date_part";
     if let Some(part) =
         unit.and_then(|unit| extract_from_time(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
     {
@@ -164,7 +172,7 @@ fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 fn extract_from_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let PgInterval { months, days, micros } = a.interval(1);
-    Ok(match (unit_arg(a), a.text(0)) {
+    Ok(match (parse_time_unit_arg(a), a.text(0)) {
         (_, "epoch") => {
             let days = i128::from(months % 12 * DAYS_PER_MONTH) + i128::from(days);
             Decimal {
@@ -179,7 +187,7 @@ fn extract_from_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         (Some(DateTimeUnit::Month), _) => (months % 12).into(),
         (Some(DateTimeUnit::Quarter), _) => (months % 12 / 3 + 1).into(),
         (Some(unit), _) if unit >= DateTimeUnit::Year => {
-            (months / unit.unit_interval().months).into()
+            (months / unit.interval_of_one_unit().months).into()
         }
         (unit, _) => unit
             .and_then(|unit| extract_from_time(unit, micros))
@@ -189,8 +197,8 @@ fn extract_from_interval<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 fn date_trunc<'a>(a: &CallArgs<'a>, zone: PgTimeZone) -> Result<PgValue<'a>> {
     let (unit, local) =
-        (unit_arg(a).ok_or_else(|| invalid_unit_error(a))?, zone.to_local(a.int(1)));
-    let (day, length) = (local.div_euclid(DAY), unit.unit_interval());
+        (parse_time_unit_arg(a).ok_or_else(|| invalid_unit_error(a))?, zone.to_local(a.int(1)));
+    let (day, length) = (local.div_euclid(DAY), unit.interval_of_one_unit());
     ok(match unit {
         // Keep the current UTC offset.
         _ if unit < DateTimeUnit::Day => a.int(1) - local.rem_euclid(length.micros),

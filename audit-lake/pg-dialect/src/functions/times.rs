@@ -4,7 +4,7 @@ use chrono::Datelike;
 use datafusion::error::Result;
 
 use super::{CallArgs, FunctionEntry, ok, per_row};
-use crate::error::{INVALID_DATETIME_FORMAT, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_DATETIME_FORMAT, pg_error, quote_for_error, unsupported};
 use crate::values::decimal::division_by_zero;
 use crate::values::interval::DAYS_PER_MONTH;
 use crate::values::time::{DAY, HOUR, MINUTE, MONTHS, SECOND};
@@ -84,12 +84,13 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
     per_row("justify_hours(interval) interval", |a| {
         let PgInterval { months, days, micros } = a.interval(0);
-        let (days, micros) = justify_units(days.into(), micros, DAY);
+        let (days, micros) = carry_into_larger_unit(days.into(), micros, DAY);
         ok(PgInterval::new(months.into(), days, micros)?)
     }),
     per_row("justify_days(interval) interval", |a| {
         let PgInterval { months, days, micros } = a.interval(0);
-        let (months, days) = justify_units(months.into(), days.into(), DAYS_PER_MONTH.into());
+        let (months, days) =
+            carry_into_larger_unit(months.into(), days.into(), DAYS_PER_MONTH.into());
         ok(PgInterval::new(months, days, micros)?)
     }),
     per_row("justify_interval(interval) interval", |a| {
@@ -97,15 +98,19 @@ pub(super) const ALL: &[FunctionEntry] = &[
         let days = (span / i128::from(DAY)) as i64;
         ok(PgInterval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
     }),
-    per_row("timezone(text, timestamptz) timestamp", |a| ok(zone_arg(a, 0)?.to_local(a.int(1)))),
-    per_row("timezone(text, timestamp) timestamptz", |a| ok(zone_arg(a, 0)?.to_utc(a.int(1)))),
+    per_row("timezone(text, timestamptz) timestamp", |a| {
+        ok(parse_time_zone_arg(a, 0)?.to_local(a.int(1)))
+    }),
+    per_row("timezone(text, timestamp) timestamptz", |a| {
+        ok(parse_time_zone_arg(a, 0)?.to_utc(a.int(1)))
+    }),
     per_row("timezone(interval, timestamptz) timestamp", |a| {
         ok(PgTimeZone::Fixed(a.interval(0).micros).to_local(a.int(1)))
     }),
     per_row("timezone(interval, timestamp) timestamptz", |a| {
         ok(PgTimeZone::Fixed(a.interval(0).micros).to_utc(a.int(1)))
     }),
-    per_row("age(STAMP, STAMP) interval", age),
+    per_row("age(STAMP, STAMP) interval", age_between_timestamps),
     per_row("isfinite(timestamptz) bool", |_| ok(true)),
     per_row("isfinite(interval) bool", |_| ok(true)),
     per_row("make_date(int4, int4, int4) date", |a| {
@@ -135,16 +140,16 @@ pub(super) const ALL: &[FunctionEntry] = &[
         seconds if seconds.is_finite() => ok((seconds.trunc() as i64)
             .saturating_mul(SECOND)
             .saturating_add((seconds.fract() * 1e6).round_ties_even() as i64)),
-        _ => Err(time::out_of_range()),
+        _ => Err(time::out_of_range_error()),
     }),
-    per_row("to_char(interval, text) text", interval_to_char).growing(),
-    per_row("to_timestamp(text, text) timestamptz", parse_with_template),
-    per_row("to_date(text, text) date", parse_with_template),
+    per_row("to_char(interval, text) text", interval_to_char).with_growing_result(),
+    per_row("to_timestamp(text, text) timestamptz", parse_datetime_with_template),
+    per_row("to_date(text, text) date", parse_datetime_with_template),
 ];
 
 /// Returns the time zone that an argument names. The last zone is cached, because it rarely changes
 /// between rows.
-pub(super) fn zone_arg(a: &CallArgs<'_>, at: usize) -> Result<PgTimeZone> {
+pub(super) fn parse_time_zone_arg(a: &CallArgs<'_>, at: usize) -> Result<PgTimeZone> {
     thread_local! {
         static LAST: std::cell::RefCell<Option<(String, PgTimeZone)>> = const { std::cell::RefCell::new(None) };
     }
@@ -159,7 +164,7 @@ fn non_null_intervals<'a>(a: &CallArgs<'a>) -> impl Iterator<Item = PgInterval> 
 }
 
 /// Carries as many small units into large units as possible, and gives both the same sign.
-fn justify_units(large: i64, small: i64, per_large: i64) -> (i64, i64) {
+fn carry_into_larger_unit(large: i64, small: i64, per_large: i64) -> (i64, i64) {
     let all = i128::from(large) * i128::from(per_large) + i128::from(small);
     ((all / i128::from(per_large)) as i64, (all % i128::from(per_large)) as i64)
 }
@@ -171,7 +176,7 @@ fn make_timestamp(a: &CallArgs<'_>) -> Result<i64> {
 
 /// Subtracts two timestamps field by field. Days are borrowed from the month of the earlier
 /// timestamp.
-fn age<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn age_between_timestamps<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (late, early) = (
         a.zone_for_arg(0).to_local(a.int(0).max(a.int(1))),
         a.zone_for_arg(0).to_local(a.int(0).min(a.int(1))),
@@ -206,7 +211,7 @@ const INPUT_TEMPLATE_PATTERNS: [(&str, usize, usize); 10] = [
 
 /// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
 /// parses leniently is rejected.
-fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let (text, pattern) = (
         a.text(0).to_ascii_lowercase(),
         a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-"),
@@ -217,8 +222,8 @@ fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             INVALID_DATETIME_FORMAT,
             format!(
                 "{} does not match the format {}",
-                quote_value(a.text(0)),
-                quote_value(a.text(1))
+                quote_for_error(a.text(0)),
+                quote_for_error(a.text(1))
             ),
         )
     };
@@ -236,7 +241,7 @@ fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             };
             let number: i64 =
                 text[..digits].parse().ok().filter(|_| digits <= most).ok_or_else(invalid)?;
-            parts[place] = template_field_value(word, number, digits)?.ok_or_else(invalid)?;
+            parts[place] = number_to_datetime_field(word, number, digits)?.ok_or_else(invalid)?;
             (word.len(), digits)
         } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
         {
@@ -265,7 +270,7 @@ fn parse_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         } else {
             return Err(unsupported(format!(
                 "the pattern {} for parsing dates and times",
-                quote_value(a.text(1))
+                quote_for_error(a.text(1))
             )));
         };
         (rest, text) = (&rest[read..], text[taken..].trim_ascii_start());
@@ -323,13 +328,13 @@ fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 /// Converts a number of `digits` digits to the field value for the pattern `word`. Returns `None`
 /// if it is invalid for that pattern.
-fn template_field_value(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
+fn number_to_datetime_field(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
     Ok(Some(match (word, number) {
         ("yy", _) => number + if number < 70 { 2_000 } else { 1_900 },
         ("us" | "ms", _) => number * 10_i64.pow(6 - digits as u32),
         ("hh" | "hh12", 1..=12) => number % 12,
         ("hh" | "hh12", _) => return Ok(None),
-        ("hh24", 24) | ("ss", 60) => return Err(time::out_of_range()),
+        ("hh24", 24) | ("ss", 60) => return Err(time::out_of_range_error()),
         _ => number,
     }))
 }

@@ -39,7 +39,7 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
 }
 
 /// Returns the rules for one optimizer pass.
-pub fn rules() -> Vec<LogicalRuleRef> {
+pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
     let own = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
     let spell = || own("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
     let mut rules = vec![spell()];

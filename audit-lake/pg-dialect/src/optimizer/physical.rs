@@ -47,7 +47,7 @@ impl PhysicalOptimizerRule for RewriteRule<PhysicalPlanRef> {
 }
 
 /// Returns DataFusion's physical rules, interleaved with the workarounds.
-pub fn rules() -> Vec<PhysicalRuleRef> {
+pub fn physical_optimizer_rules() -> Vec<PhysicalRuleRef> {
     let mut rules: Vec<PhysicalRuleRef> = vec![
         Arc::new(RewriteRule("pad", hide_null_padded_properties)),
         Arc::new(RewriteRule("hide_labels", hide_union_constants)),
@@ -58,7 +58,7 @@ pub fn rules() -> Vec<PhysicalRuleRef> {
     let reads_rows = |rule: &PhysicalRuleRef| rule.name() != "aggregate_statistics";
     for rule in PhysicalOptimizer::new().rules.into_iter().filter(reads_rows) {
         if rule.name().starts_with("FilterPushdown") {
-            rules.extend(with_filter_barriers(rule));
+            rules.extend(wrap_rule_in_filter_barriers(rule));
         } else if rule.name() == "SanityCheckPlan" {
             rules.extend([Arc::new(RewriteRule("sort_again", restore_required_sorts)), rule]);
         } else {
@@ -71,7 +71,7 @@ pub fn rules() -> Vec<PhysicalRuleRef> {
 
 /// Surrounds DataFusion's filter pushdown rule with barriers at the nodes where pushdown is
 /// incorrect.
-fn with_filter_barriers(rule: PhysicalRuleRef) -> [PhysicalRuleRef; 4] {
+fn wrap_rule_in_filter_barriers(rule: PhysicalRuleRef) -> [PhysicalRuleRef; 4] {
     [
         Arc::new(RewriteRule("fence", add_filter_barrier)),
         Arc::new(RewriteRule("fence_waiting_joins", prevent_join_deadlock)),
@@ -94,12 +94,12 @@ impl ExecutionStrategy for FilterHints {
 
 /// Pushes `hints`, which are filters over the plan's columns, down to the file scans of an already
 /// optimized plan.
-pub fn push_down_hints(
+pub fn push_filter_hints_to_scans(
     plan: PhysicalPlanRef,
     hints: Vec<Arc<dyn PhysicalExpr>>,
     config: &ConfigOptions,
 ) -> Result<PhysicalPlanRef> {
-    let rules = with_filter_barriers(Arc::new(FilterPushdown::new_post_optimization()));
+    let rules = wrap_rule_in_filter_barriers(Arc::new(FilterPushdown::new_post_optimization()));
     let plan = rules
         .iter()
         .try_fold(FilterHints(hints).wrap_plan(plan), |plan, rule| rule.optimize(plan, config))?;
@@ -189,7 +189,7 @@ fn dedup_semi_join_input(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
             .chain(others.map(|it| it.index))
             .collect()
     };
-    let sides = SemiJoinDedup::wrap_lookup_side(
+    let sides = SemiJoinDedup::dedup_lookup_side(
         *join.join_type(),
         [join.left(), join.right()].map(Arc::clone),
         read,

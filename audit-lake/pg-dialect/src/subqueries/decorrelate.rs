@@ -53,7 +53,7 @@ impl CorrelationDomain {
     }
 
     /// Adds the domain's columns to the `PARTITION BY` of every window function in `expr`.
-    fn partition_windows(&self, expr: Expr) -> Result<Expr> {
+    fn partition_windows_by_domain(&self, expr: Expr) -> Result<Expr> {
         let apart = |mut part| {
             if let Expr::WindowFunction(call) = &mut part {
                 call.params.partition_by.extend(self.key_exprs());
@@ -81,7 +81,7 @@ impl CorrelationDomain {
 impl Decorrelator<'_> {
     /// Joins each row of `left` with its rows from the correlated `plan`. `from` supplies the
     /// values of the outer references.
-    pub(super) fn join_correlated(
+    pub(super) fn join_with_correlated_plan(
         &mut self,
         left: LogicalPlan,
         from: &LogicalPlan,
@@ -97,11 +97,11 @@ impl Decorrelator<'_> {
             return Builder::from(left).join_on(plan, how, [filter.unwrap_or(lit(true))])?.build();
         }
         let columns: Vec<(Column, Column)> =
-            read.into_iter().map(|column| (column, self.fresh_column())).collect();
+            read.into_iter().map(|column| (column, self.new_unique_column())).collect();
         let values =
             columns.iter().map(|(outside, own)| Expr::Column(outside.clone()).alias(&own.name));
         let domain = CorrelationDomain {
-            plan: Builder::from(self.typing.clone_plan(from)?)
+            plan: Builder::from(self.typing.clone_plan_within_budget(from)?)
                 .project(values)?
                 .distinct()?
                 .build()?,
@@ -128,7 +128,9 @@ impl Decorrelator<'_> {
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
         if !domain.is_read_by(&plan)? {
-            return Builder::from(self.typing.clone_plan(&domain.plan)?).cross_join(plan)?.build();
+            return Builder::from(self.typing.clone_plan_within_budget(&domain.plan)?)
+                .cross_join(plan)?
+                .build();
         }
         let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
         let (names, own) = (NamePreserver::new(&plan), column_exprs(&plan));
@@ -148,7 +150,8 @@ impl Decorrelator<'_> {
                 below(&it.input)?.filter(domain.replace_outer_refs(it.predicate.clone())?)?.build()
             }
             LogicalPlan::Window(it) => {
-                let apart = |expr| Ok(names.save(&expr).restore(domain.partition_windows(expr)?));
+                let apart =
+                    |expr| Ok(names.save(&expr).restore(domain.partition_windows_by_domain(expr)?));
                 below(&it.input)?
                     .window(exprs.into_iter().map(apart).collect::<Result<Vec<_>>>()?)?
                     .build()
@@ -235,7 +238,7 @@ impl Decorrelator<'_> {
     ) -> Result<Builder> {
         let right = made(self, right, domain)?;
         let (ours, theirs): (Vec<_>, Vec<_>) =
-            domain.columns.iter().map(|(_, own)| (own.clone(), self.fresh_column())).unzip();
+            domain.columns.iter().map(|(_, own)| (own.clone(), self.new_unique_column())).unzip();
         let renamed = right.schema().columns().into_iter().map(|column| {
             match ours.iter().position(|own| *own == column) {
                 Some(at) => Expr::Column(column).alias(&theirs[at].name),
@@ -279,7 +282,7 @@ impl Decorrelator<'_> {
             .map(counted)
             .chain(domain.key_exprs().map(Ok))
             .collect::<Result<Vec<_>>>()?;
-        let each = Builder::from(self.typing.clone_plan(&domain.plan)?);
+        let each = Builder::from(self.typing.clone_plan_within_budget(&domain.plan)?);
         self.join_on_domain(each, groups, domain, JoinType::Left, None, |_, groups, _| Ok(groups))?
             .project(all)?
             .build()
@@ -347,10 +350,10 @@ impl Decorrelator<'_> {
             return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
         };
         let (sorted, keys) = self
-            .expose_sort_keys(&it.input)?
+            .append_sort_key_columns(&it.input)?
             .unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
         let (name, number) =
-            (self.fresh_column(), row_number().partition_by(domain.key_exprs().collect()));
+            (self.new_unique_column(), row_number().partition_by(domain.key_exprs().collect()));
         let number = if keys.is_empty() { number } else { number.order_by(keys) }.build()?;
         let rows =
             Builder::from(self.decorrelate(sorted, domain)?).window([number.alias(&name.name)])?;

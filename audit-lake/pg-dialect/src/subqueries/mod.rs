@@ -21,7 +21,7 @@ use datafusion::logical_expr::{
 };
 
 use super::error::unsupported;
-use super::typing::{TypeResolver, row_fields};
+use super::typing::{TypeResolver, row_constructor_fields};
 use super::{SUFFIX_MARKER, any_subexpr};
 use crate::materialize::MaterializedRows;
 
@@ -41,7 +41,10 @@ pub(super) fn as_subquery(expr: &Expr) -> Option<&Subquery> {
 }
 
 /// Replaces subqueries with joins and applies the corrections in [`plan_fixups`].
-pub(super) fn rewrite_as_joins(plan: LogicalPlan, typing: &TypeResolver) -> Result<LogicalPlan> {
+pub(super) fn rewrite_subqueries_as_joins(
+    plan: LogicalPlan,
+    typing: &TypeResolver,
+) -> Result<LogicalPlan> {
     let mut joiner = Decorrelator { typing, name_count: 0, cte_uses: HashMap::new() };
     let mut later = vec![(plan.clone(), true)];
     while let Some((part, is_all)) = later.pop() {
@@ -62,7 +65,9 @@ pub(super) fn rewrite_as_joins(plan: LogicalPlan, typing: &TypeResolver) -> Resu
         })?;
     }
     Ok(plan
-        .transform_up_with_subqueries(|node| joiner.rewrite_node(node).map(Transformed::yes))?
+        .transform_up_with_subqueries(|node| {
+            joiner.rewrite_subqueries_in_node(node).map(Transformed::yes)
+        })?
         .data)
 }
 
@@ -100,11 +105,13 @@ fn outer_refs(plan: &LogicalPlan) -> Result<Vec<Column>> {
 }
 
 /// Returns true if all outer references are in a single filter directly below the projection.
-fn has_simple_correlation(plan: &LogicalPlan) -> Result<bool> {
+fn is_correlated_only_in_top_filter(plan: &LogicalPlan) -> Result<bool> {
     let mut own = Vec::new();
     collect_outer_refs(plan, &mut own)?;
     Ok(match plan {
-        LogicalPlan::Projection(all) => own.is_empty() && has_simple_correlation(&all.input)?,
+        LogicalPlan::Projection(all) => {
+            own.is_empty() && is_correlated_only_in_top_filter(&all.input)?
+        }
         LogicalPlan::Filter(filter) => {
             outer_refs(&filter.input)?.is_empty()
                 && (own.is_empty()
@@ -116,12 +123,12 @@ fn has_simple_correlation(plan: &LogicalPlan) -> Result<bool> {
 
 /// Returns true if `value` is a scalar computed from columns of the immediately enclosing query
 /// only.
-fn is_join_key(value: &Expr) -> bool {
-    value.any_column_refs() && !value.contains_outer() && row_fields(value).is_none()
+fn can_be_join_key(value: &Expr) -> bool {
+    value.any_column_refs() && !value.contains_outer() && row_constructor_fields(value).is_none()
 }
 
 /// Returns true if a plan has no outer references and is small enough to duplicate.
-fn can_duplicate(plan: &LogicalPlan) -> Result<bool> {
+fn is_small_and_uncorrelated(plan: &LogicalPlan) -> Result<bool> {
     let mut subqueries = 0;
     plan.apply_with_subqueries(|node| {
         subqueries += usize::from(matches!(node, LogicalPlan::Subquery(_)));
@@ -131,7 +138,7 @@ fn can_duplicate(plan: &LogicalPlan) -> Result<bool> {
 }
 
 /// Returns true if DataFusion evaluates this subquery as PostgreSQL does.
-fn is_natively_supported(
+fn can_datafusion_run_subquery(
     expr: &Expr,
     subquery: &Subquery,
     around: &DFSchema,
@@ -140,7 +147,7 @@ fn is_natively_supported(
     let read = outer_refs(&subquery.subquery)?;
     let is_near = place != SubqueryPosition::Value
         && read.iter().all(|column| around.has_column(column))
-        && has_simple_correlation(&subquery.subquery)?;
+        && is_correlated_only_in_top_filter(&subquery.subquery)?;
     Ok(match expr {
         Expr::ScalarSubquery(_) => read.is_empty(),
         Expr::Exists(_) => is_near,
@@ -152,15 +159,15 @@ fn is_natively_supported(
 }
 
 impl Decorrelator<'_> {
-    fn fresh_column(&mut self) -> Column {
+    fn new_unique_column(&mut self) -> Column {
         self.name_count += 1;
         Column::new_unqualified(format!("{SUFFIX_MARKER}{}", self.name_count))
     }
 
-    fn rewrite_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+    fn rewrite_subqueries_in_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         let node = match node {
-            LogicalPlan::Join(join) => return self.rewrite_join(join),
-            other => self.fix_up_node(other)?,
+            LogicalPlan::Join(join) => return self.rewrite_subqueries_in_join(join),
+            other => self.apply_datafusion_workarounds(other)?,
         };
         let is_host = matches!(
             node,
@@ -182,13 +189,13 @@ impl Decorrelator<'_> {
         {
             return Ok(node);
         }
-        let rows = plan_fixups::materialize_if_unstable(rows, MaterializedRows::default())?;
+        let rows = plan_fixups::materialize_if_nondeterministic(rows, MaterializedRows::default())?;
         let (mut wider, names, is_filter) =
             (rows.clone(), NamePreserver::new(&node), matches!(node, LogicalPlan::Filter(_)));
         let mut exprs = Vec::new();
         for expr in node.expressions() {
             let name = names.save(&expr);
-            exprs.push(name.restore(self.replace_subqueries(
+            exprs.push(name.restore(self.replace_subqueries_with_columns(
                 expr,
                 &rows,
                 &mut wider,
@@ -206,7 +213,7 @@ impl Decorrelator<'_> {
     }
 
     /// Replaces the subqueries in `expr` with columns, which it joins onto `wider`.
-    fn replace_subqueries(
+    fn replace_subqueries_with_columns(
         &mut self,
         expr: Expr,
         rows: &LogicalPlan,
@@ -222,14 +229,14 @@ impl Decorrelator<'_> {
         };
         let expr = expr
             .map_children(|part| {
-                self.replace_subqueries(part, rows, wider, inner).map(Transformed::yes)
+                self.replace_subqueries_with_columns(part, rows, wider, inner).map(Transformed::yes)
             })?
             .data;
         let Some(subquery) = as_subquery(&expr) else { return Ok(expr) };
-        if is_natively_supported(&expr, subquery, rows.schema(), place)? {
+        if can_datafusion_run_subquery(&expr, subquery, rows.schema(), place)? {
             // DataFusion considers two row values equal even if they contain a NULL.
             let row = if let Expr::InSubquery(it) = &expr {
-                row_fields(&it.expr).unwrap_or_default()
+                row_constructor_fields(&it.expr).unwrap_or_default()
             } else {
                 &[]
             };
@@ -240,7 +247,9 @@ impl Decorrelator<'_> {
         }
         let plan = LogicalPlan::clone(&subquery.subquery);
         match &expr {
-            Expr::InSubquery(it) if is_join_key(&it.expr) && can_duplicate(&plan)? => {
+            Expr::InSubquery(it)
+                if can_be_join_key(&it.expr) && is_small_and_uncorrelated(&plan)? =>
+            {
                 let is_in = self.in_subquery_as_join(Expr::clone(&it.expr), plan, wider)?;
                 Ok(if it.negated { not(is_in) } else { is_in })
             }
@@ -257,9 +266,11 @@ impl Decorrelator<'_> {
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
         let (own, found, any_null) =
-            (self.fresh_column(), self.fresh_column(), self.fresh_column());
-        let rows =
-            Builder::from(plan_fixups::materialize_if_unstable(plan, MaterializedRows::default())?);
+            (self.new_unique_column(), self.new_unique_column(), self.new_unique_column());
+        let rows = Builder::from(plan_fixups::materialize_if_nondeterministic(
+            plan,
+            MaterializedRows::default(),
+        )?);
         let item = column_exprs(rows.plan()).into_iter().next().unwrap_or_default();
         let any_null = [bool_or(item.clone().is_null()).alias(any_null.name)];
         // NULL where there is no row.
@@ -282,7 +293,7 @@ impl Decorrelator<'_> {
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let (first, second) = (self.fresh_column(), self.fresh_column());
+        let (first, second) = (self.new_unique_column(), self.new_unique_column());
         let (one, other, own) =
             (Expr::Column(first.clone()), Expr::Column(second.clone()), column_exprs(&plan));
         let decided = |is_any: bool| {
@@ -301,7 +312,8 @@ impl Decorrelator<'_> {
         };
         let aggregates = match compared {
             Some(value) => {
-                let holds = self.compare_with_row(value, operator, own, wider.schema())?;
+                let holds =
+                    self.build_subquery_row_comparison(value, operator, own, wider.schema())?;
                 [
                     bool_or(if is_any { holds.clone() } else { not(holds.clone()) }),
                     bool_or(holds.is_null()),
@@ -323,18 +335,23 @@ impl Decorrelator<'_> {
         // The compared value may contain the result of another subquery.
         let from = if outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER))
         {
-            *wider =
-                plan_fixups::materialize_if_unstable(wider.clone(), MaterializedRows::default())?;
+            *wider = plan_fixups::materialize_if_nondeterministic(
+                wider.clone(),
+                MaterializedRows::default(),
+            )?;
             wider.clone()
         } else {
             rows.clone()
         };
-        *wider = self.join_correlated(wider.clone(), &from, plan, JoinType::Left, None)?;
+        *wider =
+            self.join_with_correlated_plan(wider.clone(), &from, plan, JoinType::Left, None)?;
         match expr {
-            Expr::ScalarSubquery(_) => self.typing.context_for(wider.schema()).resolve_call(
+            Expr::ScalarSubquery(_) => self.typing.expr_context_for(wider.schema()).resolve_call(
                 "case when",
                 vec![
-                    self.typing.context_for(wider.schema()).resolve_call("one row", vec![other])?,
+                    self.typing
+                        .expr_context_for(wider.schema())
+                        .resolve_call("one row", vec![other])?,
                     one,
                     Expr::default(),
                 ],
@@ -345,7 +362,7 @@ impl Decorrelator<'_> {
     }
 
     /// Builds the comparison between an outer value and a row of the subquery.
-    fn compare_with_row(
+    fn build_subquery_row_comparison(
         &self,
         value: &Expr,
         operator: Operator,
@@ -361,7 +378,9 @@ impl Decorrelator<'_> {
         };
         let (value, row) =
             (value.clone().transform_up(outside)?.data, row.into_iter().next().unwrap_or_default());
-        let Some(values) = row_fields(&value) else { return Ok(binary_expr(value, operator, row)) };
+        let Some(values) = row_constructor_fields(&value) else {
+            return Ok(binary_expr(value, operator, row));
+        };
         if !matches!(operator, Operator::Eq | Operator::NotEq) {
             return Err(unsupported(format!("{operator} between a row and a subquery")));
         }
@@ -375,7 +394,7 @@ impl Decorrelator<'_> {
 
     /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
     /// references.
-    fn rewrite_join(&mut self, join: Join) -> Result<LogicalPlan> {
+    fn rewrite_subqueries_in_join(&mut self, join: Join) -> Result<LogicalPlan> {
         let unwrapped = |node| {
             Ok(if let LogicalPlan::Subquery(it) = node {
                 Transformed::yes(Arc::unwrap_or_clone(it.subquery))
@@ -404,9 +423,11 @@ impl Decorrelator<'_> {
                 is_left_over = true;
                 return Ok(Transformed::no(part));
             };
-            *side =
-                plan_fixups::materialize_if_unstable(side.clone(), MaterializedRows::default())?;
-            self.replace_subqueries(part, &side.clone(), side, SubqueryPosition::Value)
+            *side = plan_fixups::materialize_if_nondeterministic(
+                side.clone(),
+                MaterializedRows::default(),
+            )?;
+            self.replace_subqueries_with_columns(part, &side.clone(), side, SubqueryPosition::Value)
                 .map(Transformed::yes)
         };
         let filter = filter.transform_up(answered)?.data;
@@ -427,7 +448,7 @@ impl Decorrelator<'_> {
             ..join
         })?;
         if let Some(later) = conjunction(later) {
-            plan = self.rewrite_node(Builder::from(plan).filter(later)?.build()?)?;
+            plan = self.rewrite_subqueries_in_node(Builder::from(plan).filter(later)?.build()?)?;
         }
         Builder::from(plan).project(all)?.build()
     }
@@ -436,7 +457,7 @@ impl Decorrelator<'_> {
         if !outer_refs(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
             return Ok(LogicalPlan::Join(join));
         }
-        let left = plan_fixups::materialize_if_unstable(
+        let left = plan_fixups::materialize_if_nondeterministic(
             LogicalPlan::clone(&join.left),
             MaterializedRows::default(),
         )?;
@@ -450,7 +471,7 @@ impl Decorrelator<'_> {
             .map(|(left, right)| left.eq(right))
             .chain(join.filter)
             .reduce(Expr::and);
-        Builder::from(self.join_correlated(
+        Builder::from(self.join_with_correlated_plan(
             left.clone(),
             &left,
             LogicalPlan::clone(&join.right),

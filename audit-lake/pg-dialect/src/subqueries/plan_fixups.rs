@@ -25,7 +25,7 @@ const ORDER_INDEPENDENT_AGGREGATES: [&str; 7] =
 
 /// Prepares a plan that is read more than once. Materializes it if a second execution could return
 /// different rows.
-pub(super) fn materialize_if_unstable(
+pub(super) fn materialize_if_nondeterministic(
     plan: LogicalPlan,
     once: MaterializedRows,
 ) -> Result<LogicalPlan> {
@@ -63,20 +63,23 @@ pub(super) fn materialize_if_unstable(
     // A correlated plan, or one that reads a recursion's previous iteration, is meant to return
     // different rows each time.
     Ok(if may_differ && !reads_round && outer_refs(&plan)?.is_empty() {
-        once.wrap_plan(plan)
+        once.wrap_in_materialize_node(plan)
     } else {
         plan
     })
 }
 
 impl Decorrelator<'_> {
-    pub(super) fn fix_up_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+    pub(super) fn apply_datafusion_workarounds(
+        &mut self,
+        node: LogicalPlan,
+    ) -> Result<LogicalPlan> {
         match node {
             LogicalPlan::Sort(mut sort) => {
                 for key in &mut sort.expr {
                     key.expr = self
                         .typing
-                        .context_for(sort.input.schema())
+                        .expr_context_for(sort.input.schema())
                         .sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
                 }
                 if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
@@ -85,13 +88,13 @@ impl Decorrelator<'_> {
                 // Compute `random()` as a column. Otherwise each phase of the sort would evaluate
                 // it again.
                 let (all, plan) = (column_exprs(&sort.input), LogicalPlan::Sort(sort));
-                Builder::from(self.expose_sort_keys(&plan)?.map_or(plan, |(plan, _)| plan))
+                Builder::from(self.append_sort_key_columns(&plan)?.map_or(plan, |(plan, _)| plan))
                     .project(all)?
                     .build()
             }
             LogicalPlan::SubqueryAlias(mut it) => {
                 if let Some((2.., once)) = self.cte_uses.get(it.alias.table()) {
-                    it.input = Arc::new(materialize_if_unstable(
+                    it.input = Arc::new(materialize_if_nondeterministic(
                         Arc::unwrap_or_clone(it.input),
                         once.clone(),
                     )?);
@@ -99,10 +102,10 @@ impl Decorrelator<'_> {
                 Ok(LogicalPlan::SubqueryAlias(it))
             }
             LogicalPlan::Distinct(Distinct::On(it)) => self.precompute_distinct_on(it),
-            LogicalPlan::Aggregate(it) => self.order_aggregate_by_input(it),
-            LogicalPlan::Window(it) => self.order_window_by_input(it),
+            LogicalPlan::Aggregate(it) => self.keep_input_order_in_aggregate(it),
+            LogicalPlan::Window(it) => self.keep_input_order_in_window(it),
             LogicalPlan::RecursiveQuery(it) => {
-                check_recursive_precision(&it).map(|()| LogicalPlan::RecursiveQuery(it))
+                reject_recursive_precision_loss(&it).map(|()| LogicalPlan::RecursiveQuery(it))
             }
             other => Ok(other),
         }
@@ -142,8 +145,10 @@ impl Decorrelator<'_> {
         let input = Builder::from(LogicalPlan::clone(&shown.input))
             .project(shown.expr.iter().cloned().chain(missing))?
             .build()?;
-        let sorted =
-            self.rewrite_node(LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }))?;
+        let sorted = self.rewrite_subqueries_in_node(LogicalPlan::Sort(Sort {
+            input: Arc::new(input),
+            ..sort.clone()
+        }))?;
         Builder::from(sorted).project(column_exprs(&sort.input))?.build()
     }
 
@@ -158,7 +163,7 @@ impl Decorrelator<'_> {
                 return Ok(Transformed::no(part));
             }
             let at = answers.iter().position(|(known, _)| *known == part).unwrap_or_else(|| {
-                answers.push((part, self.fresh_column()));
+                answers.push((part, self.new_unique_column()));
                 answers.len() - 1
             });
             Ok(Transformed::yes(Expr::Column(answers[at].1.clone())))
@@ -171,7 +176,8 @@ impl Decorrelator<'_> {
         let wider = |rows: LogicalPlan| {
             let answers = answers.iter().map(|(answer, name)| answer.clone().alias(&name.name));
             let all: Vec<Expr> = column_exprs(&rows).into_iter().chain(answers).collect();
-            self.rewrite_node(Builder::from(rows).project(all)?.build()?).map(Transformed::yes)
+            self.rewrite_subqueries_in_node(Builder::from(rows).project(all)?.build()?)
+                .map(Transformed::yes)
         };
         node.data.map_children(wider)?.data.recompute_schema()
     }
@@ -179,7 +185,7 @@ impl Decorrelator<'_> {
     /// Returns aliased expressions that compute `keys`, and sort keys that refer to those columns.
     fn sort_keys_as_columns(&mut self, keys: &[SortExpr]) -> (Vec<Expr>, Vec<SortExpr>) {
         let named = |key: &SortExpr| {
-            let name = self.fresh_column();
+            let name = self.new_unique_column();
             (key.expr.clone().alias(&name.name), key.with_expr(Expr::Column(name)))
         };
         keys.iter().map(named).unzip()
@@ -187,7 +193,7 @@ impl Decorrelator<'_> {
 
     /// Returns `plan` with extra columns for its sort keys, together with the keys. Returns `None`
     /// if its rows are unordered.
-    pub(super) fn expose_sort_keys(
+    pub(super) fn append_sort_key_columns(
         &mut self,
         plan: &LogicalPlan,
     ) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
@@ -210,8 +216,10 @@ impl Decorrelator<'_> {
                 return Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)));
             }
             // All readers of a materialized plan see the same columns, so number the rows above it.
-            LogicalPlan::Extension(it) if self.expose_sort_keys(it.node.inputs()[0])?.is_some() => {
-                let name = self.fresh_column();
+            LogicalPlan::Extension(it)
+                if self.append_sort_key_columns(it.node.inputs()[0])?.is_some() =>
+            {
+                let name = self.new_unique_column();
                 let counted =
                     Builder::from(plan.clone()).window([row_number().alias(&name.name)])?;
                 return Ok(Some((counted.build()?, vec![Expr::Column(name).sort(true, false)])));
@@ -223,7 +231,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Limit(it) => &it.input,
             _ => return Ok(None),
         };
-        let Some((input, keys)) = self.expose_sort_keys(input)? else { return Ok(None) };
+        let Some((input, keys)) = self.append_sort_key_columns(input)? else { return Ok(None) };
         let plan = match plan {
             LogicalPlan::Projection(it) => Builder::from(input)
                 .project(it.expr.iter().chain(keys.iter().map(|key| &key.expr)).cloned())?
@@ -247,7 +255,7 @@ impl Decorrelator<'_> {
 
     /// Makes `row_number() OVER ()` and similar calls follow the input order, as in PostgreSQL.
     /// DataFusion would remove a sort whose order it considers unused.
-    fn order_window_by_input(&mut self, it: Window) -> Result<LogicalPlan> {
+    fn keep_input_order_in_window(&mut self, it: Window) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| {
             let Expr::WindowFunction(call) = expr else { return false };
             let minds_peers = call.params.window_frame.units != WindowFrameUnits::Rows
@@ -255,31 +263,35 @@ impl Decorrelator<'_> {
             call.params.order_by.is_empty() && !minds_peers
         };
         let ordered = if it.window_expr.iter().all(is_open) {
-            self.expose_sort_keys(&it.input)?
+            self.append_sort_key_columns(&it.input)?
         } else {
             None
         };
         let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Window(it)) };
-        let window = Window::try_new(set_call_order(it.window_expr, &keys, is_open), input.into())?;
-        Builder::from(self.rewrite_node(LogicalPlan::Window(window))?)
+        let window =
+            Window::try_new(set_order_by_on_calls(it.window_expr, &keys, is_open), input.into())?;
+        Builder::from(self.rewrite_subqueries_in_node(LogicalPlan::Window(window))?)
             .project(it.schema.iter().map(Expr::from))?
             .build()
     }
 
     /// Makes `SELECT array_agg(x) FROM (… ORDER BY …) t` follow the subquery's order, as in
     /// PostgreSQL.
-    fn order_aggregate_by_input(&mut self, it: Aggregate) -> Result<LogicalPlan> {
+    fn keep_input_order_in_aggregate(&mut self, it: Aggregate) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| matches!(expr, Expr::AggregateFunction(call) if call.func.name().ends_with("_agg") && call.params.order_by.is_empty());
-        let ordered =
-            if it.aggr_expr.iter().any(is_open) { self.expose_sort_keys(&it.input)? } else { None };
+        let ordered = if it.aggr_expr.iter().any(is_open) {
+            self.append_sort_key_columns(&it.input)?
+        } else {
+            None
+        };
         let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Aggregate(it)) };
-        let aggregates = set_call_order(it.aggr_expr, &keys, is_open);
+        let aggregates = set_order_by_on_calls(it.aggr_expr, &keys, is_open);
         Aggregate::try_new(Arc::new(input), it.group_expr, aggregates).map(LogicalPlan::Aggregate)
     }
 }
 
 /// Sets `keys` as the `ORDER BY` of each call that `is_open` accepts, preserving its output name.
-fn set_call_order(
+fn set_order_by_on_calls(
     calls: Vec<Expr>,
     keys: &[SortExpr],
     is_open: impl Fn(&Expr) -> bool,
@@ -298,7 +310,7 @@ fn set_call_order(
 }
 
 /// Refuses a recursive query if DataFusion would round later iterations to the types of the first.
-fn check_recursive_precision(it: &RecursiveQuery) -> Result<()> {
+fn reject_recursive_precision_loss(it: &RecursiveQuery) -> Result<()> {
     let LogicalPlan::Projection(later) = it.recursive_term.as_ref() else { return Ok(()) };
     for expr in &later.expr {
         if let Expr::Cast(cast) = expr.clone().unalias() {
@@ -308,7 +320,7 @@ fn check_recursive_precision(it: &RecursiveQuery) -> Result<()> {
             );
             if from.is_number()
                 && to.is_number()
-                && (!from.widens_to(&to) && !from.is_integer()
+                && (!from.can_implicitly_cast_to(&to) && !from.is_integer()
                     || matches!(to, PgType::Numeric(_)) && from.scale() > to.scale())
             {
                 return Err(unsupported(

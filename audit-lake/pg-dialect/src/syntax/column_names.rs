@@ -5,7 +5,7 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, SelectItem, SetExpr, TrimWhereField, Value,
 };
 
-use super::{builtin_name, expressions, fold_ident};
+use super::{expressions, fold_ident, unqualified_builtin_name};
 
 /// Returns the column name for an expression, and whether an enclosing cast or `CASE` keeps that
 /// name.
@@ -23,12 +23,16 @@ fn default_column_name(expr: &Expr) -> (String, bool) {
             });
             default_column_name(field.unwrap_or(root))
         }
-        Expr::Function(function) => kept(&builtin_name(&function.name).unwrap_or_default()),
+        Expr::Function(function) => {
+            kept(&unqualified_builtin_name(&function.name).unwrap_or_default())
+        }
         Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => default_column_name(inner),
         Expr::Cast { expr, data_type, .. } => {
-            or(Some(expr), expressions::cast_column_name(data_type))
+            or(Some(expr), expressions::default_column_name_for_cast(data_type))
         }
-        Expr::TypedString(typed) => or(None, expressions::cast_column_name(&typed.data_type)),
+        Expr::TypedString(typed) => {
+            or(None, expressions::default_column_name_for_cast(&typed.data_type))
+        }
         Expr::Interval(_) => or(None, "interval".to_owned()),
         Expr::Case { else_result, .. } => or(else_result.as_deref(), "case".to_owned()),
         Expr::Subquery(query) => kept(&first_column_name(&query.body)),
@@ -42,12 +46,12 @@ fn default_column_name(expr: &Expr) -> (String, bool) {
         Expr::Position { .. } => kept("position"),
         Expr::Overlay { .. } => kept("overlay"),
         Expr::Substring { shorthand, .. } => kept(if *shorthand { "substr" } else { "substring" }),
-        Expr::Trim { trim_where, .. } => kept(trim_function_name(trim_where.as_ref())),
+        Expr::Trim { trim_where, .. } => kept(function_name_for_trim_side(trim_where.as_ref())),
         _ => or(None, "?column?".to_owned()),
     }
 }
 
-pub(super) fn trim_function_name(side: Option<&TrimWhereField>) -> &'static str {
+pub(super) fn function_name_for_trim_side(side: Option<&TrimWhereField>) -> &'static str {
     match side {
         Some(TrimWhereField::Leading) => "ltrim",
         Some(TrimWhereField::Trailing) => "rtrim",
@@ -78,7 +82,7 @@ pub(super) fn item_name_and_expr(item: &SelectItem) -> Option<(String, &Expr)> {
 }
 
 /// Returns the 0-based select list position that a numeric key refers to.
-pub(super) fn ordinal_position(key: &Expr) -> Option<usize> {
+pub(super) fn ordinal_key_to_select_index(key: &Expr) -> Option<usize> {
     let Expr::Value(said) = key else { return None };
     let Value::Number(number, _) = &said.value else { return None };
     number.parse::<usize>().ok()?.checked_sub(1)

@@ -6,7 +6,7 @@ use writ_model::sqlstate::SqlState;
 
 use super::size_limits::check_limit;
 use super::{SyntaxRewriter, fold_ident, quoted_ident, scope};
-use crate::error::{pg_error, quote_value, unsupported};
+use crate::error::{pg_error, quote_for_error, unsupported};
 use crate::{SUFFIX_MARKER, catalog};
 
 /// The maximum number of `WITH` queries in one statement.
@@ -35,7 +35,7 @@ pub(super) struct CteScope {
 impl CteBinding {
     pub(super) fn columns(&self) -> Result<Vec<String>> {
         self.columns.clone().ok_or_else(|| {
-            let name = quote_value(&self.name);
+            let name = quote_for_error(&self.name);
             unsupported(format!(
                 "a reference to {name} before its definition or its non-recursive term; reorder the queries"
             ))
@@ -67,7 +67,7 @@ impl CteScope {
             let name = fold_ident(&table.alias.name);
             if self.in_scope[first..].iter().any(|earlier| earlier.name == name) {
                 let text =
-                    format!("WITH query name {} specified more than once", quote_value(&name));
+                    format!("WITH query name {} specified more than once", quote_for_error(&name));
                 return Err(pg_error(SqlState("42712"), text));
             }
             if name.starts_with("pg_") && catalog::has_relation(&name) {

@@ -10,10 +10,10 @@ use datafusion::sql::sqlparser::ast::{
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
 use super::{
-    builtin_name, call, column_names, function_node, null, number_lit, quoted_ident, relations,
-    string_lit, take_expr,
+    build_function_node, call, column_names, null, number_lit, quoted_ident, relations, string_lit,
+    take_expr, unqualified_builtin_name,
 };
-use crate::error::{INVALID_STATEMENT, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_STATEMENT, pg_error, quote_for_error, unsupported};
 use crate::values::PgType;
 use crate::{SUFFIX_MARKER, typing};
 
@@ -47,13 +47,13 @@ fn normalized_type_name(kind: &DataType) -> String {
 }
 
 /// Returns the default column name for a cast to this type.
-pub(super) fn cast_column_name(kind: &DataType) -> String {
-    let (name, _) = typing::type_and_modifiers(&normalized_type_name(kind));
+pub(super) fn default_column_name_for_cast(kind: &DataType) -> String {
+    let (name, _) = typing::split_type_name_and_modifiers(&normalized_type_name(kind));
     match name.trim_end_matches("[]") {
         "character varying" | "varchar" => "varchar",
         "character" | "char" => "bpchar",
         own if own.starts_with("reg") || ["oid", "name", "bpchar"].contains(&own) => own,
-        other => PgType::from_name(other).map_or(other, |kind| kind.name()),
+        other => PgType::from_name(other).map_or(other, |kind| kind.catalog_name()),
     }
     .to_owned()
 }
@@ -67,7 +67,7 @@ fn cast(expr: Expr, kind: &str) -> Expr {
 }
 
 /// Rewrites an expression whose subexpressions have already been rewritten.
-pub(super) fn rewrite_post_order(expr: Expr) -> Result<Expr> {
+pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::Exists { .. }
         | Expr::Subquery(_)
@@ -75,11 +75,11 @@ pub(super) fn rewrite_post_order(expr: Expr) -> Result<Expr> {
         | Expr::Cube(_)
         | Expr::Rollup(_) => expr,
         Expr::IsNull(ref row) | Expr::IsNotNull(ref row)
-            if call_arguments(row, "row").is_some() =>
+            if arguments_if_call_to(row, "row").is_some() =>
         {
             call(
                 if matches!(expr, Expr::IsNull(_)) { "is null" } else { "is not null" },
-                call_arguments(row, "row").unwrap_or_default(),
+                arguments_if_call_to(row, "row").unwrap_or_default(),
             )
         }
         Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsUnknown(_) | Expr::IsNotUnknown(_) => expr,
@@ -89,7 +89,7 @@ pub(super) fn rewrite_post_order(expr: Expr) -> Result<Expr> {
         Expr::Value(said) => rewrite_literal(said)?,
         Expr::Collate { expr, collation }
             if ["C", "POSIX", "default", "ucs_basic"]
-                .contains(&builtin_name(&collation)?.as_str()) =>
+                .contains(&unqualified_builtin_name(&collation)?.as_str()) =>
         {
             *expr
         }
@@ -168,12 +168,12 @@ fn rewrite_operator(expr: Expr) -> Result<Expr> {
             ),
             negated,
         ),
-        other => rewrite_special_syntax(other)?,
+        other => rewrite_special_syntax_function(other)?,
     })
 }
 
 /// Rewrites functions that have special SQL syntax.
-fn rewrite_special_syntax(expr: Expr) -> Result<Expr> {
+fn rewrite_special_syntax_function(expr: Expr) -> Result<Expr> {
     let plain = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
     let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
         first.into_iter().chain(last).map(|argument| *argument)
@@ -194,7 +194,7 @@ fn rewrite_special_syntax(expr: Expr) -> Result<Expr> {
             )
         }
         Expr::Trim { trim_where, trim_what, expr, trim_characters } => call(
-            column_names::trim_function_name(trim_where.as_ref()),
+            column_names::function_name_for_trim_side(trim_where.as_ref()),
             all(vec![expr], trim_what).chain(trim_characters.into_iter().flatten()),
         ),
         Expr::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
@@ -213,7 +213,12 @@ fn rewrite_literal(said: ValueWithSpan) -> Result<Expr> {
         Value::Number(..) | Value::SingleQuotedString(_) | Value::Boolean(_) | Value::Null => {
             Expr::Value(said)
         }
-        _ => return Err(unsupported(format!("the constant {}", quote_value(&said.to_string())))),
+        _ => {
+            return Err(unsupported(format!(
+                "the constant {}",
+                quote_for_error(&said.to_string())
+            )));
+        }
     })
 }
 
@@ -249,7 +254,7 @@ fn rewrite_like(
 ) -> Expr {
     let operator = format!("{}{operator}", if is_negated { "!" } else { "" });
     // The parser treats `ALL (…)` as a function call.
-    match call_arguments(&pattern, "all").and_then(|mut all| all.pop()) {
+    match arguments_if_call_to(&pattern, "all").and_then(|mut all| all.pop()) {
         Some(list) => rewrite_any_or_all(left, &operator, list, false),
         None if is_any => rewrite_any_or_all(left, &operator, pattern, true),
         None => call(
@@ -265,7 +270,7 @@ fn rewrite_like(
 }
 
 /// Returns the arguments of `expr` if it is a [`call`] with this name.
-fn call_arguments(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
+fn arguments_if_call_to(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
     let Expr::BinaryOp { left, op: BinaryOperator::Custom(its), .. } = expr else { return None };
     match left.as_ref() {
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) if its == name => {
@@ -302,7 +307,7 @@ fn rewrite_interval(said: Interval) -> Result<Expr> {
 }
 
 /// Restores interval literals in frame bounds, because DataFusion parses those bounds itself.
-fn restore_frame_intervals(window: &mut WindowSpec) {
+fn restore_window_frame_literals(window: &mut WindowSpec) {
     let bounds = window
         .window_frame
         .iter_mut()
@@ -312,7 +317,7 @@ fn restore_frame_intervals(window: &mut WindowSpec) {
         if let WindowFrameBound::Preceding(Some(bound)) | WindowFrameBound::Following(Some(bound)) =
             bound
             && let Some(value) =
-                call_arguments(bound, "::").and_then(|cast| cast.into_iter().next())
+                arguments_if_call_to(bound, "::").and_then(|cast| cast.into_iter().next())
         {
             let (leading_field, leading_precision, last_field, fractional_seconds_precision) =
                 Default::default();
@@ -353,8 +358,8 @@ fn row_args_to_json(said: &mut Function) -> bool {
     let mut has_any = false;
     for argument in &mut list.args {
         if let FunctionArg::Unnamed(FunctionArgExpr::Expr(row)) = argument
-            && let Some(json) =
-                call_arguments(row, typing::WHOLE_ROW_PLACEHOLDER).and_then(|mut all| all.pop())
+            && let Some(json) = arguments_if_call_to(row, typing::WHOLE_ROW_PLACEHOLDER)
+                .and_then(|mut all| all.pop())
         {
             (*row, has_any) = (json, true);
         }
@@ -363,14 +368,14 @@ fn row_args_to_json(said: &mut Function) -> bool {
 }
 
 fn rewrite_function_call(mut said: Function) -> Result<Expr> {
-    let mut name = builtin_name(&said.name)?;
+    let mut name = unqualified_builtin_name(&said.name)?;
     let makes_json = name.contains("to_json")
         || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
     if makes_json && row_args_to_json(&mut said) && name == "row_to_json" {
         name = "to_json".to_owned();
     }
-    if said.over.is_some() || typing::is_aggregate(&name) {
-        return rewrite_aggregate(said, &name);
+    if said.over.is_some() || typing::is_aggregate_or_window_function(&name) {
+        return rewrite_aggregate_as_placeholder(said, &name);
     }
     let arguments = match &mut said.args {
         FunctionArguments::None => Vec::new(),
@@ -413,7 +418,7 @@ fn rewrite_function_call(mut said: Function) -> Result<Expr> {
         {
             return Err(pg_error(
                 UNDEFINED_FUNCTION,
-                format!("function {} does not exist here", quote_value(&name)),
+                format!("function {} does not exist here", quote_for_error(&name)),
             ));
         }
         _ => call(&name, arguments),
@@ -422,7 +427,7 @@ fn rewrite_function_call(mut said: Function) -> Result<Expr> {
 
 /// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
 /// [`typing`] later substitutes the real function.
-fn rewrite_aggregate(mut said: Function, name: &str) -> Result<Expr> {
+fn rewrite_aggregate_as_placeholder(mut said: Function, name: &str) -> Result<Expr> {
     if said.null_treatment.is_some() {
         return Err(unsupported("IGNORE NULLS"));
     }
@@ -455,10 +460,10 @@ fn rewrite_aggregate(mut said: Function, name: &str) -> Result<Expr> {
             }
         }
     } else {
-        said.args = function_node(name, []).args;
+        said.args = build_function_node(name, []).args;
     }
     if let Some(WindowType::WindowSpec(window)) = &mut said.over {
-        restore_frame_intervals(window);
+        restore_window_frame_literals(window);
     }
     said.name = ObjectName::from(vec![quoted_ident("array_agg")]);
     Ok(call("aggregate of", [string_lit(name), Expr::Function(said)]))

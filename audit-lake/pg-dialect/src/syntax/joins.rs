@@ -16,7 +16,7 @@ use writ_model::sqlstate::{SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_T
 use super::scope::{self, NameScope, ScopeColumn, TableOrigin};
 use super::select::SelectList;
 use super::{SyntaxRewriter, and, call, fold_ident, quoted_ident, relations};
-use crate::error::{pg_error, quote_value, unsupported};
+use crate::error::{pg_error, quote_for_error, unsupported};
 use crate::{SUFFIX_MARKER, catalog};
 
 fn join_type_and_constraint(
@@ -41,14 +41,14 @@ fn join_type_and_constraint(
 
 /// Returns the names of the columns that a join merges, or `None` if it is neither `USING` nor
 /// `NATURAL`.
-fn merged_column_names(
+fn using_or_natural_column_names(
     how: &JoinConstraint,
     left: &NameScope,
     right: &NameScope,
 ) -> Result<Option<Vec<String>>> {
     let plain = |said: &ObjectName| {
         let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
-        own.map(scope::normalize_ident).ok_or_else(|| {
+        own.map(scope::fold_and_truncate_ident).ok_or_else(|| {
             pg_error(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified")
         })
     };
@@ -73,9 +73,11 @@ impl SyntaxRewriter {
         let mut left = self.rewrite_table_factor(&mut all.relation, before)?;
         for join in &mut all.joins {
             let right = self.rewrite_table_factor(&mut join.relation, &before.concat(&left))?;
-            let ((kind, how), mut both) =
-                (join_type_and_constraint(&mut join.join_operator)?, left.concat_checked(&right)?);
-            if let Some(names) = merged_column_names(how, &left, &right)? {
+            let ((kind, how), mut both) = (
+                join_type_and_constraint(&mut join.join_operator)?,
+                left.concat_rejecting_duplicates(&right)?,
+            );
+            if let Some(names) = using_or_natural_column_names(how, &left, &right)? {
                 let (merged, condition) = self.merge_using_columns(kind, &names, &left, &right)?;
                 both.columns.retain(|column| !names.contains(&column.name));
                 both.columns.splice(..0, merged);
@@ -84,10 +86,10 @@ impl SyntaxRewriter {
                 self.with_scope(both.clone(), |this| this.rewrite_exprs(how))?;
             }
             if matches!(kind, JoinType::Right | JoinType::Full) {
-                left.mark_nullable();
+                left.mark_tables_nullable();
             }
             if matches!(kind, JoinType::Left | JoinType::Full) {
-                right.mark_nullable();
+                right.mark_tables_nullable();
             }
             left = both;
         }
@@ -105,10 +107,10 @@ impl SyntaxRewriter {
         let (mut merged, mut keys) = (Vec::new(), Vec::new());
         for (at, name) in names.iter().enumerate() {
             let wrong = |state, how: &str| {
-                pg_error(state, format!("column {} in USING {how}", quote_value(name)))
+                pg_error(state, format!("column {} in USING {how}", quote_for_error(name)))
             };
             let of = |scope: &NameScope, side| {
-                let found = scope::find_unique_column(&scope.columns, name)?
+                let found = scope::find_unambiguous_column(&scope.columns, name)?
                     .map(|column| column.value.clone());
                 found.ok_or_else(|| {
                     wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
@@ -118,7 +120,7 @@ impl SyntaxRewriter {
             if names[..at].contains(name) {
                 return Err(wrong(SqlState("42701"), "appears more than once"));
             }
-            keys.push(call("=", self.budget.clone_counted(&pair)?));
+            keys.push(call("=", self.budget.clone_within_budget(&pair)?));
             let choice = match kind {
                 JoinType::Left => "left of",
                 JoinType::Right => "right of",
@@ -142,7 +144,7 @@ impl SyntaxRewriter {
             | TableFactor::UNNEST { .. } => TableOrigin::Function,
             _ => TableOrigin::Other,
         };
-        relations::expand_table_factor(table)?;
+        relations::expand_table_function_or_view(table)?;
         let (columns, alias) = match table {
             TableFactor::NestedJoin { table_with_joins, alias } => {
                 let Some(alias) = alias.take() else {
@@ -186,9 +188,9 @@ impl SyntaxRewriter {
         self.depth -= 1;
         let (lateral, items) = (
             relations::has_lateral(&all),
-            SelectList::new(self.budget.clone_columns(&inside.columns)?, &inside),
+            SelectList::new(self.budget.clone_columns_within_budget(&inside.columns)?, &inside),
         );
-        let mut subquery = relations::query_over_table(
+        let mut subquery = relations::parse_query_replacing_table(
             "SELECT * FROM t",
             TableFactor::NestedJoin { table_with_joins: all, alias: None },
         )?;
@@ -228,7 +230,7 @@ impl SyntaxRewriter {
         catalog::column_names(schema, &own)?.ok_or_else(|| {
             let text = format!(
                 "relation {} does not exist; \\d lists the lake's tables",
-                quote_value(&said)
+                quote_for_error(&said)
             );
             pg_error(UNDEFINED_TABLE, text)
         })

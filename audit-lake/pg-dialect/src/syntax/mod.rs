@@ -36,7 +36,7 @@ pub fn read_only_error() -> DataFusionError {
     )
 }
 
-pub(super) fn rewrite(query: &mut Query) -> Result<()> {
+pub(super) fn rewrite_for_datafusion(query: &mut Query) -> Result<()> {
     SyntaxRewriter::default().rewrite_query(query, None).map(drop)
 }
 
@@ -139,13 +139,13 @@ impl SyntaxRewriter {
     fn rewrite_expr(&mut self, expr: Expr) -> Result<Expr> {
         match expr {
             Expr::Identifier(name) => {
-                self.budget.clone_counted(&self.scopes.resolve_column(&[name])?)
+                self.budget.clone_within_budget(&self.scopes.resolve_column(&[name])?)
             }
             Expr::CompoundIdentifier(path) => self.scopes.resolve_column(&path),
-            Expr::QualifiedWildcard(table, _) => self
-                .budget
-                .clone_counted(&self.scopes.resolve_table(&name_parts(&table))?.whole_row_expr()),
-            other => expressions::rewrite_post_order(other),
+            Expr::QualifiedWildcard(table, _) => self.budget.clone_within_budget(
+                &self.scopes.resolve_table(&name_parts(&table))?.whole_row_expr(),
+            ),
+            other => expressions::rewrite_expr_after_children(other),
         }
     }
 }
@@ -164,7 +164,7 @@ impl VisitorMut for SyntaxRewriter {
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
         to_control_flow(self.rewrite_query(query, None).map(drop))?;
         self.rewritten_subquery =
-            Some(std::mem::replace(query, query_from_body(relations::placeholder_body())));
+            Some(std::mem::replace(query, query_from_body(relations::placeholder_query_body())));
         ControlFlow::Continue(())
     }
 
@@ -177,11 +177,11 @@ impl VisitorMut for SyntaxRewriter {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
         to_control_flow(parser_fixups::fix_parsed_expr(expr))?;
-        to_control_flow(self.budget.enter(expr))
+        to_control_flow(self.budget.enter_expr(expr))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        self.budget.leave(expr);
+        self.budget.leave_expr(expr);
         to_control_flow(self.rewrite_expr(take_expr(expr)).map(|rewritten| *expr = rewritten))
     }
 }
@@ -216,7 +216,7 @@ fn quoted_ident(name: impl Into<String>) -> Ident {
 }
 
 /// Returns the name of a built-in function or type, which may be qualified with a system schema.
-fn builtin_name(name: &ObjectName) -> Result<String> {
+fn unqualified_builtin_name(name: &ObjectName) -> Result<String> {
     let parts: Vec<String> =
         name.0.iter().filter_map(|part| part.as_ident().map(fold_ident)).collect();
     match &parts[..] {
@@ -232,7 +232,7 @@ fn name_parts(name: &ObjectName) -> Vec<Ident> {
     name.0.iter().filter_map(|part| part.as_ident().cloned()).collect()
 }
 
-fn function_node(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {
+fn build_function_node(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {
     let args = arguments
         .into_iter()
         .map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)))
@@ -256,7 +256,8 @@ fn function_node(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Funct
 /// Builds a call for [`typing`] to resolve. It is encoded as an operator, because only DataFusion's
 /// operator hook provides the argument types.
 fn call(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
-    let left = Box::new(Expr::Function(function_node(typing::ARGUMENTS_PLACEHOLDER, arguments)));
+    let left =
+        Box::new(Expr::Function(build_function_node(typing::ARGUMENTS_PLACEHOLDER, arguments)));
     Expr::BinaryOp { left, op: BinaryOperator::Custom(name.to_owned()), right: Box::new(null()) }
 }
 

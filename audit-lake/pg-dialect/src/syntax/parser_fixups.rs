@@ -8,10 +8,10 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
-use super::expressions::cast_column_name;
+use super::expressions::default_column_name_for_cast;
 use super::{
-    builtin_name, fold_ident, function_node, is_and_or, number_lit, relations, string_lit,
-    take_expr,
+    build_function_node, fold_ident, is_and_or, number_lit, relations, string_lit, take_expr,
+    unqualified_builtin_name,
 };
 use crate::error::{DATATYPE_MISMATCH, pg_error};
 
@@ -21,7 +21,7 @@ const MAKE_INTERVAL_PARAMETERS: [&str; 7] =
 
 /// Corrects one expression, before its subexpressions are visited.
 pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
-    fix_distinct_precedence(expr);
+    fix_is_distinct_from_precedence(expr);
     match expr {
         // `-2 ^ 2` is 4.
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
@@ -43,27 +43,29 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         // A float literal may be out of range for `numeric`.
         Expr::Cast { expr: inner, data_type, .. }
             if as_number_literal(inner).is_some()
-                && cast_column_name(data_type).starts_with("float") =>
+                && default_column_name_for_cast(data_type).starts_with("float") =>
         {
             **inner = string_lit(inner.to_string());
         }
         Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
-            if builtin_name(name)? == "array" =>
+            if unqualified_builtin_name(name)? == "array" =>
         {
             *expr =
                 Expr::Subquery(Box::new(relations::array_subquery_to_agg(Clone::clone(query))?));
         }
-        Expr::Function(function) if builtin_name(&function.name)? == "make_interval" => {
+        Expr::Function(function)
+            if unqualified_builtin_name(&function.name)? == "make_interval" =>
+        {
             named_args_to_positional(function)?
         }
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
-            list.args.iter_mut().try_for_each(wildcard_to_row_expr)?
+            list.args.iter_mut().try_for_each(wildcard_arg_to_whole_row)?
         }
         Expr::Identifier(name)
             if name.quote_style.is_none()
                 && ["current_schema", "current_role"].contains(&fold_ident(name).as_str()) =>
         {
-            *expr = Expr::Function(function_node(&fold_ident(name), []));
+            *expr = Expr::Function(build_function_node(&fold_ident(name), []));
         }
         Expr::CompoundFieldAccess { root, access_chain } => {
             split_column_from_fields(root, access_chain)
@@ -72,7 +74,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
             if relations::is_array_subquery(right) =>
         {
-            **right = Expr::Function(function_node("coalesce", [take_expr(right)]));
+            **right = Expr::Function(build_function_node("coalesce", [take_expr(right)]));
         }
         // PostgreSQL would concatenate onto the boolean result of the match.
         Expr::BinaryOp { op, right, .. }
@@ -90,7 +92,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
 }
 
 /// Turns the argument `t.*` into an expression for the whole row of `t`.
-fn wildcard_to_row_expr(argument: &mut FunctionArg) -> Result<()> {
+fn wildcard_arg_to_whole_row(argument: &mut FunctionArg) -> Result<()> {
     let FunctionArg::Unnamed(said) = argument else {
         return relations::argument_expr(argument).map(drop);
     };
@@ -120,7 +122,7 @@ fn split_column_from_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
 }
 
 /// Returns the precedence and right operand of `OR`, `AND`, `NOT` or `IS DISTINCT FROM`.
-fn logical_op_operand(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
+fn precedence_and_right_operand(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
     match expr {
         Expr::BinaryOp { op: BinaryOperator::Or, right, .. } => Some((0, right)),
         Expr::BinaryOp { op: BinaryOperator::And, right, .. } => Some((1, right)),
@@ -131,11 +133,11 @@ fn logical_op_operand(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
 }
 
 /// Fixes precedence. In `a IS DISTINCT FROM b AND c`, the parser compares `a` with `b AND c`.
-fn fix_distinct_precedence(expr: &mut Expr) {
-    let Some((own, right)) = logical_op_operand(expr) else { return };
-    fix_distinct_precedence(right);
+fn fix_is_distinct_from_precedence(expr: &mut Expr) {
+    let Some((own, right)) = precedence_and_right_operand(expr) else { return };
+    fix_is_distinct_from_precedence(right);
     let is_looser = |part: &mut Expr| {
-        is_and_or(part) && logical_op_operand(part).is_some_and(|(its, _)| its < own)
+        is_and_or(part) && precedence_and_right_operand(part).is_some_and(|(its, _)| its < own)
     };
     if !is_looser(right) {
         return;

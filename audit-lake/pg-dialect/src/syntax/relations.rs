@@ -11,8 +11,8 @@ use datafusion::sql::sqlparser::ast::{
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::{
-    builtin_name, expressions, fold_ident, function_node, number_lit, query_from_template,
-    quoted_ident, read_only_error,
+    build_function_node, expressions, fold_ident, number_lit, query_from_template, quoted_ident,
+    read_only_error, unqualified_builtin_name,
 };
 use crate::error::{pg_error, unsupported};
 use crate::{SUFFIX_MARKER, catalog, tokens};
@@ -35,7 +35,7 @@ pub(crate) fn query_from_body(body: SetExpr) -> Query {
 }
 
 /// Returns a placeholder for a query body that was moved out.
-pub(super) fn placeholder_body() -> SetExpr {
+pub(super) fn placeholder_query_body() -> SetExpr {
     SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() })
 }
 
@@ -52,7 +52,7 @@ pub(super) fn table_alias(name: &str, columns: &[&str]) -> TableAlias {
 }
 
 /// Parses an internal query and replaces its first table with `table`.
-pub(super) fn query_over_table(sql: &str, table: TableFactor) -> Result<Query> {
+pub(super) fn parse_query_replacing_table(sql: &str, table: TableFactor) -> Result<Query> {
     let mut query = tokens::parse_query(sql)?;
     if let SetExpr::Select(select) = query.body.as_mut()
         && let Some(from) = select.from.first_mut()
@@ -64,32 +64,37 @@ pub(super) fn query_over_table(sql: &str, table: TableFactor) -> Result<Query> {
 
 /// Marks a query so that it is not wrapped. The marker is an empty `SETTINGS` clause, which
 /// PostgreSQL lacks and DataFusion ignores.
-fn mark_no_wrap(query: &mut Query) {
+fn exempt_query_from_wrapping(query: &mut Query) {
     query.settings = Some(Vec::new());
 }
 
 /// Removes parentheses around a whole query body, and merges the clauses inside them with those
 /// outside.
-fn flatten_parentheses(query: &mut Query) -> Result<()> {
-    fn merge_clause<T>(outer: &mut Option<T>, inner: Option<T>, what: &str) -> Result<()> {
+fn unwrap_parenthesized_query(query: &mut Query) -> Result<()> {
+    fn move_inner_clause_to_outer<T>(
+        outer: &mut Option<T>,
+        inner: Option<T>,
+        what: &str,
+    ) -> Result<()> {
         match inner.and_then(|inner| outer.replace(inner)) {
             Some(_) => Err(pg_error(SYNTAX_ERROR, format!("multiple {what} clauses not allowed"))),
             None => Ok(()),
         }
     }
     while let SetExpr::Query(inner) = query.body.as_mut() {
-        let inner = std::mem::replace(inner.as_mut(), query_from_body(placeholder_body()));
+        let inner = std::mem::replace(inner.as_mut(), query_from_body(placeholder_query_body()));
         query.body = inner.body;
         query.locks.extend(inner.locks);
-        merge_clause(&mut query.with, inner.with, "WITH")?;
-        merge_clause(&mut query.order_by, inner.order_by, "ORDER BY")?;
-        merge_clause(&mut query.fetch, inner.fetch, "FETCH")?;
+        move_inner_clause_to_outer(&mut query.with, inner.with, "WITH")?;
+        move_inner_clause_to_outer(&mut query.order_by, inner.order_by, "ORDER BY")?;
+        move_inner_clause_to_outer(&mut query.fetch, inner.fetch, "FETCH")?;
         match (&mut query.limit_clause, inner.limit_clause) {
             (
                 Some(LimitClause::LimitOffset { limit, offset, .. }),
                 Some(LimitClause::LimitOffset { limit: count, offset: skip, .. }),
-            ) => merge_clause(limit, count, "LIMIT").and(merge_clause(offset, skip, "OFFSET"))?,
-            (outer, inner) => merge_clause(outer, inner, "LIMIT")?,
+            ) => move_inner_clause_to_outer(limit, count, "LIMIT")
+                .and(move_inner_clause_to_outer(offset, skip, "OFFSET"))?,
+            (outer, inner) => move_inner_clause_to_outer(outer, inner, "LIMIT")?,
         }
     }
     Ok(())
@@ -98,7 +103,7 @@ fn flatten_parentheses(query: &mut Query) -> Result<()> {
 /// Normalizes a query's outer clauses. `VALUES` and set operations are moved into `FROM`, where
 /// their column types are resolved.
 pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
-    flatten_parentheses(query)?;
+    unwrap_parenthesized_query(query)?;
     if !query.locks.is_empty() {
         return Err(read_only_error());
     }
@@ -120,20 +125,22 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
     {
         let own = fold_ident(&table.alias.name);
         let is_own = |name: &ObjectName| {
-            if builtin_name(name).is_ok_and(|name| name == own) {
+            if unqualified_builtin_name(name).is_ok_and(|name| name == own) {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         };
         if visit_relations(&table.query, is_own).is_break() {
-            mark_no_wrap(&mut table.query);
+            exempt_query_from_wrapping(&mut table.query);
         }
     }
     if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
-        let mut inner = query_from_body(std::mem::replace(&mut query.body, placeholder_body()));
-        mark_no_wrap(&mut inner);
-        query.body = query_over_table("SELECT * FROM t", derived_table(inner, None))?.body;
+        let mut inner =
+            query_from_body(std::mem::replace(&mut query.body, placeholder_query_body()));
+        exempt_query_from_wrapping(&mut inner);
+        query.body =
+            parse_query_replacing_table("SELECT * FROM t", derived_table(inner, None))?.body;
     }
     Ok(())
 }
@@ -149,17 +156,17 @@ pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
 }
 
 /// Rewrites table functions and catalog views as subqueries.
-pub(super) fn expand_table_factor(table: &mut TableFactor) -> Result<()> {
+pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<()> {
     let call = |name: &ObjectName, args: &[FunctionArg]| {
         Result::<_>::Ok((
-            builtin_name(name)?,
+            unqualified_builtin_name(name)?,
             args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?,
         ))
     };
     let ((name, arguments), is_numbered, said) = match table {
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
-        TableFactor::Table { args: None, .. } => return resolve_catalog_table(table),
+        TableFactor::Table { args: None, .. } => return qualify_or_expand_catalog_table(table),
         TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
         TableFactor::Table { alias: Some(own), .. } if own.name == quoted_ident(SUFFIX_MARKER) => {
             return Ok(());
@@ -220,7 +227,7 @@ pub(super) fn argument_expr(argument: &FunctionArg) -> Result<Expr> {
 }
 
 /// Qualifies catalog table names with their schema, and expands catalog views.
-fn resolve_catalog_table(table: &mut TableFactor) -> Result<()> {
+fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
     let TableFactor::Table { name, alias: said, .. } = table else { return Ok(()) };
     let parts: Vec<String> =
         name.0.iter().filter_map(|part| part.as_ident().map(fold_ident)).collect();
@@ -266,12 +273,12 @@ fn table_function_query(
         .filter(|_| name == "generate_series" && !is_numbered)
         && matches!(bounds[..], [from, to] | [from, to, 1..=i64::MAX] if from <= to)
     {
-        let text = constant_series_sql(&bounds);
+        let text = build_generate_series_sql(&bounds);
         return Ok((tokens::parse_query(&text)?, vec![String::new()]));
     }
-    let call = |name: &str| Expr::Function(function_node(name, arguments.to_vec()));
+    let call = |name: &str| Expr::Function(build_function_node(name, arguments.to_vec()));
     let list = |name: &str| {
-        Expr::Function(function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
+        Expr::Function(build_function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
     };
     let (mut columns, lists): (Vec<&str>, Vec<Expr>) = match name {
         "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.to_owned()),
@@ -314,7 +321,7 @@ fn table_function_query(
     Ok((query, columns.into_iter().map(str::to_owned).collect()))
 }
 
-fn constant_series_sql(bounds: &[i64]) -> String {
+fn build_generate_series_sql(bounds: &[i64]) -> String {
     let kind =
         if bounds.iter().all(|bound| i32::try_from(*bound).is_ok()) { "int4" } else { "int8" };
     let bounds: Vec<String> = bounds.iter().map(i64::to_string).collect();
@@ -335,7 +342,7 @@ pub(super) fn array_subquery_alias() -> TableAlias {
 
 /// Rewrites `ARRAY(SELECT …)` as an aggregate that preserves row order.
 pub(super) fn array_subquery_to_agg(query: Query) -> Result<Query> {
-    query_over_table(
+    parse_query_replacing_table(
         "SELECT coalesce(array_agg(item), '{}') FROM t",
         derived_table(query, Some(array_subquery_alias())),
     )

@@ -12,9 +12,9 @@ use datafusion::sql::sqlparser::ast::{Expr, Ident, TableAlias, TableAliasColumnD
 use writ_model::sqlstate::{SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
 
 use super::{call, fold_ident, null, number_lit, quoted_ident, string_lit};
-use crate::error::{AMBIGUOUS_COLUMN, INVALID_COLUMN_REFERENCE, pg_error, quote_value};
+use crate::error::{AMBIGUOUS_COLUMN, INVALID_COLUMN_REFERENCE, pg_error, quote_for_error};
 use crate::typing::WHOLE_ROW_PLACEHOLDER;
-use crate::{SUFFIX_MARKER, display_name};
+use crate::{SUFFIX_MARKER, client_column_name};
 
 /// The maximum edit distance at which an unknown column name is treated as a typo.
 const TYPO_EDIT_DISTANCE_MAX: usize = 2;
@@ -59,8 +59,8 @@ pub(super) struct NameScope {
 pub(super) struct ScopeStack(pub(super) Vec<NameScope>);
 
 /// Normalizes an identifier for comparison: folds its case and truncates it, as PostgreSQL does.
-pub(super) fn normalize_ident(said: &Ident) -> String {
-    display_name(&fold_ident(said)).to_owned()
+pub(super) fn fold_and_truncate_ident(said: &Ident) -> String {
+    client_column_name(&fold_ident(said)).to_owned()
 }
 
 /// Returns the plan's names for `columns` under `alias`. Afterwards the alias names either every
@@ -74,13 +74,13 @@ pub(super) fn apply_column_aliases(
         return Ok(columns);
     }
     if said > has {
-        let table = quote_value(&normalize_ident(&alias.name));
+        let table = quote_for_error(&fold_and_truncate_ident(&alias.name));
         let text =
             format!("table {table} has {has} columns available but {said} columns specified");
         return Err(pg_error(INVALID_COLUMN_REFERENCE, text));
     }
-    let names = alias.columns.iter().map(|column| normalize_ident(&column.name));
-    let names = names.chain(columns[said..].iter().map(|own| display_name(own).to_owned()));
+    let names = alias.columns.iter().map(|column| fold_and_truncate_ident(&column.name));
+    let names = names.chain(columns[said..].iter().map(|own| client_column_name(own).to_owned()));
     let all: Vec<String> =
         names.zip(0..).map(|(own, at)| unique_column_name(&own, at, &columns)).collect();
     let column = |own| TableAliasColumnDef { name: quoted_ident(own), data_type: None };
@@ -99,12 +99,12 @@ pub(super) fn unique_column_name(name: &str, at: usize, taken: &[String]) -> Str
 }
 
 /// Returns the plan's name for the column, if `value` is a column reference.
-pub(super) fn plan_column_name(value: &Expr) -> Option<&String> {
+pub(super) fn referenced_column_name(value: &Expr) -> Option<&String> {
     if let Expr::CompoundIdentifier(parts) = value { Some(&parts.last()?.value) } else { None }
 }
 
 /// Finds the column with this name. Fails if there are several.
-pub(super) fn find_unique_column<'c>(
+pub(super) fn find_unambiguous_column<'c>(
     columns: &'c [Rc<ScopeColumn>],
     name: &str,
 ) -> Result<Option<&'c Rc<ScopeColumn>>> {
@@ -113,7 +113,7 @@ pub(super) fn find_unique_column<'c>(
         (found, None) => Ok(found),
         _ => Err(pg_error(
             AMBIGUOUS_COLUMN,
-            format!("column reference {} is ambiguous", quote_value(name)),
+            format!("column reference {} is ambiguous", quote_for_error(name)),
         )),
     }
 }
@@ -127,9 +127,9 @@ fn unknown_column_error<'c>(
         .filter(|(letters, _)| *letters <= TYPO_EDIT_DISTANCE_MAX.min(name.len() / 2))
         .map_or_else(
             || "\\d TABLE lists a table's columns".to_owned(),
-            |(_, meant)| format!("perhaps you meant {}", quote_value(meant)),
+            |(_, meant)| format!("perhaps you meant {}", quote_for_error(meant)),
         );
-    pg_error(UNDEFINED_COLUMN, format!("column {} does not exist; {hint}", quote_value(name)))
+    pg_error(UNDEFINED_COLUMN, format!("column {} does not exist; {hint}", quote_for_error(name)))
 }
 
 impl ScopeTable {
@@ -161,7 +161,7 @@ impl NameScope {
         alias.name = quoted_ident(format!("{name}{SUFFIX_MARKER}t{depth}"));
         let column = |own: String| {
             let value = Expr::CompoundIdentifier(vec![alias.name.clone(), quoted_ident(&own)]);
-            Rc::new(ScopeColumn { name: display_name(&own).to_owned(), value })
+            Rc::new(ScopeColumn { name: client_column_name(&own).to_owned(), value })
         };
         let columns: Vec<_> = columns.into_iter().map(column).collect();
         let table =
@@ -181,18 +181,19 @@ impl NameScope {
     }
 
     /// Concatenates two scopes of the same `FROM` clause. Fails on a duplicate table name.
-    pub(super) fn concat_checked(&self, right: &Self) -> Result<Self> {
+    pub(super) fn concat_rejecting_duplicates(&self, right: &Self) -> Result<Self> {
         let is_known =
             |table: &&Rc<ScopeTable>| self.tables.iter().any(|own| own.name == table.name);
         if let Some(twice) = right.tables.iter().find(is_known) {
-            let text = format!("table name {} specified more than once", quote_value(&twice.name));
+            let text =
+                format!("table name {} specified more than once", quote_for_error(&twice.name));
             return Err(pg_error(SqlState("42712"), text));
         }
         Ok(self.concat(right))
     }
 
     /// Marks all tables as being on the nullable side of an outer join.
-    pub(super) fn mark_nullable(&self) {
+    pub(super) fn mark_tables_nullable(&self) {
         self.tables.iter().for_each(|table| table.is_nullable.set(true));
     }
 
@@ -213,23 +214,23 @@ impl ScopeStack {
         found.map(Rc::as_ref).ok_or_else(|| {
             pg_error(
                 UNDEFINED_TABLE,
-                format!("missing FROM-clause entry for table {}", quote_value(&own)),
+                format!("missing FROM-clause entry for table {}", quote_for_error(&own)),
             )
         })
     }
 
     /// Resolves `x`, `t.x`, or the whole-row reference `t`.
     pub(super) fn resolve_column(&self, path: &[Ident]) -> Result<Expr> {
-        let own = path.last().map(normalize_ident).unwrap_or_default();
+        let own = path.last().map(fold_and_truncate_ident).unwrap_or_default();
         if let [table @ .., _] = path
             && !table.is_empty()
         {
             let columns = &self.resolve_table(table)?.columns;
-            let found = find_unique_column(columns, &own)?.map(|column| column.value.clone());
+            let found = find_unambiguous_column(columns, &own)?.map(|column| column.value.clone());
             return found.ok_or_else(|| unknown_column_error(&own, columns.iter()));
         }
         for scope in self.0.iter().rev() {
-            if let Some(column) = find_unique_column(&scope.columns, &own)? {
+            if let Some(column) = find_unambiguous_column(&scope.columns, &own)? {
                 return Ok(column.value.clone());
             }
         }

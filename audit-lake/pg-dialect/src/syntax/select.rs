@@ -13,12 +13,12 @@ use writ_model::sqlstate::SYNTAX_ERROR;
 use super::scope::{self, NameScope, ScopeColumn};
 use super::size_limits::{TARGET_LIST_ITEMS_MAX, check_limit};
 use super::{
-    SyntaxRewriter, and, call, column_names, function_node, name_parts, number_lit, quoted_ident,
-    read_only_error, size_limits, take_expr, windows,
+    SyntaxRewriter, and, build_function_node, call, column_names, name_parts, number_lit,
+    quoted_ident, read_only_error, size_limits, take_expr, windows,
 };
-use crate::display_name;
+use crate::client_column_name;
 use crate::error::{
-    AMBIGUOUS_COLUMN, INVALID_COLUMN_REFERENCE, pg_error, quote_value, unsupported,
+    AMBIGUOUS_COLUMN, INVALID_COLUMN_REFERENCE, pg_error, quote_for_error, unsupported,
 };
 
 /// A select list.
@@ -33,11 +33,13 @@ impl SelectList {
     pub(super) fn new(columns: Vec<ScopeColumn>, from: &NameScope) -> Self {
         let read: HashSet<&Expr> = from.column_exprs().collect();
         let taken: Vec<String> =
-            from.column_exprs().filter_map(scope::plan_column_name).cloned().collect();
+            from.column_exprs().filter_map(scope::referenced_column_name).cloned().collect();
         let mut plan_names = Vec::new();
         for (at, ScopeColumn { name, value }) in columns.iter().enumerate() {
-            let kept = scope::plan_column_name(value).filter(|own| {
-                display_name(own) == name && read.contains(value) && !plan_names.contains(*own)
+            let kept = scope::referenced_column_name(value).filter(|own| {
+                client_column_name(own) == name
+                    && read.contains(value)
+                    && !plan_names.contains(*own)
             });
             plan_names
                 .push(kept.cloned().unwrap_or_else(|| scope::unique_column_name(name, at, &taken)));
@@ -49,7 +51,7 @@ impl SelectList {
     fn item_alias(&self, at: usize, from: &NameScope) -> Option<Ident> {
         let is_taken = from
             .column_exprs()
-            .any(|value| scope::plan_column_name(value) == Some(&self.plan_names[at]));
+            .any(|value| scope::referenced_column_name(value) == Some(&self.plan_names[at]));
         (!is_taken).then(|| quoted_ident(&self.plan_names[at]))
     }
 
@@ -68,8 +70,8 @@ impl SelectList {
     }
 
     /// Returns the index of the item that a key of `clause` refers to, by position or by name.
-    fn referenced_item(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
-        if let Some(at) = column_names::ordinal_position(key) {
+    fn item_index_by_position_or_name(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
+        if let Some(at) = column_names::ordinal_key_to_select_index(key) {
             let text = || format!("{clause} position {} is not in select list", at + 1);
             return self
                 .columns
@@ -78,12 +80,15 @@ impl SelectList {
                 .ok_or_else(|| pg_error(INVALID_COLUMN_REFERENCE, text()));
         }
         let Expr::Identifier(said) = key else { return Ok(None) };
-        let name = scope::normalize_ident(said);
+        let name = scope::fold_and_truncate_ident(said);
         let mut named = self.columns.iter().enumerate().filter(|(_, item)| item.name == name);
         match named.next() {
-            Some((_, first)) if named.any(|(_, other)| other.value != first.value) => Err(
-                pg_error(AMBIGUOUS_COLUMN, format!("{clause} {} is ambiguous", quote_value(&name))),
-            ),
+            Some((_, first)) if named.any(|(_, other)| other.value != first.value) => {
+                Err(pg_error(
+                    AMBIGUOUS_COLUMN,
+                    format!("{clause} {} is ambiguous", quote_for_error(&name)),
+                ))
+            }
             first => Ok(first.map(|(at, _)| at)),
         }
     }
@@ -105,24 +110,25 @@ impl SyntaxRewriter {
         if select.into.is_some() {
             return Err(read_only_error());
         }
-        size_limits::check_select(select)?;
+        size_limits::check_select_size_limits(select)?;
         let named = std::mem::take(&mut select.named_window);
         windows::inline_named_windows(&named, &mut select.projection, &mut self.budget)?;
         windows::inline_named_windows(&named, &mut select.distinct, &mut self.budget)?;
         windows::inline_named_windows(&named, order, &mut self.budget)?;
         let (mut tables, mut from) = (std::mem::take(&mut select.from), NameScope::default());
         for all in &mut tables {
-            from = from.concat_checked(&self.rewrite_joins(all, &from)?)?;
+            from = from.concat_rejecting_duplicates(&self.rewrite_joins(all, &from)?)?;
         }
-        let items =
-            self.with_scope(from.clone(), |this| this.rewrite_clauses(select, order, &from))?;
+        let items = self.with_scope(from.clone(), |this| {
+            this.rewrite_clauses_except_from(select, order, &from)
+        })?;
         select.projection = items.to_select_items(&from, self.depth == 1);
         select.from = tables;
         Ok(items.plan_names)
     }
 
     /// Rewrites all clauses except `FROM`. Removes the select list from `select` and returns it.
-    fn rewrite_clauses(
+    fn rewrite_clauses_except_from(
         &mut self,
         select: &mut Select,
         order: &mut Option<OrderBy>,
@@ -141,7 +147,8 @@ impl SyntaxRewriter {
             (!keys.is_empty(), self.rewrite_group_by(std::mem::take(keys), &items, from)?);
         if keys.is_empty() && (is_grouped || select.having.is_some()) {
             // All rows form one group, which DataFusion creates only if there is an aggregate.
-            let counted = Expr::IsNotNull(Box::new(Expr::Function(function_node("count", []))));
+            let counted =
+                Expr::IsNotNull(Box::new(Expr::Function(build_function_node("count", []))));
             select.having = select.having.take().into_iter().chain([counted]).reduce(and);
         }
         // The remaining clauses cannot refer to select list items.
@@ -150,8 +157,8 @@ impl SyntaxRewriter {
         if let Some(Distinct::On(keys)) = &mut distinct {
             check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in DISTINCT ON")?;
             for key in keys.iter_mut() {
-                if let Some(at) = self.resolve_key_item(key, &items, "DISTINCT ON")? {
-                    *key = self.budget.clone_counted(&items.columns[at].value)?;
+                if let Some(at) = self.resolve_key_to_select_index(key, &items, "DISTINCT ON")? {
+                    *key = self.budget.clone_within_budget(&items.columns[at].value)?;
                 }
             }
             let mut known = HashSet::new();
@@ -177,10 +184,10 @@ impl SyntaxRewriter {
         };
         check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in ORDER BY")?;
         let value = |key: &mut Expr| {
-            let Some(at) = self.resolve_key_item(key, items, "ORDER BY")? else {
+            let Some(at) = self.resolve_key_to_select_index(key, items, "ORDER BY")? else {
                 return Ok(key.clone());
             };
-            let own = self.budget.clone_counted(&items.columns[at].value)?;
+            let own = self.budget.clone_within_budget(&items.columns[at].value)?;
             *key = items.item_alias(at, from).map_or_else(|| own.clone(), Expr::Identifier);
             Ok(own)
         };
@@ -194,7 +201,7 @@ impl SyntaxRewriter {
         from: &NameScope,
     ) -> Result<Vec<ScopeColumn>> {
         let name = column_names::item_name_and_expr(&item)
-            .map(|(name, _)| display_name(&name).to_owned())
+            .map(|(name, _)| client_column_name(&name).to_owned())
             .unwrap_or_default();
         let all = match item {
             SelectItem::UnnamedExpr(mut value)
@@ -218,19 +225,19 @@ impl SyntaxRewriter {
             ) => &self.scopes.resolve_table(&name_parts(&table))?.columns,
             other => return Err(unsupported(format!("{other} in a select list"))),
         };
-        self.budget.clone_columns(all)
+        self.budget.clone_columns_within_budget(all)
     }
 
     /// Returns the index of the item that a key refers to or repeats. A bare name prefers an output
     /// column; a name inside an expression is an input column.
-    fn resolve_key_item(
+    fn resolve_key_to_select_index(
         &mut self,
         key: &mut Expr,
         items: &SelectList,
         clause: &str,
     ) -> Result<Option<usize>> {
         strip_parentheses(key);
-        if let Some(at) = items.referenced_item(key, clause)? {
+        if let Some(at) = items.item_index_by_position_or_name(key, clause)? {
             return Ok(Some(at));
         }
         self.rewrite_exprs(key)?;
@@ -246,8 +253,9 @@ impl SyntaxRewriter {
         from: &NameScope,
     ) -> Result<Option<usize>> {
         strip_parentheses(key);
-        let is_read = matches!(key, Expr::Identifier(said) if scope::find_unique_column(&from.columns, &scope::normalize_ident(said))?.is_some());
-        let meant = if is_read { None } else { items.referenced_item(key, "GROUP BY")? };
+        let is_read = matches!(key, Expr::Identifier(said) if scope::find_unambiguous_column(&from.columns, &scope::fold_and_truncate_ident(said))?.is_some());
+        let meant =
+            if is_read { None } else { items.item_index_by_position_or_name(key, "GROUP BY")? };
         if meant.is_none() {
             self.rewrite_exprs(key)?;
         }
@@ -267,7 +275,7 @@ impl SyntaxRewriter {
             if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
                 for key in sets.iter_mut().flatten() {
                     if let Some(at) = self.resolve_group_key(key, items, from)? {
-                        *key = self.budget.clone_counted(&items.columns[at].value)?;
+                        *key = self.budget.clone_within_budget(&items.columns[at].value)?;
                     }
                 }
             } else if let Some(at) = self.resolve_group_key(key, items, from)? {

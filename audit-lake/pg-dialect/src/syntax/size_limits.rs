@@ -41,7 +41,7 @@ pub(super) fn check_limit(count: usize, most: usize, what: &str) -> Result<()> {
     }
 }
 
-fn depth_cost(expr: &Expr) -> usize {
+fn nesting_depth_cost(expr: &Expr) -> usize {
     match expr {
         Expr::CompoundFieldAccess { access_chain, .. } => access_chain.len(),
         other => usize::from(!is_and_or(other)),
@@ -58,28 +58,34 @@ impl TreeBudget {
         )
     }
 
-    pub(super) fn enter(&mut self, expr: &Expr) -> Result<()> {
-        self.depth += depth_cost(expr);
+    pub(super) fn enter_expr(&mut self, expr: &Expr) -> Result<()> {
+        self.depth += nesting_depth_cost(expr);
         let what =
             "levels in an expression; write its parts with WITH, or concat() instead of many ||";
         check_limit(self.depth, DEPTH_MAX, what).and_then(|()| self.charge_nodes(1))
     }
 
-    pub(super) fn leave(&mut self, expr: &Expr) {
-        self.depth -= depth_cost(expr);
+    pub(super) fn leave_expr(&mut self, expr: &Expr) {
+        self.depth -= nesting_depth_cost(expr);
     }
 
     /// Copies the columns of a `*`, counting them against the limit.
-    pub(super) fn clone_columns(&mut self, all: &[Rc<ScopeColumn>]) -> Result<Vec<ScopeColumn>> {
+    pub(super) fn clone_columns_within_budget(
+        &mut self,
+        all: &[Rc<ScopeColumn>],
+    ) -> Result<Vec<ScopeColumn>> {
         all.iter()
             .map(|it| {
-                Ok(ScopeColumn { name: it.name.clone(), value: self.clone_counted(&it.value)? })
+                Ok(ScopeColumn {
+                    name: it.name.clone(),
+                    value: self.clone_within_budget(&it.value)?,
+                })
             })
             .collect()
     }
 
     /// Clones `part`, counting its nodes against the limit.
-    pub(super) fn clone_counted<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
+    pub(super) fn clone_within_budget<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
         let mut parts = 0;
         let _: ControlFlow<()> = visit_expressions(part, |expr| {
             // A long literal counts by its length, because each copy duplicates it.
@@ -98,7 +104,7 @@ fn count_tables(from: &TableWithJoins) -> usize {
     one(&from.relation) + from.joins.iter().map(|join| one(&join.relation)).sum::<usize>()
 }
 
-pub(super) fn check_select(select: &Select) -> Result<()> {
+pub(super) fn check_select_size_limits(select: &Select) -> Result<()> {
     check_limit(select.projection.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
     check_limit(select.from.iter().map(count_tables).sum(), TABLES_MAX, "tables in one FROM")?;
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };

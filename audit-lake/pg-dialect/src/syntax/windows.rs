@@ -12,7 +12,7 @@ use writ_model::sqlstate::SqlState;
 
 use super::size_limits::{TreeBudget, check_limit};
 use super::{fold_ident, to_control_flow};
-use crate::error::{UNDEFINED_OBJECT, pg_error, quote_value};
+use crate::error::{UNDEFINED_OBJECT, pg_error, quote_for_error};
 
 /// The maximum number of windows in one `WINDOW` clause.
 const NAMED_WINDOWS_MAX: usize = 64;
@@ -44,7 +44,7 @@ impl WindowInliner<'_> {
         let at = found.ok_or_else(|| {
             pg_error(
                 UNDEFINED_OBJECT,
-                format!("window {} does not exist", quote_value(&fold_ident(name))),
+                format!("window {} does not exist", quote_for_error(&fold_ident(name))),
             )
         })?;
         match &self.named[at].1 {
@@ -54,7 +54,7 @@ impl WindowInliner<'_> {
     }
 
     fn merge_with_base_window(&mut self, own: &WindowSpec, known: usize) -> Result<WindowSpec> {
-        let mut own = self.budget.clone_counted(own)?;
+        let mut own = self.budget.clone_within_budget(own)?;
         let Some(name) = own.window_name.take() else { return Ok(own) };
         let mut base = self.resolve_window_name(&name, known)?;
         if !own.partition_by.is_empty()
@@ -63,7 +63,7 @@ impl WindowInliner<'_> {
         {
             let text = format!(
                 "cannot override the clauses of window {}, or copy its frame",
-                quote_value(&fold_ident(&name))
+                quote_for_error(&fold_ident(&name))
             );
             return Err(pg_error(SqlState("42P20"), text));
         }

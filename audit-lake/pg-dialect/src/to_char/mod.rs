@@ -67,7 +67,8 @@ impl ScalarUDFImpl for ToChar {
             return Err(unsupported_error("to_char takes a value and a pattern".to_owned()));
         };
         let patterns = cast(patterns, &DataType::Utf8)?;
-        let written: ArrayRef = Arc::new(format_column(values, as_string_array(&patterns)?)?);
+        let written: ArrayRef =
+            Arc::new(format_column_with_patterns(values, as_string_array(&patterns)?)?);
         if is_one {
             return datafusion::common::ScalarValue::try_from_array(&written, 0)
                 .map(ColumnarValue::Scalar);
@@ -76,38 +77,39 @@ impl ScalarUDFImpl for ToChar {
     }
 }
 
-fn format_column(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
+fn format_column_with_patterns(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
     match values.data_type() {
         DataType::Null => Ok(StringArray::new_null(values.len())),
         DataType::Timestamp(_, zone) => {
             let micros = DataType::Timestamp(TimeUnit::Microsecond, zone.clone());
-            format_times(&cast(values, &micros)?, patterns)
+            format_timestamp_column(&cast(values, &micros)?, patterns)
         }
-        DataType::Date32 | DataType::Date64 => format_times(
+        DataType::Date32 | DataType::Date64 => format_timestamp_column(
             &cast(values, &DataType::Timestamp(TimeUnit::Microsecond, None))?,
             patterns,
         ),
-        numeric if numeric.is_numeric() => {
-            format_each(values, patterns, numbers::NumberPattern::parse, |pattern, at| {
-                Ok(pattern.format(&array_value_to_string(values, at)?))
-            })
-        }
+        numeric if numeric.is_numeric() => format_rows_with_patterns(
+            values,
+            patterns,
+            numbers::NumberPattern::parse,
+            |pattern, at| Ok(pattern.format(&array_value_to_string(values, at)?)),
+        ),
         other => Err(unsupported_error(format!(
             "to_char does not support type {other}; it formats only times and numbers"
         ))),
     }
 }
 
-fn format_times(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
+fn format_timestamp_column(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
     let local = times::LocalTimeColumn::new(values)?;
     let micros = values.as_primitive::<TimestampMicrosecondType>();
-    format_each(values, patterns, times::DateTimePattern::parse, |pattern, at| {
+    format_rows_with_patterns(values, patterns, times::DateTimePattern::parse, |pattern, at| {
         pattern.format(&local.local_time_at(micros.value(at), at)?)
     })
 }
 
 /// Formats each value with its pattern. The parsed pattern is reused while it stays the same.
-fn format_each<'p, P>(
+fn format_rows_with_patterns<'p, P>(
     values: &ArrayRef,
     patterns: &'p StringArray,
     read: impl Fn(&'p str) -> Result<P>,

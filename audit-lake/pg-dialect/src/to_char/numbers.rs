@@ -83,7 +83,7 @@ impl NumberPattern {
         };
         let mut rest = text;
         while !rest.is_empty() {
-            rest = pattern.parse_element(rest).ok_or_else(|| {
+            rest = pattern.parse_next_pattern_element(rest).ok_or_else(|| {
                 unsupported_error(format!(
                     "to_char does not support the number pattern `{text}`; use 9, 0, D, G, S, MI and FM, with literal text only before or after the number"
                 ))
@@ -94,7 +94,7 @@ impl NumberPattern {
 
     /// Parses the next element of a pattern and returns the rest. Returns `None` if the element is
     /// not supported at this position.
-    fn parse_element<'p>(&mut self, text: &'p str) -> Option<&'p str> {
+    fn parse_next_pattern_element<'p>(&mut self, text: &'p str) -> Option<&'p str> {
         let has_digits = !self.whole.is_empty() || self.fraction.is_some();
         let upper = text.get(..2).unwrap_or(text).to_uppercase();
         if upper == "FM" || upper == "MI" {

@@ -98,7 +98,7 @@ impl<'p> DateTimePattern<'p> {
     pub(super) fn parse(mut text: &'p str) -> Result<Self> {
         let mut parts = Vec::new();
         while !text.is_empty() {
-            text = parse_element(text, &mut parts);
+            text = parse_next_pattern_element(text, &mut parts);
         }
         Ok(Self(parts))
     }
@@ -124,7 +124,7 @@ impl<'p> DateTimePattern<'p> {
 }
 
 /// Parses the next element of a template into `parts`, and returns the rest.
-fn parse_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
+fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
     if let Some(quoted) = text.strip_prefix('"') {
         return parse_quoted_text(quoted, parts);
     }
@@ -203,7 +203,7 @@ fn iso_year(l: &LocalDateTime) -> i64 {
 fn iso_week(l: &LocalDateTime) -> i64 {
     i64::from(l.date.to_iso_week_date().1)
 }
-fn iso_day(l: &LocalDateTime) -> i64 {
+fn iso_day_of_week(l: &LocalDateTime) -> i64 {
     i64::from(l.date.weekday().number_from_monday())
 }
 fn hour12(l: &LocalDateTime) -> i64 {
@@ -221,7 +221,7 @@ fn abbreviate(name: &str) -> String {
 fn am_pm(l: &LocalDateTime) -> &'static str {
     if l.seconds < SECONDS_PER_DAY / 2 { "am" } else { "pm" }
 }
-fn with_periods(half: &str) -> String {
+fn add_period_after_each_letter(half: &str) -> String {
     half.chars().flat_map(|letter| [letter, '.']).collect()
 }
 fn roman_month(l: &LocalDateTime) -> &'static str {
@@ -229,14 +229,14 @@ fn roman_month(l: &LocalDateTime) -> &'static str {
         ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
     MONTHS[usize::from(u8::from(l.date.month())) - 1]
 }
-fn offset_hours(l: &LocalDateTime) -> String {
+fn format_utc_offset_hours(l: &LocalDateTime) -> String {
     let sign = if l.offset_minutes < 0 { '-' } else { '+' };
     format!("{sign}{:02}", l.offset_minutes.abs() / 60)
 }
 fn format_utc_offset(l: &LocalDateTime) -> String {
     match l.offset_minutes.abs() % 60 {
-        0 => offset_hours(l),
-        minutes => format!("{}:{minutes:02}", offset_hours(l)),
+        0 => format_utc_offset_hours(l),
+        minutes => format!("{}:{minutes:02}", format_utc_offset_hours(l)),
     }
 }
 
@@ -278,10 +278,10 @@ const TEMPLATE_PATTERNS: &[(&str, PatternField)] = &[
     ("PM", Name(2, |l| am_pm(l).to_uppercase())),
     ("am", Name(2, |l| am_pm(l).to_owned())),
     ("pm", Name(2, |l| am_pm(l).to_owned())),
-    ("A.M.", Name(4, |l| with_periods(am_pm(l)).to_uppercase())),
-    ("P.M.", Name(4, |l| with_periods(am_pm(l)).to_uppercase())),
-    ("a.m.", Name(4, |l| with_periods(am_pm(l)))),
-    ("p.m.", Name(4, |l| with_periods(am_pm(l)))),
+    ("A.M.", Name(4, |l| add_period_after_each_letter(am_pm(l)).to_uppercase())),
+    ("P.M.", Name(4, |l| add_period_after_each_letter(am_pm(l)).to_uppercase())),
+    ("a.m.", Name(4, |l| add_period_after_each_letter(am_pm(l)))),
+    ("p.m.", Name(4, |l| add_period_after_each_letter(am_pm(l)))),
     ("Y,YYY", Name(5, |l| format!("{},{:03}", year(l) / 1_000, year(l) % 1_000))),
     ("y,yyy", Name(5, |l| format!("{},{:03}", year(l) / 1_000, year(l) % 1_000))),
     ("YYYY", Number(4, year)),
@@ -327,14 +327,14 @@ const TEMPLATE_PATTERNS: &[(&str, PatternField)] = &[
     ("dy", Name(3, |l| abbreviate(&weekday_name(l)).to_lowercase())),
     ("DDD", Number(3, |l| i64::from(l.date.ordinal()))),
     ("ddd", Number(3, |l| i64::from(l.date.ordinal()))),
-    ("IDDD", Number(3, |l| (iso_week(l) - 1) * 7 + iso_day(l))),
-    ("iddd", Number(3, |l| (iso_week(l) - 1) * 7 + iso_day(l))),
+    ("IDDD", Number(3, |l| (iso_week(l) - 1) * 7 + iso_day_of_week(l))),
+    ("iddd", Number(3, |l| (iso_week(l) - 1) * 7 + iso_day_of_week(l))),
     ("DD", Number(2, |l| i64::from(l.date.day()))),
     ("dd", Number(2, |l| i64::from(l.date.day()))),
     ("D", Number(1, |l| i64::from(l.date.weekday().number_from_sunday()))),
     ("d", Number(1, |l| i64::from(l.date.weekday().number_from_sunday()))),
-    ("ID", Number(1, iso_day)),
-    ("id", Number(1, iso_day)),
+    ("ID", Number(1, iso_day_of_week)),
+    ("id", Number(1, iso_day_of_week)),
     ("WW", Number(2, |l| (i64::from(l.date.ordinal()) - 1) / 7 + 1)),
     ("ww", Number(2, |l| (i64::from(l.date.ordinal()) - 1) / 7 + 1)),
     ("W", Number(1, |l| (i64::from(l.date.day()) - 1) / 7 + 1)),
@@ -349,8 +349,8 @@ const TEMPLATE_PATTERNS: &[(&str, PatternField)] = &[
     ("j", Number(1, |l| i64::from(l.date.to_julian_day()))),
     ("TZ", Zone(str::to_uppercase)),
     ("tz", Zone(str::to_lowercase)),
-    ("TZH", Name(3, offset_hours)),
-    ("tzh", Name(3, offset_hours)),
+    ("TZH", Name(3, format_utc_offset_hours)),
+    ("tzh", Name(3, format_utc_offset_hours)),
     ("TZM", Digits(2, |l| l.offset_minutes.abs() % 60)),
     ("tzm", Digits(2, |l| l.offset_minutes.abs() % 60)),
     ("OF", Name(3, format_utc_offset)),

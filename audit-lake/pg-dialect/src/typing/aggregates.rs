@@ -9,7 +9,7 @@ use datafusion::logical_expr::{
 };
 
 use super::ExprContext;
-use super::conditions::may_fail;
+use super::conditions::may_raise_runtime_error;
 use crate::error::{INVALID_STATEMENT, INVALID_VALUE, OUT_OF_RANGE, pg_error, unsupported};
 use crate::functions::GROWING_UDF_NAME;
 use crate::values::PgType;
@@ -70,7 +70,7 @@ const WINDOW_FUNCTIONS: [&str; 9] = [
     "nth_value",
 ];
 
-pub(crate) fn is_aggregate(name: &str) -> bool {
+pub(crate) fn is_aggregate_or_window_function(name: &str) -> bool {
     BIVARIATE_AGGREGATES
         .iter()
         .chain(&VARIANCE_AGGREGATES)
@@ -103,7 +103,7 @@ impl ExprContext<'_> {
                 Vec::new(),
                 Some(call.params),
             ),
-            _ => return Err(self.no_such_function(name, &[])),
+            _ => return Err(self.undefined_function_error(name, &[])),
         };
         let read =
             || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
@@ -127,7 +127,7 @@ impl ExprContext<'_> {
             key.expr = self.sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
             if has_range {
                 // A day in a frame offset is a day in the session's time zone.
-                key.expr = self.to_session_zone(std::mem::take(&mut key.expr))?;
+                key.expr = self.cast_to_session_time_zone(std::mem::take(&mut key.expr))?;
             }
         }
         let filter = filter.map(|filter| self.coerce_to_bool(*filter)).transpose()?;
@@ -137,10 +137,12 @@ impl ExprContext<'_> {
                 && ["count", "min", "max", "array_agg"].contains(&name)
             {
                 self.coerce(argument, &PgType::Text)
-            } else if let Some(filter) = filter.as_ref().filter(|_| may_fail(&argument)) {
+            } else if let Some(filter) =
+                filter.as_ref().filter(|_| may_raise_runtime_error(&argument))
+            {
                 // DataFusion would also evaluate the argument for rows that the filter excludes.
                 self.build_case(
-                    vec![self.typing.clone_expr(filter)?, argument, Expr::default()],
+                    vec![self.typing.clone_expr_within_budget(filter)?, argument, Expr::default()],
                     false,
                 )
             } else {
@@ -162,17 +164,19 @@ impl ExprContext<'_> {
 
 impl AggregateInput<'_> {
     /// Builds a call to DataFusion's function `name` over these rows.
-    fn native_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
+    fn datafusion_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let typing = self.context.typing;
         let (engine, filter) = (
             &typing.engine,
             self.filter
                 .as_ref()
-                .map(|filter| typing.clone_expr(filter).map(Box::new))
+                .map(|filter| typing.clone_expr_within_budget(filter).map(Box::new))
                 .transpose()?,
         );
-        let args =
-            arguments.iter().map(|argument| typing.clone_expr(argument)).collect::<Result<_>>()?;
+        let args = arguments
+            .iter()
+            .map(|argument| typing.clone_expr_within_budget(argument))
+            .collect::<Result<_>>()?;
         let Some(window) = &self.window else {
             let by = if self.is_distinct {
                 ExprContext::sort_key
@@ -180,7 +184,7 @@ impl AggregateInput<'_> {
                 ExprContext::sort_key_with_jsonb
             };
             let key = |key: &SortExpr| {
-                Ok(key.with_expr(by(self.context, typing.clone_expr(&key.expr)?)?))
+                Ok(key.with_expr(by(self.context, typing.clone_expr_within_budget(&key.expr)?)?))
             };
             let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
             let order = self.order.iter().filter(|_| is_ordered).map(key).collect::<Result<_>>()?;
@@ -219,35 +223,35 @@ impl AggregateInput<'_> {
         };
         match (name, &mut arguments[..]) {
             ("row_number" | "rank" | "dense_rank", []) => {
-                Ok(cast(self.native_call(name, &[])?, PgType::Int8.to_arrow()))
+                Ok(cast(self.datafusion_call(name, &[])?, PgType::Int8.to_arrow()))
             }
             ("percent_rank" | "cume_dist", []) | ("lag" | "lead", [_]) => {
-                self.native_call(name, &arguments)
+                self.datafusion_call(name, &arguments)
             }
             ("ntile", [parts]) => {
-                Ok(cast(self.native_call(name, &[count(parts)?])?, PgType::Int4.to_arrow()))
+                Ok(cast(self.datafusion_call(name, &[count(parts)?])?, PgType::Int4.to_arrow()))
             }
             ("lag" | "lead" | "nth_value", [value, rows]) => {
-                self.native_call(name, &[value.clone(), count(rows)?])
+                self.datafusion_call(name, &[value.clone(), count(rows)?])
             }
             ("lag" | "lead", [value, rows, otherwise]) => {
                 // DataFusion accepts only a constant as the default value.
-                let is_there = self.native_call(name, &[lit(true), count(rows)?])?;
+                let is_there = self.datafusion_call(name, &[lit(true), count(rows)?])?;
                 place.build_case(
                     vec![
                         is_there,
-                        self.native_call(name, &[value.clone(), count(rows)?])?,
+                        self.datafusion_call(name, &[value.clone(), count(rows)?])?,
                         otherwise.clone(),
                     ],
                     false,
                 )
             }
-            _ => Err(place.no_such_function(name, &arguments)),
+            _ => Err(place.undefined_function_error(name, &arguments)),
         }
     }
 
     /// Returns the rows where `value` is not NULL, ordered by `value`.
-    fn sorted_by(&self, value: &Expr, ascending: bool) -> Self {
+    fn non_null_rows_sorted_by(&self, value: &Expr, ascending: bool) -> Self {
         let filter = self.filter.iter().cloned().fold(value.clone().is_not_null(), Expr::and);
         Self {
             filter: Some(filter),
@@ -258,13 +262,13 @@ impl AggregateInput<'_> {
 
     /// Builds a call to a collecting aggregate. With `DISTINCT` the values are sorted, because
     /// PostgreSQL removes duplicates by sorting.
-    fn collecting_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
+    fn build_call_sorted_if_distinct(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let order = arguments
             .first()
             .filter(|_| self.is_distinct && self.order.is_empty())
             .map(|value| vec![value.clone().sort(true, false)]);
         Self { order: order.unwrap_or_else(|| self.order.clone()), ..self.clone() }
-            .native_call(name, arguments)
+            .datafusion_call(name, arguments)
     }
 
     fn build_aggregate(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
@@ -277,51 +281,52 @@ impl AggregateInput<'_> {
         };
         let are_numbers = kinds.iter().all(PgType::is_number);
         match (name, &arguments[..], &kinds[..]) {
-            ("count", [], _) => self.native_call(name, &[lit(1_i64)]),
+            ("count", [], _) => self.datafusion_call(name, &[lit(1_i64)]),
             ("count" | "first_value" | "last_value", [_], _) | ("grouping", [_, ..], _) => {
-                self.native_call(name, &arguments)
+                self.datafusion_call(name, &arguments)
             }
             ("sum", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
                 self.build_sum(value, kind)
             }
-            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.native_call(name, &floats()?),
+            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.datafusion_call(name, &floats()?),
             ("avg", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
                 let sum = self.build_sum(value, kind)?;
                 let sum = if are_numbers { place.coerce(sum, &PgType::NUMERIC)? } else { sum };
-                place.resolve_call("/", vec![sum, self.native_call("count", &arguments)?])
+                place.resolve_call("/", vec![sum, self.datafusion_call("count", &arguments)?])
             }
             ("min" | "max", [value], [PgType::Interval]) if self.window.is_none() => {
-                Self { is_distinct: false, ..self.sorted_by(value, name == "min") }
-                    .native_call("first_value", &arguments)
+                Self { is_distinct: false, ..self.non_null_rows_sorted_by(value, name == "min") }
+                    .datafusion_call("first_value", &arguments)
             }
             ("min" | "max", _, [PgType::Interval]) => {
-                let span = self.native_call(name, &[place.sort_key(arguments[0].clone())?])?;
+                let span = self.datafusion_call(name, &[place.sort_key(arguments[0].clone())?])?;
                 place.resolve_call("interval of", vec![span])
             }
             ("min" | "max", _, [kind])
                 if !matches!(kind, PgType::Json | PgType::Jsonb | PgType::Record) =>
             {
-                self.native_call(name, &arguments)
+                self.datafusion_call(name, &arguments)
             }
             // DataFusion's versions cannot retract rows that leave the frame.
             ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) if self.window.is_some() => {
-                self.native_call(if name == "bool_or" { "max" } else { "min" }, &arguments)
+                self.datafusion_call(if name == "bool_or" { "max" } else { "min" }, &arguments)
             }
             ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) => {
-                self.native_call(&name.replace("every", "bool_and"), &arguments)
+                self.datafusion_call(&name.replace("every", "bool_and"), &arguments)
             }
             ("bit_and" | "bit_or" | "bit_xor", _, [kind]) if kind.is_integer() => {
-                self.native_call(name, &arguments)
+                self.datafusion_call(name, &arguments)
             }
-            _ if name.ends_with("_agg") => self.build_collecting_agg(name, &arguments, &kinds),
+            _ if name.ends_with("_agg") => self.build_array_agg_like(name, &arguments, &kinds),
             (_, [_, _], _) if BIVARIATE_AGGREGATES.contains(&name) && are_numbers => {
-                let answer = self.native_call(name, &floats()?)?;
+                let answer = self.datafusion_call(name, &floats()?)?;
                 let is_count = name == "regr_count";
                 Ok(if is_count { cast(answer, PgType::Int8.to_arrow()) } else { answer })
             }
             (_, [_], [kind]) if VARIANCE_AGGREGATES.contains(&name) && are_numbers => {
-                let answer = self.native_call(&name.replace("variance", "var_samp"), &floats()?)?;
-                if kind.widens_to(&PgType::NUMERIC) {
+                let answer =
+                    self.datafusion_call(&name.replace("variance", "var_samp"), &floats()?)?;
+                if kind.can_implicitly_cast_to(&PgType::NUMERIC) {
                     place.coerce(answer, &PgType::NUMERIC)
                 } else {
                     Ok(answer)
@@ -332,12 +337,12 @@ impl AggregateInput<'_> {
             {
                 self.build_ordered_set_agg(name, arguments)
             }
-            _ => Err(place.no_such_function(name, &arguments)),
+            _ => Err(place.undefined_function_error(name, &arguments)),
         }
     }
 
     /// Builds the aggregates that collect every value, such as `array_agg`.
-    fn build_collecting_agg(
+    fn build_array_agg_like(
         &self,
         name: &str,
         arguments: &[Expr],
@@ -346,9 +351,9 @@ impl AggregateInput<'_> {
         let place = self.context;
         match (name, arguments, kinds) {
             ("array_agg", _, [PgType::List(_)]) => Err(unsupported("arrays of several dimensions")),
-            ("array_agg", [_], _) => self.collecting_call(name, arguments),
+            ("array_agg", [_], _) => self.build_call_sorted_if_distinct(name, arguments),
             ("string_agg", [value, between], _)
-                if kinds.iter().all(|kind| kind.widens_to(&PgType::Text)) =>
+                if kinds.iter().all(|kind| kind.can_implicitly_cast_to(&PgType::Text)) =>
             {
                 let between = place.coerce(between.clone(), &PgType::Text)?;
                 let between = place
@@ -359,16 +364,16 @@ impl AggregateInput<'_> {
                 } else {
                     value.clone()
                 };
-                self.collecting_call(name, &[value, lit(between.text())])
+                self.build_call_sorted_if_distinct(name, &[value, lit(between.text())])
             }
             ("json_agg" | "jsonb_agg", [_], _)
             | ("json_object_agg" | "jsonb_object_agg", [_, _], _) => {
-                let lists = arguments
-                    .iter()
-                    .map(|value| self.collecting_call("array_agg", std::slice::from_ref(value)));
-                place.call_function(&format!("{name} of"), lists.collect::<Result<_>>()?)
+                let lists = arguments.iter().map(|value| {
+                    self.build_call_sorted_if_distinct("array_agg", std::slice::from_ref(value))
+                });
+                place.build_call(&format!("{name} of"), lists.collect::<Result<_>>()?)
             }
-            _ => Err(place.no_such_function(name, arguments)),
+            _ => Err(place.undefined_function_error(name, arguments)),
         }
     }
 
@@ -378,34 +383,34 @@ impl AggregateInput<'_> {
             // DataFusion's sum would wrap around on overflow.
             PgType::Numeric(_) => {
                 let sums = [value.clone(), place.coerce(value.clone(), &PgType::Float8)?];
-                place.call_function(
+                place.build_call(
                     "sum of",
-                    sums.map(|value| self.native_call("sum", &[value]))
+                    sums.map(|value| self.datafusion_call("sum", &[value]))
                         .into_iter()
                         .collect::<Result<_>>()?,
                 )
             }
             PgType::Int2 | PgType::Int4 | PgType::Float8 => {
-                self.native_call("sum", std::slice::from_ref(value))
+                self.datafusion_call("sum", std::slice::from_ref(value))
             }
             PgType::Int8 => {
-                self.native_call("sum", &[cast(value.clone(), PgType::Numeric(0).to_arrow())])
+                self.datafusion_call("sum", &[cast(value.clone(), PgType::Numeric(0).to_arrow())])
             }
             PgType::Float4 => {
-                place.coerce(self.native_call("sum", std::slice::from_ref(value))?, kind)
+                place.coerce(self.datafusion_call("sum", std::slice::from_ref(value))?, kind)
             }
             _ if self.is_distinct => Err(unsupported("DISTINCT in a sum of intervals")),
             _ => {
                 let part = |name: &str| {
                     place.coerce(
-                        self.native_call(
+                        self.datafusion_call(
                             "sum",
-                            &[place.call_function(name, vec![value.clone()])?],
+                            &[place.build_call(name, vec![value.clone()])?],
                         )?,
                         &PgType::Int8,
                     )
                 };
-                place.call_function(
+                place.build_call(
                     "interval of",
                     ["months of", "days of", "microseconds of"]
                         .into_iter()
@@ -422,7 +427,7 @@ impl AggregateInput<'_> {
         let fractions = place.coerce(fraction, &PgType::Float8.array_type())?;
         let fractions = match (
             place.constant_value(&fractions)?,
-            super::coercion::as_dispatch_call(&fractions),
+            super::coercion::as_dispatch_udf_call(&fractions),
         ) {
             (Some(all), _) => all.items().iter().map(|fraction| lit(fraction.float())).collect(),
             (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING_UDF_NAME => {
@@ -444,28 +449,28 @@ impl AggregateInput<'_> {
     /// Builds an ordered-set aggregate (`WITHIN GROUP`).
     fn build_ordered_set_agg(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let (place, [key]) = (self.context, &self.order[..]) else {
-            return Err(self.context.no_such_function(name, &arguments));
+            return Err(self.context.undefined_function_error(name, &arguments));
         };
         let (kind, value) = (place.type_of(&key.expr)?, place.sort_key(key.expr.clone())?);
-        let known = Self { order: Vec::new(), ..self.sorted_by(&value, true) };
+        let known = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, true) };
         let all = || {
-            place.native_call(
+            place.datafusion_call(
                 "array_sort",
                 vec![
-                    known.native_call("array_agg", std::slice::from_ref(&value))?,
+                    known.datafusion_call("array_agg", std::slice::from_ref(&value))?,
                     lit(if key.asc { "ASC" } else { "DESC" }),
                 ],
             )
         };
         let back = |answer| {
             if kind == PgType::Interval {
-                place.call_function("interval of", vec![answer])
+                place.build_call("interval of", vec![answer])
             } else {
                 Ok(answer)
             }
         };
         let Some(fraction) = arguments.pop() else {
-            return back(place.call_function("mode of", vec![all()?])?);
+            return back(place.build_call("mode of", vec![all()?])?);
         };
         if place.type_of(&fraction)?.element_type().is_some() {
             return self.build_percentile_array(name, fraction);
@@ -481,32 +486,32 @@ impl AggregateInput<'_> {
         }
         let (count, part) = (
             cast(
-                known.native_call("count", std::slice::from_ref(&value))?,
+                known.datafusion_call("count", std::slice::from_ref(&value))?,
                 PgType::Float8.to_arrow(),
             ),
             lit(fraction.float()),
         );
         let at = |at: Expr| {
-            place.native_call("array_element", vec![all()?, cast(at, PgType::Int8.to_arrow())])
+            place.datafusion_call("array_element", vec![all()?, cast(at, PgType::Int8.to_arrow())])
         };
         let answer = if name == "percentile_disc" {
-            at(place.native_call(
+            at(place.datafusion_call(
                 "greatest",
-                vec![place.native_call("ceil", vec![count * part])?, lit(1.0)],
+                vec![place.datafusion_call("ceil", vec![count * part])?, lit(1.0)],
             )?)?
         } else if kind.is_number() || kind == PgType::Interval {
             // DataFusion's own function interpolates to only six digits.
             let between = part * (count - lit(1.0));
             let (below, above) = (
-                place.native_call("floor", vec![between.clone()])?,
-                place.native_call("ceil", vec![between.clone()])?,
+                place.datafusion_call("floor", vec![between.clone()])?,
+                place.datafusion_call("ceil", vec![between.clone()])?,
             );
             let [low, high] = [below.clone(), above]
                 .map(|place_from_0| place.coerce(at(place_from_0 + lit(1.0))?, &PgType::Float8));
             let low = low?;
             low.clone() + (between - below) * (high? - low)
         } else {
-            return Err(place.no_such_function(name, std::slice::from_ref(&key.expr)));
+            return Err(place.undefined_function_error(name, std::slice::from_ref(&key.expr)));
         };
         let answer = back(answer)?;
         place.build_case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)

@@ -8,7 +8,7 @@ use writ_model::sqlstate::SqlState;
 
 use super::ExprContext;
 use crate::error::{
-    DATATYPE_MISMATCH, INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported,
+    DATATYPE_MISMATCH, INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_for_error, unsupported,
 };
 use crate::functions;
 use crate::functions::CallDescriptor;
@@ -16,7 +16,7 @@ use crate::values::decimal::DIGITS_MAX;
 use crate::values::{PgType, PgValue, ValueReader, ValueWriter, casts};
 
 /// Splits a type such as `numeric(5,2)[]` into its name, `numeric[]`, and its modifiers, 5 and 2.
-pub(crate) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
+pub(crate) fn split_type_name_and_modifiers(said: &str) -> (String, Vec<i32>) {
     let (before, rest) = said.split_once('(').unwrap_or((said, ")"));
     let (modifiers, after) = rest.split_once(')').unwrap_or((rest, ""));
     let name = format!("{}{after}", before.trim_end());
@@ -32,7 +32,10 @@ pub(crate) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
 
 /// Returns the common type of `all`, or `text` if all of them are unknown.
 pub(super) fn common_type(all: impl IntoIterator<Item = PgType>) -> Result<PgType> {
-    let wider = |one: PgType, other: PgType| match (one.widens_to(&other), other.widens_to(&one)) {
+    let wider = |one: PgType, other: PgType| match (
+        one.can_implicitly_cast_to(&other),
+        other.can_implicitly_cast_to(&one),
+    ) {
         (true, true) if one.scale() >= other.scale() && one != PgType::Unknown => Ok(one),
         (true, _) => Ok(other),
         (_, true) => Ok(one),
@@ -55,7 +58,7 @@ pub(super) fn common_operand_type(all: &[PgType]) -> Result<PgType> {
 
 /// If `expr` calls a function from the [`functions`] tables, returns its descriptor argument and
 /// its other arguments.
-pub(super) fn as_dispatch_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
+pub(super) fn as_dispatch_udf_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     let (said, arguments) = args.split_first().filter(|_| {
         [functions::PLAIN_UDF_NAME, functions::GROWING_UDF_NAME].contains(&func.name())
@@ -66,7 +69,7 @@ pub(super) fn as_dispatch_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
 /// Returns the descriptor of a call, which starts with the function's name and argument types.
 /// Empty for other expressions.
 pub(super) fn call_descriptor(expr: &Expr) -> &str {
-    as_dispatch_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
+    as_dispatch_udf_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
 }
 
 /// Builds a typed constant. `text` and `bigint` are wrapped in a cast, to distinguish them from an
@@ -99,7 +102,7 @@ impl ExprContext<'_> {
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
                 PgType::Bool
             }
-            _ => match as_dispatch_call(expr)
+            _ => match as_dispatch_udf_call(expr)
                 .and_then(|(said, _)| CallDescriptor::decode_return_type(said))
             {
                 Some(kind) => kind,
@@ -119,13 +122,15 @@ impl ExprContext<'_> {
         value
             .filter(|value| PgType::from_arrow(&value.data_type()) != PgType::Record)
             .map(|value| {
-                Ok(ValueReader::from_array(&value.to_array()?, self.zone())?.get(0)?.into_owned())
+                Ok(ValueReader::from_array(&value.to_array()?, self.session_time_zone())?
+                    .get(0)?
+                    .into_owned())
             })
             .transpose()
     }
 
     /// Returns the value of `expr` if it is a string constant.
-    pub(super) fn constant_text(self, expr: &Expr) -> Result<Option<String>> {
+    pub(super) fn as_string_constant(self, expr: &Expr) -> Result<Option<String>> {
         Ok(if let Some(PgValue::Text(text)) = self.constant_value(expr)? {
             Some(text.into_owned())
         } else {
@@ -136,8 +141,10 @@ impl ExprContext<'_> {
     /// Converts `x::regclass` and similar values to their names. They are OIDs except when
     /// displayed or cast to text.
     pub(super) fn oid_alias_to_name(self, expr: Expr) -> Result<Expr> {
-        match as_dispatch_call(&expr).filter(|_| call_descriptor(&expr).starts_with("number as(")) {
-            Some((_, [kind, ..])) => self.call_function("name as", vec![kind.clone(), expr]),
+        match as_dispatch_udf_call(&expr)
+            .filter(|_| call_descriptor(&expr).starts_with("number as("))
+        {
+            Some((_, [kind, ..])) => self.build_call("name as", vec![kind.clone(), expr]),
             _ => Ok(expr),
         }
     }
@@ -154,12 +161,18 @@ impl ExprContext<'_> {
         if from.eq_ignoring_scale(to) {
             return Ok(expr);
         }
-        if !casts::exists(&from, to) {
+        if !casts::can_cast(&from, to) {
             return Err(pg_error(SqlState("42846"), format!("cannot cast type {from} to {to}")));
         }
         if let Some(value) = self.constant_value(&expr)? {
             return typed_literal(
-                &casts::cast(&value, &from, to, self.zone(), Some(self.typing.statement.began.0))?,
+                &casts::cast(
+                    &value,
+                    &from,
+                    to,
+                    self.session_time_zone(),
+                    Some(self.typing.statement.began.0),
+                )?,
                 to,
             );
         }
@@ -180,13 +193,13 @@ impl ExprContext<'_> {
         };
         let name = if has_length(&from) || has_length(&to) { "cast longer" } else { "cast of" };
         let function = functions::resolve_overload(name, &[from])
-            .ok_or_else(|| self.no_such_function(name, &[]))?;
-        Ok(self.dispatch_call(function, to, vec![expr]))
+            .ok_or_else(|| self.undefined_function_error(name, &[]))?;
+        Ok(self.build_dispatch_udf_call(function, to, vec![expr]))
     }
 
     /// Converts all expressions to one type and scale. Integers are widened with DataFusion's own
     /// cast, which its optimizer can remove from a column again.
-    pub(super) fn unify_types(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+    pub(super) fn coerce_to_common_type(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.types_of(&all)?;
         let to = common_type(kinds.iter().cloned())?;
         let converted = |(expr, kind): (Expr, &PgType)| match kind.is_integer()
@@ -211,7 +224,7 @@ impl ExprContext<'_> {
 
     /// Converts an operator's operands to the type that [`common_operand_type`] chooses, if one of them is
     /// `real`. Untyped literals first take the type of the first operand.
-    pub(super) fn coerce_real_operands(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+    pub(super) fn coerce_operands_if_float4(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.types_of(&all)?;
         if !kinds.contains(&PgType::Float4)
             || common_operand_type(&kinds).ok() != Some(PgType::Float8)
@@ -237,26 +250,27 @@ impl ExprContext<'_> {
     }
 
     /// Builds an explicit cast to the type name `said`, including its modifiers.
-    pub(super) fn explicit_cast(self, expr: Expr, said: &str) -> Result<Expr> {
-        let (name, modifiers) = type_and_modifiers(said);
+    pub(super) fn build_explicit_cast(self, expr: Expr, said: &str) -> Result<Expr> {
+        let (name, modifiers) = split_type_name_and_modifiers(said);
         let name = match (name.as_str(), &modifiers[..]) {
             ("float", [1..=24]) => "float4",
             ("character", _) => "char",
             (name, _) => name,
         };
-        let unknown =
-            || format!("type {} does not exist, or the lake does not have it", quote_value(said));
+        let unknown = || {
+            format!("type {} does not exist, or the lake does not have it", quote_for_error(said))
+        };
         let to = PgType::from_name(name)
             .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
             .ok_or_else(|| pg_error(UNDEFINED_OBJECT, unknown()))?;
         if name.starts_with("reg") && to == PgType::Oid {
             let is_integer = self.type_of(&expr)?.is_integer();
             let expr = if is_integer { self.coerce(expr, &PgType::Oid)? } else { expr };
-            return self.call_function("number as", vec![lit(name), expr]);
+            return self.build_call("number as", vec![lit(name), expr]);
         }
         // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed
         // by name.
-        let expr = match as_dispatch_call(&expr) {
+        let expr = match as_dispatch_udf_call(&expr) {
             Some((_, items))
                 if call_descriptor(&expr).starts_with("array(") && to.element_type().is_some() =>
             {
@@ -267,7 +281,7 @@ impl ExprContext<'_> {
                 if items.is_empty() {
                     typed_literal(&PgValue::List(Vec::new()), &to)?
                 } else {
-                    self.call_function("array", items)?
+                    self.build_call("array", items)?
                 }
             }
             Some(_) if call_descriptor(&expr).starts_with("number as(") && to == PgType::Oid => {
@@ -277,19 +291,19 @@ impl ExprContext<'_> {
         };
         let expr = self.coerce(expr, &to)?;
         match (name, &modifiers[..]) {
-            ("char", [] | [1]) => self.call_function("left", vec![expr, lit(1)]),
-            ("name", []) if self.constant_text(&expr)?.is_none_or(|name| name.len() < 64) => {
+            ("char", [] | [1]) => self.build_call("left", vec![expr, lit(1)]),
+            ("name", []) if self.as_string_constant(&expr)?.is_none_or(|name| name.len() < 64) => {
                 Ok(expr)
             }
-            ("name", []) => self.call_function("left", vec![expr, lit(63)]),
+            ("name", []) => self.build_call("left", vec![expr, lit(63)]),
             (_, []) | ("float" | "float4", [_]) => Ok(expr),
             ("varchar" | "character varying", &[length @ 1..=i32::MAX]) => {
-                self.call_function("left", vec![expr, lit(length)])
+                self.build_call("left", vec![expr, lit(length)])
             }
             (_, &[digits] | &[digits, _])
                 if to == PgType::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
             {
-                self.call_function(
+                self.build_call(
                     "with precision",
                     vec![expr, lit(modifiers.get(1).copied().unwrap_or(0)), lit(digits)],
                 )
@@ -297,12 +311,12 @@ impl ExprContext<'_> {
             (_, &[decimals @ 0..=i32::MAX])
                 if matches!(to, PgType::Timestamp | PgType::Timestamptz) =>
             {
-                self.call_function("with precision", vec![expr, lit(decimals)])
+                self.build_call("with precision", vec![expr, lit(decimals)])
             }
             _ if modifiers.iter().any(|number| *number < 1) && to == PgType::Text => {
-                Err(pg_error(INVALID_VALUE, format!("invalid length in {}", quote_value(said))))
+                Err(pg_error(INVALID_VALUE, format!("invalid length in {}", quote_for_error(said))))
             }
-            _ => Err(unsupported(format!("the type {}", quote_value(said)))),
+            _ => Err(unsupported(format!("the type {}", quote_for_error(said)))),
         }
     }
 }

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, SqlState};
 
-use super::coercion::{self, as_dispatch_call, call_descriptor, typed_literal};
+use super::coercion::{self, as_dispatch_udf_call, call_descriptor, typed_literal};
 use super::{ExprContext, literal_text};
 use crate::error::{pg_error, unsupported};
 use crate::functions::patterns;
@@ -23,7 +23,7 @@ use crate::{SUFFIX_MARKER, any_subexpr, subqueries};
 /// can fail.
 const GUARD_CONDITIONS_MAX: usize = 8;
 
-fn comparison_operator(name: &str) -> Option<Operator> {
+fn parse_comparison_operator(name: &str) -> Option<Operator> {
     Some(match name {
         "=" => Operator::Eq,
         "<>" => Operator::NotEq,
@@ -37,7 +37,7 @@ fn comparison_operator(name: &str) -> Option<Operator> {
 }
 
 /// Returns the fields of a row constructor such as `(a, b)`.
-pub(crate) fn row_fields(expr: &Expr) -> Option<&[Expr]> {
+pub(crate) fn row_constructor_fields(expr: &Expr) -> Option<&[Expr]> {
     match expr {
         Expr::ScalarFunction(call) if call.name() == "struct" => Some(&call.args),
         _ => None,
@@ -59,13 +59,13 @@ pub(super) fn combine_conditions(mut all: Vec<Expr>, is_any: bool) -> Expr {
 
 /// Returns true if `expr` can fail depending on a column's value, as a division, a cast, `ln` or
 /// `sqrt` can.
-pub(super) fn may_fail(expr: &Expr) -> bool {
+pub(super) fn may_raise_runtime_error(expr: &Expr) -> bool {
     any_subexpr(expr, |part| {
         let is_read =
             |argument: Option<&Expr>| argument.is_some_and(|argument| argument.any_column_refs());
         let (name, last) = (
             call_descriptor(part),
-            as_dispatch_call(part).and_then(|(_, arguments)| arguments.last()),
+            as_dispatch_udf_call(part).and_then(|(_, arguments)| arguments.last()),
         );
         ["/(", "%(", "cast of(", "cast longer(", "ln(", "sqrt("]
             .iter()
@@ -75,8 +75,8 @@ pub(super) fn may_fail(expr: &Expr) -> bool {
 }
 
 /// Returns the tested value if `expr` is an `IN` list, or if DataFusion may turn it into one.
-fn in_list_operand(expr: &Expr) -> Option<&Expr> {
-    fn equality_operand(expr: &Expr) -> Option<&Expr> {
+fn in_list_left_operand(expr: &Expr) -> Option<&Expr> {
+    fn equality_left_operand(expr: &Expr) -> Option<&Expr> {
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) => Some(left),
             Expr::InList(within) => Some(&within.expr),
@@ -85,8 +85,10 @@ fn in_list_operand(expr: &Expr) -> Option<&Expr> {
     }
     match expr {
         Expr::InList(within) => Some(&within.expr),
-        Expr::Not(other) => in_list_operand(other),
-        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => equality_operand(right),
+        Expr::Not(other) => in_list_left_operand(other),
+        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => {
+            equality_left_operand(right)
+        }
         _ => None,
     }
 }
@@ -98,35 +100,39 @@ fn hide_from_simplifier(truth: Expr) -> Expr {
 }
 
 impl ExprContext<'_> {
-    pub(super) fn resolve_condition(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+    pub(super) fn resolve_predicate_call(
+        self,
+        name: &str,
+        mut arguments: Vec<Expr>,
+    ) -> Result<Expr> {
         let take = std::mem::take;
         match (name, &mut arguments[..]) {
-            (_, [left, right]) if comparison_operator(name).is_some() => self.compare(name, take(left), take(right)),
+            (_, [left, right]) if parse_comparison_operator(name).is_some() => self.build_comparison(name, take(left), take(right)),
             ("not", [condition]) => Ok(match self.coerce_to_bool(take(condition))? {
                 Expr::InSubquery(within) => Expr::InSubquery(InSubquery { negated: !within.negated, ..within }),
                 other => not(other),
             }),
             ("is null" | "is not null", all) => Ok(combine_conditions(all.iter().map(|field| if name == "is null" { Expr::is_null } else { Expr::is_not_null }(field.clone())).collect(), false)),
             ("is between", [value, low, high]) => {
-                Ok(self.compare(">=", self.typing.clone_expr(value)?, take(low))?.and(self.compare("<=", take(value), take(high))?))
+                Ok(self.build_comparison(">=", self.typing.clone_expr_within_budget(value)?, take(low))?.and(self.build_comparison("<=", take(value), take(high))?))
             }
-            ("in list", [value, items @ ..]) => self.in_list(take(value), items.to_vec()),
-            ("any item" | "all items", [operator, value, list]) => self.compare_with_array(literal_text(operator), take(value), take(list), name == "any item"),
-            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.compare_with_subquery(literal_text(operator), &take(value), &rows.subquery, name == "any row"),
+            ("in list", [value, items @ ..]) => self.build_in_list(take(value), items.to_vec()),
+            ("any item" | "all items", [operator, value, list]) => self.build_any_all_over_array(literal_text(operator), take(value), take(list), name == "any item"),
+            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.build_any_all_over_subquery(literal_text(operator), &take(value), &rows.subquery, name == "any row"),
             ("~~" | "~~*" | "!~~" | "!~~*" | "~" | "~*" | "!~" | "!~*", [text, pattern]) => self.build_pattern_match(name, take(text), take(pattern)),
-            ("+" | "-" | "*" | "/", [_, _]) => self.call_function(name, self.coerce_real_operands(arguments)?),
-            _ => self.call_function(name, arguments),
+            ("+" | "-" | "*" | "/", [_, _]) => self.build_call(name, self.coerce_operands_if_float4(arguments)?),
+            _ => self.build_call(name, arguments),
         }
     }
 
     /// Converts all expressions to one type that DataFusion orders as PostgreSQL does.
-    pub(super) fn make_comparable(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+    pub(super) fn coerce_to_comparable_type(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kind =
             coercion::common_type(self.types_of(&all)?).ok().filter(|kind| *kind != PgType::Json);
         if kind.is_none() {
-            return Err(self.no_such_function("=", &all[..all.len().min(2)]));
+            return Err(self.undefined_function_error("=", &all[..all.len().min(2)]));
         }
-        self.unify_types(self.coerce_real_operands(all)?)?
+        self.coerce_to_common_type(self.coerce_operands_if_float4(all)?)?
             .into_iter()
             .map(|value| self.comparison_key(value))
             .collect()
@@ -135,7 +141,7 @@ impl ExprContext<'_> {
     /// Returns the expression by which a value is compared.
     fn comparison_key(self, value: Expr) -> Result<Expr> {
         if self.type_of(&value)? == PgType::Jsonb {
-            self.call_function("bare of", vec![value])
+            self.build_call("bare of", vec![value])
         } else {
             self.sort_key(value)
         }
@@ -144,7 +150,7 @@ impl ExprContext<'_> {
     /// Returns the sort key of a value. An interval sorts by its length.
     pub(crate) fn sort_key(self, value: Expr) -> Result<Expr> {
         if self.type_of(&value)? == PgType::Interval {
-            self.call_function("span of", vec![value])
+            self.build_call("span of", vec![value])
         } else {
             Ok(value)
         }
@@ -154,17 +160,19 @@ impl ExprContext<'_> {
     /// matters.
     pub(crate) fn sort_key_with_jsonb(self, value: Expr) -> Result<Expr> {
         if self.type_of(&value)? == PgType::Jsonb {
-            self.call_function("rank of", vec![value])
+            self.build_call("rank of", vec![value])
         } else {
             self.sort_key(value)
         }
     }
 
-    pub(crate) fn compare(self, name: &str, left: Expr, right: Expr) -> Result<Expr> {
+    pub(crate) fn build_comparison(self, name: &str, left: Expr, right: Expr) -> Result<Expr> {
         let operator =
-            comparison_operator(name).ok_or_else(|| unsupported(format!("{name} here")))?;
-        if let (Some(left), Some(right)) = (row_fields(&left), row_fields(&right)) {
-            return self.compare_rows(name, left, right);
+            parse_comparison_operator(name).ok_or_else(|| unsupported(format!("{name} here")))?;
+        if let (Some(left), Some(right)) =
+            (row_constructor_fields(&left), row_constructor_fields(&right))
+        {
+            return self.build_row_comparison(name, left, right);
         }
         let both = [left, right];
         let kinds = self.types_of(&both)?;
@@ -174,25 +182,25 @@ impl ExprContext<'_> {
             return Err(unsupported(format!("{} {name} {}", kinds[0], kinds[1])));
         }
         if coercion::common_type(kinds).is_err() {
-            return Err(self.no_such_function(name, &both));
+            return Err(self.undefined_function_error(name, &both));
         }
-        let mut both = self.make_comparable(both.into())?;
+        let mut both = self.coerce_to_comparable_type(both.into())?;
         if !is_equality && self.type_of(&both[0])?.element_type().is_some() {
-            return Ok(binary_expr(self.call_function("order of", both)?, operator, lit(0)));
+            return Ok(binary_expr(self.build_call("order of", both)?, operator, lit(0)));
         }
         Ok(binary_expr(both.remove(0), operator, both.remove(0)))
     }
 
     /// Compares two rows field by field. The first field that differs decides.
-    fn compare_rows(self, name: &str, left: &[Expr], right: &[Expr]) -> Result<Expr> {
+    fn build_row_comparison(self, name: &str, left: &[Expr], right: &[Expr]) -> Result<Expr> {
         if left.len() != right.len() {
             return Err(pg_error(SYNTAX_ERROR, "unequal number of entries in row expressions"));
         }
         let one = |name, at: usize| {
-            self.compare(
+            self.build_comparison(
                 name,
-                self.typing.clone_expr(&left[at])?,
-                self.typing.clone_expr(&right[at])?,
+                self.typing.clone_expr_within_budget(&left[at])?,
+                self.typing.clone_expr_within_budget(&right[at])?,
             )
         };
         if !name.starts_with(['<', '>']) || name == "<>" {
@@ -211,7 +219,7 @@ impl ExprContext<'_> {
 
     /// Builds `IN (…)`. Two or more items without column references are first converted to a common
     /// type with the value, which matters if that type is `real`.
-    fn in_list(self, value: Expr, items: Vec<Expr>) -> Result<Expr> {
+    fn build_in_list(self, value: Expr, items: Vec<Expr>) -> Result<Expr> {
         let (read, mut fixed): (Vec<_>, Vec<_>) =
             items.into_iter().partition(Expr::any_column_refs);
         let kinds = self.types_of(&fixed)?.into_iter().chain([self.type_of(&value)?]);
@@ -219,11 +227,11 @@ impl ExprContext<'_> {
             fixed =
                 fixed.into_iter().map(|item| self.coerce(item, &real)).collect::<Result<_>>()?;
         }
-        self.compare_with_list("=", value, fixed.into_iter().chain(read).collect(), true)
+        self.build_any_all_over_list("=", value, fixed.into_iter().chain(read).collect(), true)
     }
 
     /// Builds a condition that `operator` holds for any of `items`, or for all of them.
-    fn compare_with_list(
+    fn build_any_all_over_list(
         self,
         operator: &str,
         value: Expr,
@@ -231,10 +239,11 @@ impl ExprContext<'_> {
         is_any: bool,
     ) -> Result<Expr> {
         if operator == if is_any { "=" } else { "<>" }
-            && row_fields(&value).is_none()
+            && row_constructor_fields(&value).is_none()
             && !items.is_empty()
         {
-            let mut all = self.make_comparable([value].into_iter().chain(items).collect())?;
+            let mut all =
+                self.coerce_to_comparable_type([value].into_iter().chain(items).collect())?;
             let (value, count) = (all.remove(0), all.len());
             all.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
             let unknown = (all.len() < count).then(|| lit(ScalarValue::Boolean(None)));
@@ -243,12 +252,16 @@ impl ExprContext<'_> {
             let within = if is_open { within.map(hide_from_simplifier) } else { within };
             return Ok(combine_conditions(within.into_iter().chain(unknown).collect(), is_any));
         }
-        let one =
-            |item| self.resolve_condition(operator, vec![self.typing.clone_expr(&value)?, item]);
+        let one = |item| {
+            self.resolve_predicate_call(
+                operator,
+                vec![self.typing.clone_expr_within_budget(&value)?, item],
+            )
+        };
         Ok(combine_conditions(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
     }
 
-    fn compare_with_array(
+    fn build_any_all_over_array(
         self,
         operator: &str,
         value: Expr,
@@ -269,27 +282,28 @@ impl ExprContext<'_> {
             Ok(wide @ PgType::Float8) => self.coerce(value, &wide)?,
             _ => value,
         };
-        match (self.constant_value(&list)?, as_dispatch_call(&list)) {
-            (Some(PgValue::Null), _) => {
-                self.resolve_condition(operator, vec![value, typed_literal(&PgValue::Null, item)?])
-            }
-            (Some(all), _) => self.compare_with_list(
+        match (self.constant_value(&list)?, as_dispatch_udf_call(&list)) {
+            (Some(PgValue::Null), _) => self.resolve_predicate_call(
+                operator,
+                vec![value, typed_literal(&PgValue::Null, item)?],
+            ),
+            (Some(all), _) => self.build_any_all_over_list(
                 operator,
                 value,
                 all.items().iter().map(|one| typed_literal(one, item)).collect::<Result<_>>()?,
                 is_any,
             ),
             (_, Some((_, items))) if call_descriptor(&list).starts_with("array(") => {
-                self.compare_with_list(operator, value, items.to_vec(), is_any)
+                self.build_any_all_over_list(operator, value, items.to_vec(), is_any)
             }
-            _ => self.call_function(
+            _ => self.build_call(
                 &format!("{operator}{}", if is_any { "any" } else { "all" }),
                 vec![value, list],
             ),
         }
     }
 
-    fn compare_with_subquery(
+    fn build_any_all_over_subquery(
         self,
         operator: &str,
         value: &Expr,
@@ -297,7 +311,8 @@ impl ExprContext<'_> {
         is_any: bool,
     ) -> Result<Expr> {
         let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
-        let values = row_fields(value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
+        let values =
+            row_constructor_fields(value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
         if values.len() != columns.len() {
             return Err(pg_error(
                 SYNTAX_ERROR,
@@ -308,14 +323,14 @@ impl ExprContext<'_> {
                 ),
             ));
         }
-        let op = comparison_operator(operator)
+        let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
         let (inside, mut ours, mut theirs) =
-            (self.typing.context_for(rows.subquery.schema()), Vec::new(), Vec::new());
+            (self.typing.expr_context_for(rows.subquery.schema()), Vec::new(), Vec::new());
         for (value, column) in values.into_iter().zip(columns) {
             let kinds = [self.type_of(&value)?, inside.type_of(&column)?];
             let kind = coercion::common_operand_type(&kinds).map_err(|_| {
-                self.no_such_function(
+                self.undefined_function_error(
                     operator,
                     &kinds.map(|kind| typed_literal(&PgValue::Null, &kind).unwrap_or_default()),
                 )
@@ -324,7 +339,7 @@ impl ExprContext<'_> {
             theirs.push(inside.comparison_key(inside.coerce(column, &kind)?)?);
         }
         let one = |mut all: Vec<Expr>| {
-            if all.len() == 1 { Ok(all.remove(0)) } else { self.native_call("struct", all) }
+            if all.len() == 1 { Ok(all.remove(0)) } else { self.datafusion_call("struct", all) }
         };
         let subquery = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
             .project([one(theirs)?.alias(format!("row{SUFFIX_MARKER}"))])?
@@ -346,13 +361,13 @@ impl ExprContext<'_> {
 
     fn build_pattern_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
         let both = [text, pattern];
-        if self.types_of(&both)?.iter().any(|kind| !kind.widens_to(&PgType::Text)) {
-            return Err(self.no_such_function(operator, &both));
+        if self.types_of(&both)?.iter().any(|kind| !kind.can_implicitly_cast_to(&PgType::Text)) {
+            return Err(self.undefined_function_error(operator, &both));
         }
         let [text, pattern] = both.map(|expr| self.coerce(expr, &PgType::Text));
         let (text, pattern, is_negated, any_case) =
             (text?, pattern?, operator.starts_with('!'), operator.ends_with('*'));
-        let constant = self.constant_text(&pattern)?;
+        let constant = self.as_string_constant(&pattern)?;
         if operator.contains("~~") {
             if constant.is_some_and(|pattern| {
                 pattern.bytes().rev().take_while(|letter| *letter == b'\\').count() % 2 == 1
@@ -372,17 +387,16 @@ impl ExprContext<'_> {
         }
         let written = constant
             .map(|pattern| {
-                patterns::validate_and_translate(&pattern, if any_case { "i" } else { "" })
+                patterns::validate_and_translate_regex(&pattern, if any_case { "i" } else { "" })
             })
             .transpose()?;
         // DataFusion turns simple regular expressions into LIKE, where a backslash would be an
         // escape.
-        let holds = match written
-            .filter(|written| !written.contains(r"\\") && !written.contains(r"\x"))
-        {
-            Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
-            None => self.call_function(operator.trim_start_matches('!'), vec![text, pattern])?,
-        };
+        let holds =
+            match written.filter(|written| !written.contains(r"\\") && !written.contains(r"\x")) {
+                Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
+                None => self.build_call(operator.trim_start_matches('!'), vec![text, pattern])?,
+            };
         Ok(if is_negated { not(holds) } else { holds })
     }
 
@@ -402,8 +416,8 @@ impl ExprContext<'_> {
         // Search both sides at any depth, because DataFusion folds away the constants between the
         // lists first.
         let is_in_both = |part: &Expr| {
-            in_list_operand(part).is_some_and(|value| {
-                any_subexpr(&left, |other| in_list_operand(other) == Some(value))
+            in_list_left_operand(part).is_some_and(|value| {
+                any_subexpr(&left, |other| in_list_left_operand(other) == Some(value))
             })
         };
         if (is_and || any_subexpr(&right, |part| matches!(part, Expr::Not(_))))
@@ -414,7 +428,7 @@ impl ExprContext<'_> {
         }
         let has_subquery =
             |expr: &Expr| any_subexpr(expr, |part| subqueries::as_subquery(part).is_some());
-        if may_fail(&right) && !has_subquery(&right) {
+        if may_raise_runtime_error(&right) && !has_subquery(&right) {
             let (columns, mut before, mut guards): (HashSet<_>, _, _) =
                 (right.column_refs(), Some(&left), Vec::new());
             for _ in 0..GUARD_CONDITIONS_MAX {
@@ -431,8 +445,12 @@ impl ExprContext<'_> {
                     .column_refs()
                     .iter()
                     .all(|its| columns.iter().any(|own| own.relation == its.relation));
-                if is_near && !may_fail(last) && !has_subquery(last) && !last.is_volatile() {
-                    guards.push(self.typing.clone_expr(last)?);
+                if is_near
+                    && !may_raise_runtime_error(last)
+                    && !has_subquery(last)
+                    && !last.is_volatile()
+                {
+                    guards.push(self.typing.clone_expr_within_budget(last)?);
                 }
             }
             if !guards.is_empty() {

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
-pub(super) use aggregates::is_aggregate;
-pub(super) use coercion::type_and_modifiers;
-pub(super) use conditions::row_fields;
+pub(super) use aggregates::is_aggregate_or_window_function;
+pub(super) use coercion::split_type_name_and_modifiers;
+pub(super) use conditions::row_constructor_fields;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, ScalarValue, internal_err};
@@ -44,7 +44,7 @@ const COPIED_NODES_MAX: usize = 200_000;
 const CATALOG_VECTOR_COLUMNS: [&str; 5] =
     ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
 
-pub(super) fn placeholder_udf() -> Arc<ScalarUDF> {
+pub(super) fn unresolved_call_udf() -> Arc<ScalarUDF> {
     static IT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let never = Arc::new(|_: &[_]| internal_err!("a call was not resolved during planning"));
         Arc::new(create_udf(
@@ -95,12 +95,12 @@ impl TypeResolver {
         }
     }
 
-    pub(super) fn context_for<'t>(&'t self, schema: &'t DFSchema) -> ExprContext<'t> {
+    pub(super) fn expr_context_for<'t>(&'t self, schema: &'t DFSchema) -> ExprContext<'t> {
         ExprContext { typing: self, schema }
     }
 
     /// Combines the plan with the parameter types and settings that were collected during planning.
-    pub(super) fn finish_plan(&self, plan: LogicalPlan) -> PlannedQuery {
+    pub(super) fn build_planned_query(&self, plan: LogicalPlan) -> PlannedQuery {
         let parameters =
             self.parameters.lock().iter().map(|parameter| parameter.kind.clone()).collect();
         PlannedQuery {
@@ -111,7 +111,7 @@ impl TypeResolver {
         }
     }
 
-    fn charge_copied_node(&self) -> Result<TreeNodeRecursion> {
+    fn charge_node_to_copy_budget(&self) -> Result<TreeNodeRecursion> {
         if self.copied_nodes.fetch_add(1, Ordering::Relaxed) > COPIED_NODES_MAX {
             return Err(pg_error(
                 TOO_LARGE,
@@ -122,21 +122,21 @@ impl TypeResolver {
     }
 
     /// Clones an expression, counting its nodes against [`COPIED_NODES_MAX`].
-    fn clone_expr(&self, expr: &Expr) -> Result<Expr> {
+    fn clone_expr_within_budget(&self, expr: &Expr) -> Result<Expr> {
         expr.apply(|part| {
             if let Some(subquery) = super::subqueries::as_subquery(part) {
-                self.clone_plan(&subquery.subquery)?;
+                self.clone_plan_within_budget(&subquery.subquery)?;
             }
-            self.charge_copied_node()
+            self.charge_node_to_copy_budget()
         })?;
         Ok(expr.clone())
     }
 
     /// Clones a plan, counting its nodes against [`COPIED_NODES_MAX`].
-    pub(super) fn clone_plan(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    pub(super) fn clone_plan_within_budget(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         plan.apply_with_subqueries(|node| {
-            self.charge_copied_node().and_then(|_| {
-                node.apply_expressions(|expr| expr.apply(|_| self.charge_copied_node()))
+            self.charge_node_to_copy_budget().and_then(|_| {
+                node.apply_expressions(|expr| expr.apply(|_| self.charge_node_to_copy_budget()))
             })
         })?;
         Ok(plan.clone())
@@ -149,8 +149,8 @@ impl ExprPlanner for TypeResolver {
         said: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
-        CancelFlag::from_options(self.engine.config_options()).check()?;
-        let place = self.context_for(schema);
+        CancelFlag::from_options(self.engine.config_options()).check_not_cancelled()?;
+        let place = self.expr_context_for(schema);
         Ok(PlannerResult::Planned(match (said.op, said.left) {
             (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.resolve_call(
                 &name,
@@ -166,7 +166,7 @@ impl ExprPlanner for TypeResolver {
 }
 
 /// Returns true if this module resolves the function itself, without the function tables.
-pub(super) fn is_special_function(name: &str) -> bool {
+pub(super) fn is_special_cased_function(name: &str) -> bool {
     let others = [
         "now",
         "transaction_timestamp",
@@ -178,7 +178,7 @@ pub(super) fn is_special_function(name: &str) -> bool {
         "pg_typeof",
         "session_scope",
     ];
-    is_aggregate(name) || others.contains(&name)
+    is_aggregate_or_window_function(name) || others.contains(&name)
 }
 
 /// Returns the value of a string constant that [`super::syntax`] has inserted.
@@ -186,7 +186,7 @@ fn literal_text(expr: &Expr) -> &str {
     expr.as_literal().and_then(|value| value.try_as_str().flatten()).unwrap_or_default()
 }
 
-fn is_vector_column(expr: &Expr) -> bool {
+fn is_int2vector_or_oidvector(expr: &Expr) -> bool {
     matches!(expr, Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if CATALOG_VECTOR_COLUMNS.contains(&column.name.as_str()))
 }
 
@@ -210,7 +210,8 @@ impl ExprContext<'_> {
         match (name, &mut arguments[..]) {
             ("itself", [expr]) => Ok(std::mem::take(expr)),
             ("shown", [expr])
-                if is_vector_column(expr) && self.type_of(expr)?.element_type().is_some() =>
+                if is_int2vector_or_oidvector(expr)
+                    && self.type_of(expr)?.element_type().is_some() =>
             {
                 let name = expr.qualified_name().1;
                 Ok(self
@@ -218,7 +219,9 @@ impl ExprContext<'_> {
                     .alias(name))
             }
             ("shown", [expr]) => self.oid_alias_to_name(std::mem::take(expr)),
-            ("::", [expr, kind]) => self.explicit_cast(std::mem::take(expr), literal_text(kind)),
+            ("::", [expr, kind]) => {
+                self.build_explicit_cast(std::mem::take(expr), literal_text(kind))
+            }
             ("count of rows", [count]) => match self.constant_value(count)? {
                 Some(count) if count.float() < 0.0 => {
                     Err(pg_error(SqlState("2201W"), "LIMIT and OFFSET must not be negative"))
@@ -226,13 +229,13 @@ impl ExprContext<'_> {
                 _ => self.coerce(std::mem::take(count), &PgType::Int8),
             },
             ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
-                self.explicit_cast(std::mem::take(value), name)
+                self.build_explicit_cast(std::mem::take(value), name)
             }
             (WHOLE_ROW_PLACEHOLDER, _) => {
                 Err(unsupported("a whole row here; name its columns, or write to_json(t)"))
             }
             ("left of" | "right of" | "either of", [_, _]) => {
-                self.merged_using_column(name, arguments)
+                self.build_join_using_column(name, arguments)
             }
             ("aggregate of", [name, carrier]) => {
                 self.resolve_aggregate(literal_text(name), std::mem::take(carrier))
@@ -242,26 +245,29 @@ impl ExprContext<'_> {
                 self.resolve_coalesce_like(name, arguments)
             }
             ("nullif", [value, other]) => {
-                let is_same =
-                    self.compare("=", self.typing.clone_expr(value)?, std::mem::take(other))?;
+                let is_same = self.build_comparison(
+                    "=",
+                    self.typing.clone_expr_within_budget(value)?,
+                    std::mem::take(other),
+                )?;
                 self.build_case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
             }
-            ("to_regclass" | "to_regtype" | "to_regnamespace", [said]) => self.call_function(
+            ("to_regclass" | "to_regtype" | "to_regnamespace", [said]) => self.build_call(
                 "number as",
                 vec![lit(name.trim_start_matches("to_")), std::mem::take(said), lit(true)],
             ),
-            ("row", all) if all.iter().any(|field| row_fields(field).is_some()) => {
+            ("row", all) if all.iter().any(|field| row_constructor_fields(field).is_some()) => {
                 Err(unsupported("a row inside a row"))
             }
-            ("row", _) => self.native_call("struct", arguments),
+            ("row", _) => self.datafusion_call("struct", arguments),
             ("extract" | "date_part" | "date_trunc", [field, ..])
-                if self.type_of(field)?.widens_to(&PgType::Text) =>
+                if self.type_of(field)?.can_implicitly_cast_to(&PgType::Text) =>
             {
-                *field = match self.constant_text(field)? {
+                *field = match self.as_string_constant(field)? {
                     Some(name) => lit(name.to_lowercase()),
-                    None => self.call_function("lower", vec![std::mem::take(field)])?,
+                    None => self.build_call("lower", vec![std::mem::take(field)])?,
                 };
-                self.call_function(name, arguments)
+                self.build_call(name, arguments)
             }
             _ => self.resolve_array_call(name, arguments),
         }
@@ -275,28 +281,28 @@ impl ExprContext<'_> {
             ("_pg_expandarray", [list]) => {
                 let places = self.resolve_call(
                     "generate_subscripts",
-                    vec![self.typing.clone_expr(list)?, lit(1)],
+                    vec![self.typing.clone_expr_within_budget(list)?, lit(1)],
                 )?;
                 let (items, places) = (
                     self.resolve_call("unnest", vec![std::mem::take(list)])?,
                     self.resolve_call("unnest", vec![places])?,
                 );
-                self.native_call("named_struct", vec![lit("x"), items, lit("n"), places])
+                self.datafusion_call("named_struct", vec![lit("x"), items, lit("n"), places])
             }
             ("[]", [record, _]) if self.type_of(record)? == PgType::Record => {
-                self.native_call("get_field", arguments)
+                self.datafusion_call("get_field", arguments)
             }
             ("[]", [json, _]) if self.type_of(json)? == PgType::Jsonb => {
-                self.call_function("->", arguments)
+                self.build_call("->", arguments)
             }
             ("[]", [list, place]) => {
                 let place = self.coerce(std::mem::take(place), &PgType::Int4)?;
-                let place = if is_vector_column(list) {
+                let place = if is_int2vector_or_oidvector(list) {
                     self.resolve_call("+", vec![place, lit(1)])?
                 } else {
                     place
                 };
-                self.call_function(name, vec![std::mem::take(list), place])
+                self.build_call(name, vec![std::mem::take(list), place])
             }
             ("array", all)
                 if all.iter().any(|item| {
@@ -305,13 +311,13 @@ impl ExprContext<'_> {
             {
                 Err(unsupported("arrays of several dimensions"))
             }
-            _ => self.resolve_condition(name, arguments),
+            _ => self.resolve_predicate_call(name, arguments),
         }
     }
 
     /// Builds a column that `USING` merges, in the common type of both sides. If either side will
     /// do, it picks one that needs no cast.
-    fn merged_using_column(self, choice: &str, mut pair: Vec<Expr>) -> Result<Expr> {
+    fn build_join_using_column(self, choice: &str, mut pair: Vec<Expr>) -> Result<Expr> {
         let kinds = self.types_of(&pair)?;
         let kind = coercion::common_type(kinds.iter().cloned())?;
         let is_right =
@@ -319,7 +325,7 @@ impl ExprContext<'_> {
         self.coerce(pair.remove(is_right.into()), &kind)
     }
 
-    fn native_call(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+    fn datafusion_call(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         Ok(self.typing.engine.udf(name)?.call(arguments))
     }
 
@@ -327,7 +333,7 @@ impl ExprContext<'_> {
         all.iter().map(|expr| self.type_of(expr)).collect()
     }
 
-    fn no_such_function(self, name: &str, arguments: &[Expr]) -> DataFusionError {
+    fn undefined_function_error(self, name: &str, arguments: &[Expr]) -> DataFusionError {
         let kinds: Vec<String> =
             self.types_of(arguments).unwrap_or_default().iter().map(PgType::to_string).collect();
         let text = match &kinds[..] {
@@ -343,17 +349,17 @@ impl ExprContext<'_> {
     }
 
     /// Resolves a call to a function in the [`functions`] tables.
-    fn call_function(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+    fn build_call(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         let kinds = self.types_of(&arguments)?;
         let function = functions::resolve_overload(name, &kinds)
-            .ok_or_else(|| self.no_such_function(name, &arguments))?;
+            .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
         let of_items = |(at, kind): (usize, &PgType)| match function.param_type(at) {
             Some(SignatureType::List) => kind.element_type().cloned(),
             Some(SignatureType::Item) => Some(kind.clone()),
             _ => None,
         };
         let item = coercion::common_type(kinds.iter().enumerate().filter_map(of_items))
-            .map_err(|_| self.no_such_function(name, &arguments))?;
+            .map_err(|_| self.undefined_function_error(name, &arguments))?;
         let converted =
             |(at, (argument, kind)): (usize, (Expr, PgType))| match function.param_type(at) {
                 Some(SignatureType::Kind(wanted)) => self.coerce(argument, wanted),
@@ -369,45 +375,49 @@ impl ExprContext<'_> {
             .enumerate()
             .map(converted)
             .collect::<Result<Vec<_>>>()?;
-        let gives = self.result_type(function, &arguments, item)?;
+        let gives = self.infer_function_result_type(function, &arguments, item)?;
         match function.entry.body {
-            FunctionImpl::Rows(_) => Ok(self.dispatch_call(function, gives, arguments)),
-            FunctionImpl::Engine(name @ "to_char") => self.native_call(
+            FunctionImpl::Rows(_) => Ok(self.build_dispatch_udf_call(function, gives, arguments)),
+            FunctionImpl::Engine(name @ "to_char") => self.datafusion_call(
                 name,
-                arguments.into_iter().map(|it| self.to_session_zone(it)).collect::<Result<_>>()?,
+                arguments
+                    .into_iter()
+                    .map(|it| self.cast_to_session_time_zone(it))
+                    .collect::<Result<_>>()?,
             ),
-            FunctionImpl::Engine(name) => self.native_call(name, arguments),
+            FunctionImpl::Engine(name) => self.datafusion_call(name, arguments),
         }
     }
 
     /// Casts a `timestamptz` to the session's time zone. DataFusion and `to_char` take the zone
     /// from the value's Arrow type.
-    fn to_session_zone(self, time: Expr) -> Result<Expr> {
+    fn cast_to_session_time_zone(self, time: Expr) -> Result<Expr> {
         Ok(match self.type_of(&time)?.to_arrow() {
-            DataType::Timestamp(unit, Some(_)) => {
-                cast(time, DataType::Timestamp(unit, Some(self.zone().datafusion_name().into())))
-            }
+            DataType::Timestamp(unit, Some(_)) => cast(
+                time,
+                DataType::Timestamp(unit, Some(self.session_time_zone().datafusion_name().into())),
+            ),
             _ => time,
         })
     }
 
-    fn zone(self) -> PgTimeZone {
+    fn session_time_zone(self) -> PgTimeZone {
         self.typing.statement.zone
     }
 
-    fn dispatch_call(
+    fn build_dispatch_udf_call(
         self,
         function: &'static FunctionOverload,
         return_type: PgType,
         arguments: Vec<Expr>,
     ) -> Expr {
-        let described = CallDescriptor { function, return_type, zone: self.zone() };
+        let described = CallDescriptor { function, return_type, zone: self.session_time_zone() };
         functions::dispatch_udf(function.entry.grows)
             .call([lit(described.encode())].into_iter().chain(arguments).collect())
     }
 
     /// Returns a function's result type for these arguments.
-    fn result_type(
+    fn infer_function_result_type(
         self,
         function: &FunctionOverload,
         arguments: &[Expr],
@@ -453,7 +463,7 @@ impl ExprContext<'_> {
             SignatureType::Field => PgType::Numeric(
                 match arguments
                     .first()
-                    .map(|field| self.constant_text(field))
+                    .map(|field| self.as_string_constant(field))
                     .transpose()?
                     .flatten()
                 {
@@ -481,9 +491,12 @@ impl ExprContext<'_> {
         let operand = has_operand.then(|| arguments.remove(0));
         let (whens, results): (Vec<_>, Vec<_>) =
             arguments.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).unzip();
-        let mut results = self.unify_types(results.into_iter().chain(arguments.pop()).collect())?;
+        let mut results =
+            self.coerce_to_common_type(results.into_iter().chain(arguments.pop()).collect())?;
         let mut whens: Vec<Expr> = match operand {
-            Some(operand) => self.make_comparable([operand].into_iter().chain(whens).collect())?,
+            Some(operand) => {
+                self.coerce_to_comparable_type([operand].into_iter().chain(whens).collect())?
+            }
             None => {
                 whens.into_iter().map(|when| self.coerce_to_bool(when)).collect::<Result<_>>()?
             }
@@ -491,7 +504,7 @@ impl ExprContext<'_> {
         // DataFusion rewrites a boolean CASE with AND and OR, and would then evaluate all its
         // branches.
         let is_hidden = self.types_of(&results)?.contains(&PgType::Bool)
-            && results.iter().chain(&whens).any(conditions::may_fail);
+            && results.iter().chain(&whens).any(conditions::may_raise_runtime_error);
         if is_hidden {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
         }
@@ -503,9 +516,9 @@ impl ExprContext<'_> {
     }
 
     fn resolve_coalesce_like(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let arguments = self.unify_types(arguments)?;
+        let arguments = self.coerce_to_common_type(arguments)?;
         if name != "coalesce" && self.types_of(&arguments)?.contains(&PgType::Interval) {
-            return self.call_function(&format!("{name} of"), arguments);
+            return self.build_call(&format!("{name} of"), arguments);
         }
         // Flatten nested calls. DataFusion duplicates every argument but the last, so 40 nested
         // `FULL JOIN … USING` would copy the first one 10^12 times.
@@ -518,7 +531,7 @@ impl ExprContext<'_> {
             .iter()
             .rev()
             .skip(1)
-            .try_for_each(|argument| self.typing.clone_expr(argument).map(drop))?;
-        self.native_call(name, arguments)
+            .try_for_each(|argument| self.typing.clone_expr_within_budget(argument).map(drop))?;
+        self.datafusion_call(name, arguments)
     }
 }

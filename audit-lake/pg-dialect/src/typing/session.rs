@@ -8,7 +8,7 @@ use writ_model::sqlstate::SqlState;
 
 use super::coercion::typed_literal;
 use super::{ExprContext, literal_text};
-use crate::error::{UNDEFINED_OBJECT, pg_error, quote_value, unsupported};
+use crate::error::{UNDEFINED_OBJECT, pg_error, quote_for_error, unsupported};
 use crate::values::{PgType, PgValue};
 use crate::{DATABASE, QueryParameter, SettingChange};
 
@@ -32,12 +32,13 @@ impl ExprContext<'_> {
             ("statement_timestamp" | "clock_timestamp", []) => {
                 typed_literal(&scene.began.1.into(), &PgType::Timestamptz)
             }
-            ("current_timestamp", [decimals]) => self
-                .call_function("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()]),
+            ("current_timestamp", [decimals]) => {
+                self.build_call("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()])
+            }
             ("localtimestamp", []) => now(PgType::Timestamp),
             ("current_date", []) => now(PgType::Date),
             ("localtime", []) => now(PgType::Time),
-            ("age", [then]) => self.call_function(name, vec![now(PgType::Date)?, then.clone()]),
+            ("age", [then]) => self.build_call(name, vec![now(PgType::Date)?, then.clone()]),
             ("session_user" | "current_user" | "current_role" | "user", []) => {
                 text(Some(&who.user))
             }
@@ -76,11 +77,11 @@ impl ExprContext<'_> {
     fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
         let (all, name) =
             (&self.typing.statement.settings, self.coerce(name.clone(), &PgType::Text)?);
-        let Some(name) = self.constant_text(&name)? else {
+        let Some(name) = self.as_string_constant(&name)? else {
             all.iter().for_each(|(name, value)| self.record_setting_read(name, value));
             let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
             return self.build_case(
-                [self.call_function("lower", vec![name])?]
+                [self.build_call("lower", vec![name])?]
                     .into_iter()
                     .chain(each)
                     .chain([Expr::default()])
@@ -92,7 +93,7 @@ impl ExprContext<'_> {
         match found.inspect(|(name, value)| self.record_setting_read(name, value)) {
             None if !may_miss => Err(pg_error(
                 UNDEFINED_OBJECT,
-                format!("unrecognized configuration parameter {}", quote_value(&name)),
+                format!("unrecognized configuration parameter {}", quote_for_error(&name)),
             )),
             found => typed_literal(&found.map(|(_, value)| value.as_str()).into(), &PgType::Text),
         }
@@ -135,7 +136,7 @@ impl ExprContext<'_> {
             QueryParameter { kind, value } => {
                 // A long value counts by its size, because each use duplicates it.
                 (0..value.items().len() + value.bytes().len() / 64)
-                    .try_for_each(|_| self.typing.charge_copied_node().map(drop))?;
+                    .try_for_each(|_| self.typing.charge_node_to_copy_budget().map(drop))?;
                 typed_literal(value, kind)
             }
         }

@@ -53,7 +53,7 @@ impl RelationPlanner for TypeResolver {
 
 /// Returns column `at` of a plan. If the column is a literal, which may still be untyped, returns
 /// the literal itself.
-fn column_or_literal(plan: &LogicalPlan, at: usize) -> Expr {
+fn output_column_or_its_literal(plan: &LogicalPlan, at: usize) -> Expr {
     match plan {
         LogicalPlan::Projection(all) if all.expr[at].clone().unalias().as_literal().is_some() => {
             all.expr[at].clone().unalias()
@@ -104,14 +104,16 @@ impl TypeResolver {
             }
             for (column, value) in columns.iter_mut().zip(row.content) {
                 column.push(
-                    self.context_for(&schema)
+                    self.expr_context_for(&schema)
                         .narrow_int_literal(context.sql_to_expr(value, &schema)?),
                 );
             }
         }
         let mut columns = columns
             .into_iter()
-            .map(|column| Ok(self.context_for(&schema).unify_types(column)?.into_iter()))
+            .map(|column| {
+                Ok(self.expr_context_for(&schema).coerce_to_common_type(column)?.into_iter())
+            })
             .collect::<Result<Vec<_>>>()?;
         let rows: Vec<Vec<Expr>> =
             (0..count).map(|_| columns.iter_mut().filter_map(Iterator::next).collect()).collect();
@@ -161,15 +163,16 @@ impl TypeResolver {
             let kinds = |columns: &[Expr]| {
                 all.iter()
                     .zip(columns)
-                    .map(|(plan, column)| self.context_for(plan.schema()).type_of(column))
+                    .map(|(plan, column)| self.expr_context_for(plan.schema()).type_of(column))
                     .collect::<Result<Vec<_>>>()
             };
-            let columns: Vec<Expr> = all.iter().map(|plan| column_or_literal(plan, at)).collect();
+            let columns: Vec<Expr> =
+                all.iter().map(|plan| output_column_or_its_literal(plan, at)).collect();
             let kind = coercion::common_type(kinds(&columns)?)?;
             let columns = all
                 .iter()
                 .zip(columns)
-                .map(|(plan, column)| self.context_for(plan.schema()).coerce(column, &kind))
+                .map(|(plan, column)| self.expr_context_for(plan.schema()).coerce(column, &kind))
                 .collect::<Result<Vec<_>>>()?;
             let kind = coercion::common_type(kinds(&columns)?)?;
             for (items, column) in items.iter_mut().zip(columns) {

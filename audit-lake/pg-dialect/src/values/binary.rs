@@ -33,7 +33,7 @@ pub fn write_length_prefixed(
 }
 
 /// Appends a non-NULL `value` of type `kind` to `out`, in PostgreSQL's binary format.
-pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<()> {
+pub fn encode_value(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<()> {
     match kind {
         PgType::Bool => out.put_u8(value.int() as u8),
         PgType::Int2 => out.put_i16(value.int() as i16),
@@ -57,7 +57,7 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
             out.put_i32(months);
         }
         PgType::List(of) if **of == PgType::Record => {
-            write(value, &PgType::Text.array_type(), out)?
+            encode_value(value, &PgType::Text.array_type(), out)?
         }
         PgType::List(of) if of.element_type().is_none() => {
             let items = value.items();
@@ -70,7 +70,7 @@ pub fn write(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> Result<(
                 out.put_i32(1);
             }
             items.iter().try_for_each(|item| {
-                write_length_prefixed(item, out, |out| write(item, of, out))
+                write_length_prefixed(item, out, |out| encode_value(item, of, out))
             })?;
         }
         PgType::Record | PgType::List(_) => {
@@ -98,7 +98,7 @@ fn write_numeric(number: Decimal, out: &mut BytesMut) {
 }
 
 /// Decodes a value of type `kind` from PostgreSQL's binary format.
-pub fn read<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
+pub fn decode_value<'b>(mut bytes: &'b [u8], kind: &PgType) -> Result<PgValue<'b>> {
     let value = match kind {
         PgType::Bytea => return Ok(bytes.into()),
         PgType::Unknown | PgType::Text | PgType::Json => {
@@ -181,7 +181,7 @@ fn read_array<'b>(bytes: &mut &'b [u8], of: &PgType) -> Option<Result<PgValue<'b
     };
     let item = |_| match bytes.try_get_i32().ok()? {
         NULL_LENGTH => Some(Ok(PgValue::Null)),
-        length => Some(read(bytes.split_off(..usize::try_from(length).ok()?)?, of)),
+        length => Some(decode_value(bytes.split_off(..usize::try_from(length).ok()?)?, of)),
     };
     (0..count).map(item).collect()
 }

@@ -7,10 +7,10 @@ use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, text};
 use crate::error::{OUT_OF_RANGE, pg_error};
 
 /// Returns true if there is a cast from `from` to `to`.
-pub(crate) fn exists(from: &PgType, to: &PgType) -> bool {
+pub(crate) fn can_cast(from: &PgType, to: &PgType) -> bool {
     use PgType as K;
     match (from, to) {
-        (K::List(from), K::List(to)) => exists(from, to),
+        (K::List(from), K::List(to)) => can_cast(from, to),
         (K::Text, _) | (_, K::Text) => true,
         (K::Bool, K::Int4)
         | (K::Int4 | K::Jsonb, K::Bool)
@@ -18,7 +18,10 @@ pub(crate) fn exists(from: &PgType, to: &PgType) -> bool {
         | (K::Jsonb, K::Json) => true,
         (K::Timestamp | K::Timestamptz, K::Date | K::Time | K::Timestamp)
         | (K::Interval, K::Time) => true,
-        _ => from.widens_to(to) || to.is_number() && (from.is_number() || *from == K::Jsonb),
+        _ => {
+            from.can_implicitly_cast_to(to)
+                || to.is_number() && (from.is_number() || *from == K::Jsonb)
+        }
     }
 }
 

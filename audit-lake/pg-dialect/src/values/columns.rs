@@ -21,7 +21,7 @@ const ARRAY_ELEMENTS_MAX: usize = 1_000_000;
 const NANOS_PER_MICRO: i64 = 1_000;
 
 /// Casts an Arrow array. A value that does not fit is an error.
-fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+fn cast_arrow_array(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     Ok(cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() })?)
 }
 
@@ -48,22 +48,22 @@ impl ValueReader {
     /// in them.
     pub fn from_array(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
         let kind = PgType::from_arrow(array.data_type());
-        let own = || cast(array, &kind.to_arrow());
+        let own = || cast_arrow_array(array, &kind.to_arrow());
         let values = match &kind {
             PgType::Bool => TypedColumn::Bool(own()?.as_boolean().clone()),
             PgType::Numeric(scale) => TypedColumn::Numeric(own()?.as_primitive().clone(), *scale),
-            PgType::Float4 | PgType::Float8 => {
-                TypedColumn::Float(cast(array, &DataType::Float64)?.as_primitive().clone())
-            }
+            PgType::Float4 | PgType::Float8 => TypedColumn::Float(
+                cast_arrow_array(array, &DataType::Float64)?.as_primitive().clone(),
+            ),
             PgType::Unknown | PgType::Text | PgType::Json | PgType::Jsonb => {
-                TypedColumn::Text(cast(array, &DataType::Utf8)?.as_string().clone())
+                TypedColumn::Text(cast_arrow_array(array, &DataType::Utf8)?.as_string().clone())
             }
             PgType::Bytea => TypedColumn::Bytes(own()?.as_binary().clone()),
             PgType::Interval => TypedColumn::Interval(own()?.as_primitive().clone()),
             PgType::List(_) => {
                 let list = match array.data_type() {
                     DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
-                        cast(array, &DataType::List(Arc::clone(item)))?
+                        cast_arrow_array(array, &DataType::List(Arc::clone(item)))?
                     }
                     _ => Arc::clone(array),
                 };
@@ -82,7 +82,9 @@ impl ValueReader {
                     zone,
                 )
             }
-            _ => TypedColumn::Int(cast(&own()?, &DataType::Int64)?.as_primitive().clone()),
+            _ => TypedColumn::Int(
+                cast_arrow_array(&own()?, &DataType::Int64)?.as_primitive().clone(),
+            ),
         };
         Ok(Self { nulls: array.logical_nulls(), values })
     }
@@ -192,8 +194,9 @@ impl ValueWriter {
             TypedBuilder::Bytes(all) => all.append_option(given.map(PgValue::bytes)),
             TypedBuilder::Interval(all) => {
                 let PgInterval { months, days, micros } = value.interval();
-                let nanoseconds =
-                    micros.checked_mul(NANOS_PER_MICRO).ok_or_else(PgInterval::out_of_range)?;
+                let nanoseconds = micros
+                    .checked_mul(NANOS_PER_MICRO)
+                    .ok_or_else(PgInterval::out_of_range_error)?;
                 all.append_option(given.map(|_| IntervalMonthDayNano {
                     months,
                     days,
@@ -227,7 +230,7 @@ impl ValueWriter {
                 Arc::new(ListArray::try_new(field, offsets, items, Some(nulls))?)
             }
         };
-        cast(&array, &self.kind.to_arrow())
+        cast_arrow_array(&array, &self.kind.to_arrow())
     }
 }
 
@@ -236,8 +239,10 @@ fn check_int_range(number: i64, kind: &PgType) -> Result<i64> {
         PgType::Int2 => i16::try_from(number).is_ok(),
         PgType::Int4 => i32::try_from(number).is_ok(),
         PgType::Oid => u32::try_from(number).is_ok(),
-        PgType::Date => return time::check_range(number.saturating_mul(time::DAY)).map(|_| number),
-        PgType::Timestamp | PgType::Timestamptz => return time::check_range(number),
+        PgType::Date => {
+            return time::check_timestamp_range(number.saturating_mul(time::DAY)).map(|_| number);
+        }
+        PgType::Timestamp | PgType::Timestamptz => return time::check_timestamp_range(number),
         _ => true,
     };
     if fits { Ok(number) } else { Err(pg_error(OUT_OF_RANGE, format!("{kind} out of range"))) }

@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::i256;
 use datafusion::error::{DataFusionError, Result};
 
 use crate::error::{
-    DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, pg_error, quote_value, unsupported,
+    DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, pg_error, quote_for_error, unsupported,
 };
 
 /// The maximum number of digits, before and after the decimal point together.
@@ -67,7 +67,7 @@ fn divide_rounded(number: i256, by: i256, rounding: RoundingRule) -> Result<i256
 
 impl Decimal {
     /// Rounds `digits` from the scale `scale`, which may be negative, to the scale `to`.
-    fn from_wide_digits(digits: i256, scale: i64, to: u8, rounding: RoundingRule) -> Result<Self> {
+    fn from_i256_rounded(digits: i256, scale: i64, to: u8, rounding: RoundingRule) -> Result<Self> {
         let shift = i64::from(to) - scale;
         let power = u32::try_from(shift.unsigned_abs()).unwrap_or(u32::MAX);
         let digits = match shift.cmp(&0) {
@@ -95,7 +95,7 @@ impl Decimal {
         if to == self.scale {
             return Ok(self);
         }
-        Self::from_wide_digits(
+        Self::from_i256_rounded(
             i256::from_i128(self.digits),
             self.scale.into(),
             to,
@@ -106,13 +106,13 @@ impl Decimal {
     /// Rounds to `decimals` places. A negative count rounds to tens, hundreds and so on.
     pub(crate) fn round_to(self, decimals: i64, rounding: RoundingRule) -> Result<Self> {
         let decimals = decimals.clamp(-i64::from(DIGITS_MAX), self.scale.into());
-        let kept = Self::from_wide_digits(
+        let kept = Self::from_i256_rounded(
             i256::from_i128(self.digits),
             i64::from(self.scale) - decimals,
             0,
             rounding,
         )?;
-        Self::from_wide_digits(
+        Self::from_i256_rounded(
             i256::from_i128(kept.digits),
             decimals,
             u8::try_from(decimals).unwrap_or(0),
@@ -121,7 +121,7 @@ impl Decimal {
     }
 
     /// Removes trailing fractional zeros.
-    pub(crate) fn trim_zeros(mut self) -> Self {
+    pub(crate) fn trim_fractional_zeros(mut self) -> Self {
         while self.scale > 0 && self.digits % 10 == 0 {
             self = Self { digits: self.digits / 10, scale: self.scale - 1 };
         }
@@ -134,7 +134,7 @@ impl Decimal {
 
     pub(crate) fn try_add(self, other: Self) -> Result<Self> {
         let scale = self.scale.max(other.scale);
-        Self::from_wide_digits(
+        Self::from_i256_rounded(
             self.digits_at_scale(scale).wrapping_add(other.digits_at_scale(scale)),
             scale.into(),
             scale,
@@ -144,7 +144,7 @@ impl Decimal {
 
     pub(crate) fn try_mul(self, other: Self, scale: u8) -> Result<Self> {
         let product = self.digits_at_scale(0).wrapping_mul(other.digits_at_scale(0));
-        Self::from_wide_digits(
+        Self::from_i256_rounded(
             product,
             (self.scale + other.scale).into(),
             scale,
@@ -153,13 +153,13 @@ impl Decimal {
     }
 
     pub(crate) fn try_div(self, other: Self, scale: u8, rounding: RoundingRule) -> Result<Self> {
-        let (one, other) = (self.trim_zeros(), other.trim_zeros());
+        let (one, other) = (self.trim_fractional_zeros(), other.trim_fractional_zeros());
         let both = one.scale.max(other.scale);
         let number = one
             .digits_at_scale(both)
             .checked_mul(power_of_ten(scale.into())?)
             .ok_or_else(overflow_error)?;
-        Self::from_wide_digits(
+        Self::from_i256_rounded(
             divide_rounded(number, other.digits_at_scale(both), rounding)?,
             scale.into(),
             scale,
@@ -173,7 +173,7 @@ impl Decimal {
             .digits_at_scale(scale)
             .checked_rem(other.digits_at_scale(scale))
             .ok_or_else(division_by_zero)?;
-        Self::from_wide_digits(rest, scale.into(), scale, RoundingRule::Nearest)
+        Self::from_i256_rounded(rest, scale.into(), scale, RoundingRule::Nearest)
     }
 
     pub(crate) fn compare(self, other: Self) -> Ordering {
@@ -194,7 +194,7 @@ impl Decimal {
     pub(crate) fn from_float(number: f64, digits: u32) -> Result<Self> {
         let decimals = digits as usize - 1;
         Ok(Self::parse_with_max_scale(&format!("{number:.decimals$e}"), Some(QUOTIENT_SCALE))?
-            .trim_zeros())
+            .trim_fractional_zeros())
     }
 
     /// Parses a number, keeping the scale that it is written with.
@@ -206,7 +206,7 @@ impl Decimal {
         let invalid = || {
             pg_error(
                 INVALID_TEXT,
-                format!("invalid input syntax for type numeric: {}", quote_value(text)),
+                format!("invalid input syntax for type numeric: {}", quote_for_error(text)),
             )
         };
         let said = text.trim_ascii();
@@ -233,7 +233,7 @@ impl Decimal {
             .ok()
             .filter(|kept| *kept <= DIGITS_MAX)
             .ok_or_else(overflow_error)?;
-        let read = Self::from_wide_digits(digits, scale, kept, RoundingRule::Nearest)?;
+        let read = Self::from_i256_rounded(digits, scale, kept, RoundingRule::Nearest)?;
         Ok(if number.starts_with('-') { read.negate() } else { read })
     }
 }

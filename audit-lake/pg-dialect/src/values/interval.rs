@@ -8,7 +8,7 @@ use datafusion::error::{DataFusionError, Result};
 
 use super::PgTimeZone;
 use super::time::{self, DAY, HOUR, MINUTE, SECOND};
-use crate::error::{INVALID_DATETIME_FORMAT, TIME_OUT_OF_RANGE, pg_error, quote_value};
+use crate::error::{INVALID_DATETIME_FORMAT, TIME_OUT_OF_RANGE, pg_error, quote_for_error};
 
 /// The length of a month when it must be converted to days.
 pub(crate) const DAYS_PER_MONTH: i32 = 30;
@@ -61,7 +61,7 @@ impl DateTimeUnit {
     }
 
     /// Returns one unit as an interval.
-    pub(crate) fn unit_interval(self) -> PgInterval {
+    pub(crate) fn interval_of_one_unit(self) -> PgInterval {
         let (months, days, micros) = match self {
             Self::Microsecond => (0, 0, 1),
             Self::Millisecond => (0, 0, 1_000),
@@ -82,7 +82,7 @@ impl DateTimeUnit {
 
     /// Returns `count` units as an interval. Fractions of a year are rounded to whole months.
     pub(crate) fn to_interval(self, count: f64) -> Result<PgInterval> {
-        let length = self.unit_interval();
+        let length = self.interval_of_one_unit();
         match self >= Self::Year {
             true => Self::Month.to_interval((count * f64::from(length.months)).round_ties_even()),
             false => length.scale_by(|part| part * count),
@@ -91,12 +91,12 @@ impl DateTimeUnit {
 }
 
 impl PgInterval {
-    pub(crate) fn out_of_range() -> DataFusionError {
+    pub(crate) fn out_of_range_error() -> DataFusionError {
         pg_error(TIME_OUT_OF_RANGE, "interval out of range")
     }
 
     pub(crate) fn new(months: i64, days: i64, micros: i64) -> Result<Self> {
-        let small = |part: i64| i32::try_from(part).map_err(|_| Self::out_of_range());
+        let small = |part: i64| i32::try_from(part).map_err(|_| Self::out_of_range_error());
         Ok(Self { months: small(months)?, days: small(days)?, micros })
     }
 
@@ -137,7 +137,7 @@ impl PgInterval {
             + (seconds - more_days * (DAY / SECOND) as f64) * SECOND as f64)
             .round_ties_even();
         if !micros.is_finite() || micros.abs() >= i64::MAX as f64 {
-            return Err(Self::out_of_range());
+            return Err(Self::out_of_range_error());
         }
         Self::new(
             months as i64,
@@ -159,15 +159,15 @@ impl PgInterval {
             } else {
                 local.checked_sub_months(months)
             };
-            moment =
-                zone.to_utc(moved.ok_or_else(time::out_of_range)?.and_utc().timestamp_micros());
+            moment = zone
+                .to_utc(moved.ok_or_else(time::out_of_range_error)?.and_utc().timestamp_micros());
         }
         if self.days != 0 {
-            moment = zone.to_utc(time::check_range(
+            moment = zone.to_utc(time::check_timestamp_range(
                 zone.to_local(moment).saturating_add(DAY.saturating_mul(self.days.into())),
             )?);
         }
-        time::check_range(moment.saturating_add(self.micros))
+        time::check_timestamp_range(moment.saturating_add(self.micros))
     }
 
     /// Parses an interval in PostgreSQL's format, with or without spaces, or in ISO 8601 format.
@@ -180,7 +180,7 @@ impl PgInterval {
         let invalid = || {
             pg_error(
                 INVALID_DATETIME_FORMAT,
-                format!("invalid input syntax for type interval: {}", quote_value(text)),
+                format!("invalid input syntax for type interval: {}", quote_for_error(text)),
             )
         };
         let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;

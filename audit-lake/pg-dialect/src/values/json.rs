@@ -74,13 +74,13 @@ impl<'j> ShallowJson<'j> {
     }
 
     /// Returns the last member with this key.
-    pub(crate) fn member(&self, name: &str) -> Option<&'j str> {
+    pub(crate) fn member_by_key(&self, name: &str) -> Option<&'j str> {
         let Self::Object(members) = self else { return None };
         members.iter().rfind(|(its, _)| its == name).map(|(_, value)| *value)
     }
 
     /// Returns an element by 0-based index. Negative indexes count from the end.
-    pub(crate) fn element(&self, place: i64) -> Option<&'j str> {
+    pub(crate) fn element_at(&self, place: i64) -> Option<&'j str> {
         let Self::Array(elements) = self else { return None };
         let place = if place < 0 { place + elements.len() as i64 } else { place };
         elements.get(usize::try_from(place).ok()?).copied()
@@ -92,7 +92,7 @@ pub(crate) fn validate(text: &str) -> Result<&str> {
 }
 
 /// Converts a JSON value as `->>` does: a string loses its quotes, and `null` becomes `None`.
-pub(crate) fn unquote(json: &str) -> Result<Option<Cow<'_, str>>> {
+pub(crate) fn to_unquoted_text(json: &str) -> Result<Option<Cow<'_, str>>> {
     match json.trim_ascii() {
         "null" => Ok(None),
         text if text.starts_with('"') => serde_json::from_str::<String>(text)
@@ -107,7 +107,7 @@ pub(crate) fn quote_string(text: &str) -> String {
 }
 
 /// Normalizes a document as `jsonb` does: keys are deduplicated and sorted, shortest first.
-pub(crate) fn normalize(text: &str) -> Result<String> {
+pub(crate) fn normalize_as_jsonb(text: &str) -> Result<String> {
     normalize_at_depth(validate(text)?, DEPTH_MAX)
 }
 
@@ -130,14 +130,18 @@ fn normalize_at_depth(text: &str, depth: usize) -> Result<String> {
         }
         ShallowJson::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
         ShallowJson::Scalar(text) if text.starts_with('"') => {
-            quote_string(&unquote(text)?.unwrap_or_default())
+            quote_string(&to_unquoted_text(text)?.unwrap_or_default())
         }
         ShallowJson::Scalar(number) => Decimal::parse(number)?.to_string(),
     })
 }
 
 /// Converts any value to JSON.
-pub(crate) fn from_value(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<String> {
+pub(crate) fn from_pg_value(
+    value: &PgValue<'_>,
+    kind: &PgType,
+    zone: PgTimeZone,
+) -> Result<String> {
     let written = || text::format(value, kind, zone);
     Ok(match (value, kind) {
         (PgValue::Null, _) => "null".to_owned(),
@@ -148,7 +152,7 @@ pub(crate) fn from_value(value: &PgValue<'_>, kind: &PgType, zone: PgTimeZone) -
                 "[{}]",
                 items
                     .iter()
-                    .map(|item| from_value(item, kind, zone))
+                    .map(|item| from_pg_value(item, kind, zone))
                     .collect::<Result<Vec<_>>>()?
                     .join(",")
             )

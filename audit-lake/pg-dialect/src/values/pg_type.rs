@@ -120,7 +120,7 @@ impl PgType {
         Self::List(Box::new(self))
     }
 
-    /// Looks up a type by any of its names, or by its [`Self::code`].
+    /// Looks up a type by any of its names, or by its [`Self::short_name_with_scale`].
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         if let Some(item) = name.strip_suffix("[]") {
             return Self::from_name(item)
@@ -138,16 +138,16 @@ impl PgType {
     }
 
     /// Returns a short name that identifies the type exactly, including its scale.
-    pub(crate) fn code(&self) -> String {
+    pub(crate) fn short_name_with_scale(&self) -> String {
         match self {
             Self::Numeric(scale) => format!("numeric.{scale}"),
-            Self::List(item) => format!("{}[]", item.code()),
-            other => other.name().to_owned(),
+            Self::List(item) => format!("{}[]", item.short_name_with_scale()),
+            other => other.catalog_name().to_owned(),
         }
     }
 
     /// Returns the catalog name of the type or, for an array, of its element type.
-    pub(crate) fn name(&self) -> &'static str {
+    pub(crate) fn catalog_name(&self) -> &'static str {
         self.type_table_entry().1
     }
 
@@ -192,7 +192,7 @@ impl PgType {
     }
 
     /// Returns true if this type converts implicitly to `to`.
-    pub(crate) fn widens_to(&self, to: &Self) -> bool {
+    pub(crate) fn can_implicitly_cast_to(&self, to: &Self) -> bool {
         let ladders = [
             &[
                 Self::Int2,
@@ -211,7 +211,7 @@ impl PgType {
             step(self).zip(step(to)).is_some_and(|(from, to)| from < to)
         };
         match (self, to) {
-            (Self::List(from), Self::List(to)) => from.widens_to(to),
+            (Self::List(from), Self::List(to)) => from.can_implicitly_cast_to(to),
             // The lake's tables store JSON as text.
             (Self::Unknown, _) | (Self::Text, Self::Json | Self::Jsonb) => true,
             _ => self.eq_ignoring_scale(to) || ladders.iter().any(climbs),

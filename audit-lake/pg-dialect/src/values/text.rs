@@ -9,7 +9,7 @@ use datafusion::error::{DataFusionError, Result};
 use super::decimal::QUOTIENT_SCALE;
 use super::time::{self, DAY};
 use super::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, json};
-use crate::error::{INVALID_TEXT, OUT_OF_RANGE, pg_error, quote_value, unsupported};
+use crate::error::{INVALID_TEXT, OUT_OF_RANGE, pg_error, quote_for_error, unsupported};
 
 /// Formats a value. NULL becomes an empty string.
 pub fn format<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Result<Cow<'v, str>> {
@@ -33,7 +33,7 @@ pub fn format<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Re
                     PgValue::Null => "NULL".to_owned(),
                     PgValue::List(_) => text.into_owned(),
                     _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
-                    _ => quote_if_needed(&text, "{}", |text| {
+                    _ => quote_element_if_needed(&text, "{}", |text| {
                         text.replace('\\', "\\\\").replace('"', "\\\"")
                     }),
                 })
@@ -45,27 +45,27 @@ pub fn format<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Re
 
 /// Removes the trailing zeros that only pad a quotient to its fixed scale.
 pub(super) fn trim_quotient_zeros(number: Decimal) -> Decimal {
-    if number.scale == QUOTIENT_SCALE { number.trim_zeros() } else { number }
+    if number.scale == QUOTIENT_SCALE { number.trim_fractional_zeros() } else { number }
 }
 
 pub(super) fn format_record(fields: &[(&PgType, PgValue<'_>)], zone: PgTimeZone) -> Result<String> {
     let field = |(kind, value): &(&PgType, PgValue<'_>)| match value {
         PgValue::Null => Ok(String::new()),
-        _ => Ok(quote_if_needed(&format(value, kind, zone)?, "()", |text| {
+        _ => Ok(quote_element_if_needed(&format(value, kind, zone)?, "()", |text| {
             text.replace('\\', "\\\\").replace('"', "\"\"")
         })),
     };
     Ok(format!("({})", fields.iter().map(field).collect::<Result<Vec<_>>>()?.join(",")))
 }
 
-fn is_blank(letter: char) -> bool {
+fn is_pg_whitespace(letter: char) -> bool {
     letter.is_ascii_whitespace() || letter == '\u{b}'
 }
 
 /// Quotes an array element or record field if it would otherwise not be parsed as a single item.
-fn quote_if_needed(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
+fn quote_element_if_needed(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
     let is_special =
-        |letter| is_blank(letter) || "\"\\,".contains(letter) || brackets.contains(letter);
+        |letter| is_pg_whitespace(letter) || "\"\\,".contains(letter) || brackets.contains(letter);
     if text.is_empty() || text.contains(is_special) {
         format!("\"{}\"", escaped(text))
     } else {
@@ -89,7 +89,10 @@ fn format_float(number: impl Display + LowerExp, digits: u32) -> String {
 }
 
 pub(super) fn invalid_input_error(text: &str, kind: &PgType) -> DataFusionError {
-    pg_error(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quote_value(text)))
+    pg_error(
+        INVALID_TEXT,
+        format!("invalid input syntax for type {kind}: {}", quote_for_error(text)),
+    )
 }
 
 /// Parses a value. `now` is the current time for `'now'` and `'today'`, if known.
@@ -99,11 +102,11 @@ pub fn parse<'t>(
     zone: PgTimeZone,
     now: Option<i64>,
 ) -> Result<PgValue<'t>> {
-    let said = text.trim_matches(is_blank);
+    let said = text.trim_matches(is_pg_whitespace);
     let too_large = || {
         pg_error(
             OUT_OF_RANGE,
-            format!("value {} is out of range for type {kind}", quote_value(text)),
+            format!("value {} is out of range for type {kind}", quote_for_error(text)),
         )
     };
     Ok(match kind {
@@ -134,9 +137,9 @@ pub fn parse<'t>(
             number.into()
         }
         PgType::Json => json::validate(text)?.into(),
-        PgType::Jsonb => json::normalize(text)?.into(),
+        PgType::Jsonb => json::normalize_as_jsonb(text)?.into(),
         PgType::Bytea => match text.strip_prefix("\\x") {
-            Some(digits) => hex::decode(digits.replace(is_blank, "")).ok(),
+            Some(digits) => hex::decode(digits.replace(is_pg_whitespace, "")).ok(),
             None => unescape_bytea(text),
         }
         .ok_or_else(|| invalid_input_error(text, kind))?
@@ -183,10 +186,10 @@ pub(crate) fn unescape_bytea(mut text: &str) -> Option<Vec<u8>> {
 /// Splits an array literal such as `{a,"b, c",NULL}` into its elements.
 fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
     let malformed =
-        || pg_error(INVALID_TEXT, format!("malformed array literal: {}", quote_value(text)));
+        || pg_error(INVALID_TEXT, format!("malformed array literal: {}", quote_for_error(text)));
     let inside =
         text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
-    let (mut rest, mut items) = (inside.trim_start_matches(is_blank), Vec::new());
+    let (mut rest, mut items) = (inside.trim_start_matches(is_pg_whitespace), Vec::new());
     if rest.starts_with('{') {
         return Err(unsupported("arrays of several dimensions"));
     }
@@ -200,12 +203,12 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
             rest = letters.as_str();
             match letters.next() {
                 Some('"') if is_quoted => {
-                    break rest = letters.as_str().trim_start_matches(is_blank);
+                    break rest = letters.as_str().trim_start_matches(is_pg_whitespace);
                 }
                 None | Some(',') if !is_quoted && kept > 0 => break item.truncate(kept),
                 None => return Err(malformed()),
                 Some('"' | '{' | '}' | ',') if !is_quoted => return Err(malformed()),
-                Some(blank) if is_blank(blank) => item.push(blank),
+                Some(blank) if is_pg_whitespace(blank) => item.push(blank),
                 Some(letter) => {
                     is_marked |= letter == '\\';
                     item.push(if letter == '\\' {
@@ -219,7 +222,7 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
         }
         items.push(Some(item).filter(|item| is_marked || !item.eq_ignore_ascii_case("null")));
         if !rest.is_empty() {
-            let next = rest.strip_prefix(',').map(|next| next.trim_start_matches(is_blank));
+            let next = rest.strip_prefix(',').map(|next| next.trim_start_matches(is_pg_whitespace));
             rest = next.filter(|next| !next.is_empty()).ok_or_else(malformed)?;
         }
     }

@@ -6,7 +6,7 @@ use datafusion::error::{DataFusionError, Result};
 
 use super::{PgTimeZone, PgType, zone};
 use crate::error::{
-    INVALID_DATETIME_FORMAT, TIME_OUT_OF_RANGE, pg_error, quote_value, unsupported,
+    INVALID_DATETIME_FORMAT, TIME_OUT_OF_RANGE, pg_error, quote_for_error, unsupported,
 };
 
 /// One second in microseconds. The following constants use the same unit.
@@ -35,20 +35,22 @@ pub(crate) const MONTHS: [&str; 12] = [
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
-pub(crate) fn out_of_range() -> DataFusionError {
+pub(crate) fn out_of_range_error() -> DataFusionError {
     pg_error(
         TIME_OUT_OF_RANGE,
         "date/time value out of range; the lake supports the years 1 to 9999",
     )
 }
 
-pub(crate) fn check_range(micros: i64) -> Result<i64> {
-    if SUPPORTED_RANGE_MICROS.contains(&micros) { Ok(micros) } else { Err(out_of_range()) }
+pub(crate) fn check_timestamp_range(micros: i64) -> Result<i64> {
+    if SUPPORTED_RANGE_MICROS.contains(&micros) { Ok(micros) } else { Err(out_of_range_error()) }
 }
 
 /// Converts microseconds since the Unix epoch to a calendar date and time.
 pub(crate) fn to_datetime(micros: i64) -> Result<NaiveDateTime> {
-    Ok(DateTime::from_timestamp_micros(check_range(micros)?).ok_or_else(out_of_range)?.naive_utc())
+    Ok(DateTime::from_timestamp_micros(check_timestamp_range(micros)?)
+        .ok_or_else(out_of_range_error)?
+        .naive_utc())
 }
 
 /// Returns the start of a date, in microseconds since the Unix epoch.
@@ -67,7 +69,7 @@ pub(crate) fn micros_from_ymd(year: i64, month: i64, day: i64) -> Result<i64> {
             format!("date field value out of range: {year}-{month:02}-{day:02}"),
         )
     };
-    check_range(midnight_micros(date().ok_or_else(wrong)?))
+    check_timestamp_range(midnight_micros(date().ok_or_else(wrong)?))
 }
 
 /// Returns a time of day in microseconds since midnight. Accepts 24:00:00 and leap seconds.
@@ -132,20 +134,20 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
     let invalid = || {
         pg_error(
             INVALID_DATETIME_FORMAT,
-            format!("invalid input syntax for type {kind}: {}", quote_value(text)),
+            format!("invalid input syntax for type {kind}: {}", quote_for_error(text)),
         )
     };
     let lower = text.trim_ascii().to_ascii_lowercase();
     let now = || {
         now.ok_or_else(|| {
-            unsupported(format!("{} as a time that is not a constant", quote_value(text)))
+            unsupported(format!("{} as a time that is not a constant", quote_for_error(text)))
         })
     };
     let (mut said, mut date) = (DateTimeParts::default(), None);
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
         match word {
             "infinity" | "-infinity" | "bc" => {
-                return Err(unsupported(format!("the time {}", quote_value(text))));
+                return Err(unsupported(format!("the time {}", quote_for_error(text))));
             }
             "epoch" => (date, said.zone) = (Some(0), Some(PgTimeZone::UTC)),
             "now" => {
@@ -161,13 +163,13 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             word => said.parse_word(word).ok_or_else(invalid)??,
         }
     }
-    let date = date.map(Ok).or_else(|| said.assemble_date()).transpose()?;
+    let date = date.map(Ok).or_else(|| said.to_date_micros()).transpose()?;
     match kind {
         PgType::Time => said.time_of_day.ok_or_else(invalid),
         PgType::Date => date.ok_or_else(invalid),
         _ => {
             let local = date.ok_or_else(invalid)? + said.time_of_day.unwrap_or(0);
-            check_range(if *kind == PgType::Timestamp {
+            check_timestamp_range(if *kind == PgType::Timestamp {
                 local
             } else {
                 said.zone.unwrap_or(zone).to_utc(local)
@@ -176,13 +178,13 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
     }
 }
 
-fn parse_digits(digits: &str) -> Option<(i64, usize)> {
+fn parse_number_and_digit_count(digits: &str) -> Option<(i64, usize)> {
     let is_one = digits.bytes().all(|letter| letter.is_ascii_digit());
     Some((digits.parse().ok().filter(|_| is_one)?, digits.len()))
 }
 
 /// Returns the 1-based index of the name that `word` matches in full or by its first three letters.
-pub(crate) fn find_name_index(names: &[&str], word: &str) -> Option<i64> {
+pub(crate) fn find_month_or_weekday_number(names: &[&str], word: &str) -> Option<i64> {
     names
         .iter()
         .zip(1..)
@@ -210,7 +212,7 @@ impl DateTimeParts {
                     Some(clock % (12 * HOUR) + if word == "pm" { 12 * HOUR } else { 0 });
             }
             "ad" | "at" | "on" | "t" => {}
-            _ if find_name_index(&WEEKDAYS, word).is_some() => {}
+            _ if find_month_or_weekday_number(&WEEKDAYS, word).is_some() => {}
             _ if begins_with_digit && word.contains(':') => return self.parse_time_of_day(word),
             _ if word.starts_with(['+', '-']) && self.zone.is_none() => {
                 self.zone = Some(PgTimeZone::Fixed(zone::parse_utc_offset(word)?))
@@ -225,7 +227,7 @@ impl DateTimeParts {
             _ if begins_with_digit
                 || word
                     .split(['-', '/', '.'])
-                    .any(|part| find_name_index(&MONTHS, part).is_some()) =>
+                    .any(|part| find_month_or_weekday_number(&MONTHS, part).is_some()) =>
             {
                 self.parse_date(word)?
             }
@@ -236,20 +238,22 @@ impl DateTimeParts {
     }
 
     fn parse_date(&mut self, word: &str) -> Option<()> {
-        if word.len() == 8 && parse_digits(word).is_some() {
+        if word.len() == 8 && parse_number_and_digit_count(word).is_some() {
             self.numbers.extend([
-                parse_digits(&word[..4])?,
-                parse_digits(&word[4..6])?,
-                parse_digits(&word[6..])?,
+                parse_number_and_digit_count(&word[..4])?,
+                parse_number_and_digit_count(&word[4..6])?,
+                parse_number_and_digit_count(&word[6..])?,
             ]);
             return Some(());
         }
         let word =
             word.strip_suffix('z').inspect(|_| self.zone = Some(PgTimeZone::UTC)).unwrap_or(word);
         for part in word.split(['-', '/', '.']) {
-            match find_name_index(&MONTHS, part) {
+            match find_month_or_weekday_number(&MONTHS, part) {
                 Some(month) if self.month.is_none() => self.month = Some(month),
-                _ => self.numbers.push(parse_digits(part).filter(|_| self.numbers.len() < 3)?),
+                _ => self
+                    .numbers
+                    .push(parse_number_and_digit_count(part).filter(|_| self.numbers.len() < 3)?),
             }
         }
         Some(())
@@ -269,7 +273,11 @@ impl DateTimeParts {
             [hour, minute, seconds] => (hour, minute, seconds.parse().ok()?),
             _ => return None,
         };
-        match micros_from_hms(parse_digits(hour)?.0, parse_digits(minute)?.0, seconds) {
+        match micros_from_hms(
+            parse_number_and_digit_count(hour)?.0,
+            parse_number_and_digit_count(minute)?.0,
+            seconds,
+        ) {
             Ok(micros) if self.time_of_day.is_none() => self.time_of_day = Some(micros),
             Ok(_) => return None,
             Err(error) => return Some(Err(error)),
@@ -278,7 +286,7 @@ impl DateTimeParts {
     }
 
     /// Assembles the date. Numeric dates are month-day-year, unless the year comes first.
-    fn assemble_date(&self) -> Option<Result<i64>> {
+    fn to_date_micros(&self) -> Option<Result<i64>> {
         let ((year, digits), month, of_month) = match (self.month, &self.numbers[..]) {
             (None, &[year, month, day]) if year.1 > 2 => (year, month.0, day.0),
             (None, &[month, day, year]) => (year, month.0, day.0),

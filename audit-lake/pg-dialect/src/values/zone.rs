@@ -6,7 +6,7 @@ use datafusion::error::Result;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::time::{DAY, HOUR, MINUTE, SECOND};
-use crate::error::{INVALID_VALUE, pg_error, quote_value};
+use crate::error::{INVALID_VALUE, pg_error, quote_for_error};
 
 /// Time zone abbreviations accepted in input, each with its fixed UTC offset in hours.
 const ABBREVIATIONS: [(&str, i64); 23] = [
@@ -84,7 +84,7 @@ impl PgTimeZone {
         let zone =
             short.map(|(_, hours)| Self::Fixed(hours * HOUR)).or_else(|| Self::from_setting(name));
         zone.ok_or_else(|| {
-            pg_error(INVALID_VALUE, format!("time zone {} not recognized", quote_value(name)))
+            pg_error(INVALID_VALUE, format!("time zone {} not recognized", quote_for_error(name)))
         })
     }
 
@@ -119,7 +119,7 @@ impl PgTimeZone {
 
     /// Returns the UTC offset if it is certain to be constant between the two `ends`. Relies on no
     /// zone changing its offset and changing it back within one day.
-    pub(crate) fn constant_utc_offset(
+    pub(crate) fn utc_offset_if_constant_between(
         self,
         ends: impl FnOnce() -> Option<(i64, i64)>,
     ) -> Option<i64> {

@@ -6,7 +6,7 @@ use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use serde::{Deserialize, Serialize};
-use writ_lake_pg_dialect::error::{pg_error, quote_value, unsupported};
+use writ_lake_pg_dialect::error::{pg_error, quote_for_error, unsupported};
 use writ_lake_pg_dialect::functions::quote_ident;
 use writ_lake_pg_dialect::tokens::syntax_error;
 use writ_lake_pg_dialect::values::text::parse_bool;
@@ -126,7 +126,7 @@ impl SessionCommand {
     /// Parses one statement. Also returns its query, if it has one.
     pub(super) fn parse(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
         let grammar = BoundedDialect::default();
-        let mut words = CommandParser(grammar.parser(tokens), None);
+        let mut words = CommandParser(grammar.parser_with_step_budget(tokens), None);
         let command = words.parse_command()?;
         if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected_token()) }
     }
@@ -161,7 +161,7 @@ impl CommandParser<'_> {
         let near = if self.is_at_end() {
             "end of input".to_owned()
         } else {
-            format!("or near {}", quote_value(&self.0.peek_token_ref().to_string()))
+            format!("or near {}", quote_for_error(&self.0.peek_token_ref().to_string()))
         };
         pg_error(SYNTAX_ERROR, format!("syntax error at {near}"))
     }

@@ -7,7 +7,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::copy::{CopyDone, CopyOutResponse};
 use serde::{Deserialize, Serialize};
-use writ_lake_pg_dialect::error::{INVALID_VALUE, pg_error, quote_value, unsupported};
+use writ_lake_pg_dialect::error::{INVALID_VALUE, pg_error, quote_for_error, unsupported};
 use writ_lake_pg_dialect::values::PgTimeZone;
 use writ_lake_pg_dialect::values::text::parse_bool;
 use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
@@ -86,7 +86,7 @@ impl CopyOutOptions {
         let invalid = || {
             pg_error(
                 INVALID_VALUE,
-                format!("COPY {name} cannot be {}", quote_value(value.unwrap_or_default())),
+                format!("COPY {name} cannot be {}", quote_for_error(value.unwrap_or_default())),
             )
         };
         match (name, value) {
@@ -107,7 +107,7 @@ impl CopyOutOptions {
             _ => {
                 return Err(pg_error(
                     SYNTAX_ERROR,
-                    format!("COPY option {} not recognized", quote_value(name)),
+                    format!("COPY option {} not recognized", quote_for_error(name)),
                 ));
             }
         }
@@ -227,7 +227,7 @@ pub(super) async fn send_rows(
     {
         return Err(pg_error(
             UNDEFINED_COLUMN,
-            format!("column {} does not exist", quote_value(unknown)),
+            format!("column {} does not exist", quote_for_error(unknown)),
         ));
     }
     let is_forced = |name: &String| {

@@ -8,7 +8,7 @@ use pgwire::api::Type;
 use pgwire::messages::PgWireBackendMessage as Said;
 use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
-use writ_lake_pg_dialect::error::{pg_error, quote_value};
+use writ_lake_pg_dialect::error::{pg_error, quote_for_error};
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
 use writ_lake_pg_dialect::{SettingChange, StatementContext, now_micros};
 use writ_lake_query::plan::result_limits::batch_size_for;
@@ -106,7 +106,7 @@ impl Portal {
 }
 
 pub(super) fn unknown_portal_error(name: &str) -> DataFusionError {
-    pg_error(UNKNOWN_PORTAL, format!("cursor {} does not exist", quote_value(name)))
+    pg_error(UNKNOWN_PORTAL, format!("cursor {} does not exist", quote_for_error(name)))
 }
 
 impl Session {
@@ -244,7 +244,7 @@ impl Session {
         if self.portals.contains_key(&name) {
             return Err(pg_error(
                 SqlState("42P03"),
-                format!("cursor {} already exists", quote_value(&name)),
+                format!("cursor {} already exists", quote_for_error(&name)),
             ));
         }
         limits::check_retained_limits(
@@ -456,7 +456,7 @@ impl Session {
                 self.statements.remove(name).ok_or_else(|| {
                     pg_error(
                         UNKNOWN_STATEMENT,
-                        format!("prepared statement {} does not exist", quote_value(name)),
+                        format!("prepared statement {} does not exist", quote_for_error(name)),
                     )
                 })?;
             }

@@ -17,7 +17,7 @@ use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
-use writ_lake_pg_dialect::error::{PgError, pg_error, quote_value, unsupported};
+use writ_lake_pg_dialect::error::{PgError, pg_error, quote_for_error, unsupported};
 use writ_lake_pg_dialect::now_micros;
 use writ_lake_pg_dialect::values::PgType;
 use writ_model::sqlstate::{
@@ -260,7 +260,7 @@ impl Session {
         if self.statements.contains_key(&name) {
             return Err(pg_error(
                 SqlState("42P05"),
-                format!("prepared statement {} already exists", quote_value(&name)),
+                format!("prepared statement {} already exists", quote_for_error(&name)),
             ));
         }
         self.check_not_aborted(&statement.command)?;
@@ -291,7 +291,7 @@ impl Session {
         self.statements.get(name).cloned().ok_or_else(|| {
             pg_error(
                 UNKNOWN_STATEMENT,
-                format!("prepared statement {} does not exist", quote_value(name)),
+                format!("prepared statement {} does not exist", quote_for_error(name)),
             )
         })
     }

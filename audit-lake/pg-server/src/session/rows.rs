@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use writ_lake_pg_dialect::error::{OUT_OF_MEMORY, PgError, pg_error};
-use writ_lake_pg_dialect::strip_name_suffixes;
+use writ_lake_pg_dialect::strip_internal_name_suffixes;
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType, PgValue, ValueReader, binary, text};
 use writ_lake_query::plan::join_sides;
 use writ_lake_query::plan::join_sides::JoinMeasurement;
@@ -81,9 +81,9 @@ pub(super) struct ResultRows {
 /// Removes internal name suffixes from `EXPLAIN` output.
 fn clean_explain_output(plans: &RecordBatch) -> Result<RecordBatch> {
     let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
-        Some(texts) => {
-            Arc::new(texts.iter().map(|it| it.map(strip_name_suffixes)).collect::<StringArray>())
-        }
+        Some(texts) => Arc::new(
+            texts.iter().map(|it| it.map(strip_internal_name_suffixes)).collect::<StringArray>(),
+        ),
         None => Arc::clone(column),
     };
     Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
@@ -200,7 +200,7 @@ impl ResultRows {
         self.row_values(row).enumerate().try_for_each(|(at, value)| {
             let (value, kind) = value?;
             binary::write_length_prefixed(&value, out, |out| match formats.is_binary(at) {
-                true => binary::write(&value, kind, out),
+                true => binary::encode_value(&value, kind, out),
                 false => {
                     text::format(&value, kind, self.zone).map(|text| out.put_slice(text.as_bytes()))
                 }

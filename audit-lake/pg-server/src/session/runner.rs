@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use writ_lake_pg_dialect::error::{INTERNAL_ERROR, external, pg_error};
+use writ_lake_pg_dialect::error::{INTERNAL_ERROR, pg_error, wrap_external_error};
 use writ_lake_pg_dialect::values::{PgValue, binary, text};
 use writ_lake_pg_dialect::{CancelFlag, PlannedQuery, QueryParameter, StatementContext};
 use writ_lake_query::plan::pin_snapshot::pin_scans;
@@ -179,7 +179,8 @@ impl QueryExecutor {
         let parameters = parameters.into_iter().map(|given| decode_parameter(given, &scene));
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned =
-            writ_lake_pg_dialect::plan(*query, state.clone(), scene, parameters).await?;
+            writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), scene, parameters)
+                .await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
             return Err(pg_error(
                 TOO_LARGE,
@@ -190,7 +191,7 @@ impl QueryExecutor {
             planned = planned.into_explain(verbose, analyze)?;
         }
         let (columns, PlannedQuery { mut plan, parameters, changes, settings }) =
-            (planned.columns(), planned);
+            (planned.result_columns(), planned);
         let mut moment = None;
         if let SnapshotChoice::Pinned(before) = sees {
             let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
@@ -206,11 +207,12 @@ impl QueryExecutor {
 }
 
 fn serialize_snapshot(snapshot: &LakeSnapshot) -> Result<SerializedSnapshot> {
-    serde_json::value::to_raw_value(&(&*snapshot.files, &snapshot.derived)).map_err(external)
+    serde_json::value::to_raw_value(&(&*snapshot.files, &snapshot.derived))
+        .map_err(wrap_external_error)
 }
 
 fn deserialize_snapshot(moment: &SerializedSnapshot) -> Result<Arc<LakeSnapshot>> {
-    let (files, derived) = serde_json::from_str(moment.get()).map_err(external)?;
+    let (files, derived) = serde_json::from_str(moment.get()).map_err(wrap_external_error)?;
     Ok(Arc::new(LakeSnapshot { files: Arc::new(files), derived }))
 }
 
@@ -218,10 +220,10 @@ fn decode_parameter(
     RawParameter { kind, bytes, is_binary }: RawParameter,
     scene: &StatementContext,
 ) -> Result<QueryParameter> {
-    let bytes = bytes.map(hex::decode).transpose().map_err(external)?;
+    let bytes = bytes.map(hex::decode).transpose().map_err(wrap_external_error)?;
     let value = match &bytes {
         None => PgValue::Null,
-        Some(bytes) if is_binary => binary::read(bytes, &kind)?,
+        Some(bytes) if is_binary => binary::decode_value(bytes, &kind)?,
         Some(bytes) => {
             text::parse(binary::decode_utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?
         }

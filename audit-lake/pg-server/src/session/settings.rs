@@ -7,7 +7,7 @@ use std::time::Duration;
 use datafusion::error::Result;
 use writ_lake_pg_dialect::SettingChange;
 use writ_lake_pg_dialect::error::{
-    INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_value, unsupported,
+    INVALID_VALUE, UNDEFINED_OBJECT, pg_error, quote_for_error, unsupported,
 };
 use writ_lake_pg_dialect::values::PgTimeZone;
 use writ_lake_pg_dialect::values::text::parse_bool;
@@ -210,7 +210,7 @@ impl SessionSettings {
                     UNDEFINED_OBJECT,
                     format!(
                         "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
-                        quote_value(&name)
+                        quote_for_error(&name)
                     ),
                 ));
             }
@@ -259,7 +259,7 @@ fn validate_value(name: &str, value: &str, default: &str, rule: SettingRule) -> 
             INVALID_VALUE,
             format!(
                 "invalid value for parameter \"{name}\": {}; write it as {hint}",
-                quote_value(value)
+                quote_for_error(value)
             ),
         )
     };

@@ -6,7 +6,7 @@
 
 use datafusion::error::Result;
 use pgwire::messages::response::TransactionStatus;
-use writ_lake_pg_dialect::error::{pg_error, quote_value};
+use writ_lake_pg_dialect::error::{pg_error, quote_for_error};
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::quotas::RetainedMemory;
@@ -79,7 +79,10 @@ impl Transaction {
         self.require_block("a savepoint")?;
         let found = self.savepoints.iter().rposition(|(its, _)| its == name);
         found.ok_or_else(|| {
-            pg_error(SqlState("3B001"), format!("savepoint {} does not exist", quote_value(name)))
+            pg_error(
+                SqlState("3B001"),
+                format!("savepoint {} does not exist", quote_for_error(name)),
+            )
         })
     }
 

@@ -105,7 +105,7 @@ impl JoinMeasurer {
     async fn smaller_side(&mut self, join: &Join) -> Result<Option<BuildSide>> {
         let sides = [self.plan_locally(&join.left).await?, self.plan_locally(&join.right).await?];
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
-        let [left, right] = SemiJoinDedup::wrap_lookup_side(join.join_type, sides, whole)
+        let [left, right] = SemiJoinDedup::dedup_lookup_side(join.join_type, sides, whole)
             .map(|side| execute_stream(side, self.state.task_ctx()));
         let (mut left, mut right) = ((0, BuildSide::Left, left?), (0, BuildSide::Right, right?));
         while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {

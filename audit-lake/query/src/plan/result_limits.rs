@@ -164,7 +164,10 @@ fn is_small_fixed_width(kind: &DataType) -> bool {
 fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
     let bound = |call: Arc<ScalarUDF>, args: Vec<Expr>| {
         let is_series = call.name() == functions::GROWING_UDF_NAME
-            && args.first().and_then(Expr::as_literal).is_some_and(functions::is_series);
+            && args
+                .first()
+                .and_then(Expr::as_literal)
+                .is_some_and(functions::is_generate_series_call);
         let volatile_signature = is_series.then(|| Signature::variadic_any(Volatility::Volatile));
         let func =
             Arc::new(ScalarUDF::from(SizeLimitedUdf { call, bytes_max, volatile_signature }));
@@ -284,7 +287,7 @@ impl ScalarUDFImpl for SizeLimitedUdf {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let rows = match (self.call.name(), args.args.first()) {
             (functions::GROWING_UDF_NAME, Some(ColumnarValue::Scalar(said)))
-                if functions::is_series(said) =>
+                if functions::is_generate_series_call(said) =>
             {
                 args.number_rows
             }
@@ -293,7 +296,9 @@ impl ScalarUDFImpl for SizeLimitedUdf {
         };
         let result = match self.call.name() {
             // These enforce the limit while they build the result.
-            functions::GROWING_UDF_NAME => functions::invoke(&args, self.bytes_max)?,
+            functions::GROWING_UDF_NAME => {
+                functions::evaluate_call_on_batch(&args, self.bytes_max)?
+            }
             // The DataFusion functions that auditors can call return about as many bytes as they
             // receive.
             _ => {
@@ -338,7 +343,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_function_result_exceeds_the_size_limit() {
-        let (engine, functions) = (empty_engine(), functions::callable_names());
+        let (engine, functions) = (empty_engine(), functions::callable_function_names());
         let patterns = ["'ab', #", "'ab', #, 'c'", "1, #", "7, 1, #", "'%#s', 1", "#"];
         let (mut answered, mut refused) = (0, Vec::new());
         for name in functions {

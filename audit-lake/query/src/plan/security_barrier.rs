@@ -30,7 +30,7 @@ use datafusion::physical_plan::filter_pushdown::{
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
-use writ_lake_pg_dialect::optimizer::physical::push_down_hints;
+use writ_lake_pg_dialect::optimizer::physical::push_filter_hints_to_scans;
 
 /// The columns that hold lists of names, and may be searched behind the barrier.
 const SEARCHABLE_LIST_COLUMNS: [&str; 4] =
@@ -223,7 +223,7 @@ impl ExecutionPlan for BarrierExec {
         let hints: Vec<_> = filters.filter(is_column_dynamic_filter).collect();
         let mut taken = FilterPushdownPropagation::all_unsupported(offered);
         if !hints.is_empty() {
-            let input = push_down_hints(Arc::clone(&self.input), hints.clone(), config)?;
+            let input = push_filter_hints_to_scans(Arc::clone(&self.input), hints.clone(), config)?;
             taken.updated_node = Some(Arc::new(Self { input, hints }) as _);
         }
         Ok(taken)

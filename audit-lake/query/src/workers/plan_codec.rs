@@ -15,7 +15,7 @@ use datafusion_distributed::DistributedExt;
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
 use serde::{Deserialize, Serialize};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
-use writ_lake_pg_dialect::error::external;
+use writ_lake_pg_dialect::error::wrap_external_error;
 use writ_lake_pg_dialect::optimizer::physical::PropertyBarrier;
 use writ_lake_pg_dialect::passthrough_exec::{ExecutionStrategy, PassthroughExec};
 use writ_lake_pg_dialect::semi_join_dedup::SemiJoinDedup;
@@ -45,9 +45,10 @@ impl PlanSettings {
         &self,
         session: SessionStateBuilder,
     ) -> Result<SessionStateBuilder> {
-        let said = serde_json::to_vec(self).map_err(external)?;
+        let said = serde_json::to_vec(self).map_err(wrap_external_error)?;
         let mut headers = HeaderMap::new();
-        headers.insert(SETTINGS_HEADER, HeaderValue::from_bytes(&said).map_err(external)?);
+        headers
+            .insert(SETTINGS_HEADER, HeaderValue::from_bytes(&said).map_err(wrap_external_error)?);
         session
             .with_distributed_user_codec(PlanNodeCodec)
             .with_distributed_passthrough_headers(headers)
@@ -56,7 +57,7 @@ impl PlanSettings {
     /// Reads the settings that came with a plan.
     pub fn from_headers(headers: &HeaderMap) -> Result<Self> {
         let said = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
-        serde_json::from_slice(said).map_err(external)
+        serde_json::from_slice(said).map_err(wrap_external_error)
     }
 
     /// Builds the session in which a worker decodes and runs the plan.
@@ -92,8 +93,10 @@ impl PhysicalExtensionCodec for PlanNodeCodec {
         let input =
             inputs.first().ok_or_else(|| internal_datafusion_err!("a plan node has no input"))?;
         if let Some(columns) = name.strip_prefix(SemiJoinDedup::NAME.as_bytes()) {
-            return Ok(SemiJoinDedup(serde_json::from_slice(columns).map_err(external)?)
-                .wrap_plan(Arc::clone(input)));
+            return Ok(SemiJoinDedup(
+                serde_json::from_slice(columns).map_err(wrap_external_error)?,
+            )
+            .wrap_plan(Arc::clone(input)));
         }
         Ok(match std::str::from_utf8(name) {
             Ok(ReservedInput::NAME) => ReservedInput.wrap_plan(Arc::clone(input)),
@@ -121,8 +124,9 @@ impl PhysicalExtensionCodec for PlanNodeCodec {
         {
             name.extend(node.name().bytes());
             let thinned = node.downcast_ref::<PassthroughExec<SemiJoinDedup>>();
-            thinned
-                .map_or(Ok(()), |it| serde_json::to_writer(name, &it.strategy.0).map_err(external))
+            thinned.map_or(Ok(()), |it| {
+                serde_json::to_writer(name, &it.strategy.0).map_err(wrap_external_error)
+            })
         } else {
             not_impl_err!("{} on a worker", node.name())
         }

@@ -101,7 +101,7 @@ async fn plan_locally(
     session: &dyn Session,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let (rows, rule) = (state.config().batch_size(), session.config().batch_size());
-    let planner = materialize::extended_planner();
+    let planner = materialize::planner_with_materialization();
     if rows == rule {
         return planner.create_physical_plan(plan, state).await;
     }
@@ -190,7 +190,7 @@ impl DistributableQuery {
     }
 
     async fn run_locally(&self) -> Result<BatchStream> {
-        let planner = materialize::extended_planner();
+        let planner = materialize::planner_with_materialization();
         run_to_first_batch(
             planner.create_physical_plan(&self.plan, &self.state).await?,
             &self.state,
