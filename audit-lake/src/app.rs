@@ -127,8 +127,11 @@ pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, 
     let lake = Lake::open(&config.storage_config(), Arc::clone(&ports.clock)).await?;
     let configs = tls::build_configs(&identity)?;
     let tables = config.data_dir.join(TABLES_DIRECTORY);
-    let (connector, supervisor) =
-        ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
+    let (connector, supervisor) = ports.sql.clone().into_connector_and_supervisors(
+        &lake.engine(),
+        &config.data_dir,
+        &tables,
+    )?;
     let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().to_recorded_rule());
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), (&config.name, &chain_end_file), clock, rule);

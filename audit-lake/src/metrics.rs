@@ -73,7 +73,7 @@ fn render(status: &LakeStatus, sql: &PortUsage) -> String {
             *written_records,
         ),
         ("sql_questions", "SQL queries that were recorded", sql.query_count()),
-        ("sql_refused", "Refused SQL connections", sql.refused_count()),
+        ("sql_refused", "Refused SQL connections", sql.refused_connection_count()),
     ];
     let mut text = String::new();
     let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {

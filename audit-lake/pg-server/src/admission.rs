@@ -81,7 +81,7 @@ impl Drop for SqlSessionSlot {
 impl SessionAdmission {
     /// Admits a connection to the login phase. At the limit, the oldest pending login is evicted,
     /// so idle connections cannot lock anyone out.
-    pub(super) fn admit_login(self: &Arc<Self>) -> LoginSlot {
+    pub(super) fn admit_login_evicting_oldest(self: &Arc<Self>) -> LoginSlot {
         let evicted = CancellationToken::new();
         let mut logins = self.logins.lock();
         if logins.pending.len() >= PENDING_LOGINS_MAX
@@ -140,13 +140,13 @@ mod tests {
     fn oldest_pending_login_is_evicted_at_the_limit() {
         let admission = Arc::new(SessionAdmission::default());
         let mut logins: Vec<LoginSlot> =
-            (0..PENDING_LOGINS_MAX).map(|_| admission.admit_login()).collect();
+            (0..PENDING_LOGINS_MAX).map(|_| admission.admit_login_evicting_oldest()).collect();
         assert!(logins.iter().all(|login| !login.evicted.is_cancelled()));
         // One that has logged in makes room.
         drop(logins.pop());
-        let next = admission.admit_login();
+        let next = admission.admit_login_evicting_oldest();
         assert!(!logins[0].evicted.is_cancelled());
-        let another = admission.admit_login();
+        let another = admission.admit_login_evicting_oldest();
         assert!(logins[0].evicted.is_cancelled());
         assert!([&logins[1], &next, &another].iter().all(|login| !login.evicted.is_cancelled()));
         drop((logins, next, another));

@@ -133,7 +133,7 @@ impl ProcessLauncher {
 impl SqlChild {
     /// Sends roster updates to the process, and kills it when `stop` is cancelled. Fails if the
     /// process exits on its own.
-    pub(crate) async fn run(
+    pub(crate) async fn supervise_and_send_rosters(
         mut self,
         roster: watch::Receiver<WorkerRoster>,
         stop: &CancellationToken,

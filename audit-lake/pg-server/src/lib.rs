@@ -138,7 +138,7 @@ impl PortUsage {
     }
 
     /// Returns the number of connections that were refused with an error message.
-    pub fn refused_count(&self) -> u64 {
+    pub fn refused_connection_count(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 }
@@ -167,7 +167,7 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
             accepted = listen::accept(&listener) => accepted,
         };
         let ports = ports.clone();
-        let login = ports.usage.admission.admit_login();
+        let login = ports.usage.admission.admit_login_evicting_oldest();
         tasks.spawn(async move {
             let overdue = async {
                 ports.stop.cancelled().await;
@@ -194,7 +194,7 @@ async fn handle_connection(
     login: LoginSlot,
 ) -> io::Result<()> {
     let opened = tokio::select! {
-        opened = tokio::time::timeout(LOGIN_TIME_MAX, login::log_in(socket, peer, ports)) => opened??,
+        opened = tokio::time::timeout(LOGIN_TIME_MAX, login::run_login_handshake(socket, peer, ports)) => opened??,
         () = login.evicted.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
     };
     match opened {
@@ -210,7 +210,7 @@ async fn handle_connection(
         }
         LoginResult::Refused(refused) => {
             drop(login);
-            ports.recorder.record_refused_login(refused).await;
+            ports.recorder.record_or_count_refused_login(refused).await;
             Ok(())
         }
         LoginResult::Session(logged_in) => {
@@ -249,7 +249,9 @@ async fn run_session(
     let admission = &ports.usage.admission;
     let _place = match admission.admit_session(responsible, identity.scope.is_auditor()) {
         Ok(place) => place,
-        Err(refusal) => return Err(login::send_refusal(&mut client, &refusal, ports).await),
+        Err(refusal) => {
+            return Err(login::send_refusal_and_close(&mut client, &refusal, ports).await);
+        }
     };
     tracing::info!(%principal, %peer, "auditor connected");
     let logouts = ports.end_sessions.subscribe().into();

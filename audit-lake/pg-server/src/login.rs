@@ -58,7 +58,7 @@ pub(super) struct AuthenticatedClient {
 }
 
 /// Runs the login handshake. Any refusal is sent to the client.
-pub(super) async fn log_in(
+pub(super) async fn run_login_handshake(
     mut socket: TcpStream,
     peer: SocketAddr,
     ports: &PgPorts,
@@ -75,7 +75,7 @@ pub(super) async fn log_in(
             CANCEL_REQUEST => return Ok(LoginResult::Cancel(packet.bytes, None)),
             _ => {
                 let text = "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
-                return Err(send_refusal(
+                return Err(send_refusal_and_close(
                     &mut socket,
                     &FatalError::new(AUTHENTICATION, text),
                     ports,
@@ -97,9 +97,9 @@ async fn log_in_over_tls(
     }
     let startup = match StartupRequest::parse(&packet) {
         Ok(startup) => startup,
-        Err(refusal) => return Err(send_refusal(&mut client, &refusal, ports).await),
+        Err(refusal) => return Err(send_refusal_and_close(&mut client, &refusal, ports).await),
     };
-    if let Some(negotiation) = startup.negotiation_message(&packet) {
+    if let Some(negotiation) = startup.version_negotiation_message(&packet) {
         client.write_all(&negotiation).await?;
     }
     let cleartext_password = 3_u32;
@@ -107,7 +107,7 @@ async fn log_in_over_tls(
     client.flush().await?;
     let password = match read_password(&mut client).await? {
         Ok(password) => password,
-        Err(refusal) => return Err(send_refusal(&mut client, &refusal, ports).await),
+        Err(refusal) => return Err(send_refusal_and_close(&mut client, &refusal, ports).await),
     };
     let user = startup.parameter("user").unwrap_or("");
     match ports.authenticator.authenticate(user, &password, (ports.clock)()) {
@@ -126,8 +126,12 @@ async fn log_in_over_tls(
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            let told =
-                send_refusal(&mut client, &FatalError::new(state, error.to_string()), ports).await;
+            let told = send_refusal_and_close(
+                &mut client,
+                &FatalError::new(state, error.to_string()),
+                ports,
+            )
+            .await;
             Ok(LoginResult::Refused(ConnectionRefused {
                 client_address: peer.to_string(),
                 user: user.to_owned(),
@@ -140,7 +144,7 @@ async fn log_in_over_tls(
 }
 
 /// Sends `refusal` to the client and closes the connection. Returns an error for the log.
-pub(super) async fn send_refusal(
+pub(super) async fn send_refusal_and_close(
     client: &mut (impl AsyncWrite + Unpin),
     refusal: &FatalError,
     ports: &PgPorts,
@@ -236,7 +240,7 @@ impl StartupRequest {
 
     /// Returns a `NegotiateProtocolVersion` message if the client requested an unsupported version
     /// or option.
-    fn negotiation_message(&self, packet: &StartupPacket) -> Option<Vec<u8>> {
+    fn version_negotiation_message(&self, packet: &StartupPacket) -> Option<Vec<u8>> {
         if packet.code == self.protocol_version() && self.unsupported_options.is_empty() {
             return None;
         }
@@ -282,7 +286,7 @@ mod tests {
         let same = packet_with(3 << 16, b"user\0erin\0database\0writ\0\0").await.expect("a packet");
         let startup = StartupRequest::parse(&same).expect("understood");
         assert_eq!(
-            (startup.parameter("user"), startup.negotiation_message(&same)),
+            (startup.parameter("user"), startup.version_negotiation_message(&same)),
             (Some("erin"), None)
         );
         assert_eq!(startup.to_packet(), same.bytes);
@@ -290,7 +294,7 @@ mod tests {
         let newer =
             packet_with((3 << 16) | 9_999, b"user\0erin\0_pq_.x\0on\0\0").await.expect("a packet");
         let startup = StartupRequest::parse(&newer).expect("understood");
-        let said = startup.negotiation_message(&newer).expect("not all that was asked for");
+        let said = startup.version_negotiation_message(&newer).expect("not all that was asked for");
         assert_eq!(said, b"v\0\0\0\x13\0\x03\0\x02\0\0\0\x01_pq_.x\0");
         let agreed = packet_with((3 << 16) | 2, b"user\0erin\0\0").await.expect("a packet");
         assert_eq!(startup.to_packet(), agreed.bytes);

@@ -76,7 +76,7 @@ impl QueryReport {
     }
 
     /// Adds what planning found: the settings that the query reads, and its tail position.
-    pub(super) fn set_plan_details(
+    pub(super) fn set_settings_and_tail_position(
         &mut self,
         settings: Vec<(String, String)>,
         following: Option<TailPosition>,
@@ -93,12 +93,14 @@ impl QueryReport {
                 0
             }
         };
-        self.recorded_sql().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
+        self.sql_with_set_statements().len()
+            + self.binds.len()
+            + self.binds.iter().map(length).sum::<usize>()
     }
 
     /// Returns the SQL as it is recorded, preceded by `SET` statements for the time zone and the
     /// settings that it reads.
-    pub(super) fn recorded_sql(&self) -> String {
+    pub(super) fn sql_with_set_statements(&self) -> String {
         let zone = Some(&self.zone).filter(|zone| !zone.is_empty());
         let zone = zone.map(|zone| format!("SET TIME ZONE '{zone}'; "));
         let set = |(name, value): &(String, String)| {
@@ -113,7 +115,7 @@ impl QueryReport {
 
     /// Encodes the query as a `NotificationResponse`, which the relay intercepts and never
     /// forwards.
-    fn to_message(&self) -> PgWireBackendMessage {
+    fn to_notification_response(&self) -> PgWireBackendMessage {
         let payload = serde_json::to_string(self).unwrap_or_default();
         let notification = NotificationResponse::new(0, String::new(), payload);
         PgWireBackendMessage::NotificationResponse(notification)
@@ -174,7 +176,7 @@ impl QueryReporter {
     }
 
     /// Notes that the current statement reads the lake.
-    pub(super) fn mark_lake_read(&self) {
+    pub(super) fn mark_statement_reads_lake(&self) {
         self.read_flag.set();
     }
 
@@ -186,12 +188,14 @@ impl QueryReporter {
         }
         let mut state = self.state.lock();
         let asked = state.current.clone()?;
-        state.should_report(&asked, Instant::now()).then(|| asked.to_message())
+        state
+            .remember_unless_recently_reported(&asked, Instant::now())
+            .then(|| asked.to_notification_response())
     }
 }
 
 impl QueryReporterState {
-    fn should_report(&mut self, asked: &QueryReport, now: Instant) -> bool {
+    fn remember_unless_recently_reported(&mut self, asked: &QueryReport, now: Instant) -> bool {
         let (text, from) = match &asked.following {
             Some(TailPosition(digest, from)) => (Ok(digest), *from),
             None => (Err(&asked.text), 0),
@@ -217,10 +221,10 @@ impl QueryReporterState {
 /// Returns the digest of `WHERE lake_index > 7 AND …` with the 7 replaced by 0, and the position 7.
 /// From a later position, the same query covers fewer records. All other numbers remain part of the
 /// digest. Returns `None` if `lake_index` might be something other than a record's position.
-pub(super) fn detect_tail_query(query: &Query) -> Option<TailPosition> {
-    let mut query = Some(query).filter(|query| is_in_lake_order(query))?.clone();
+pub(super) fn detect_log_tailing_query(query: &Query) -> Option<TailPosition> {
+    let mut query = Some(query).filter(|query| reads_one_table_in_lake_order(query))?.clone();
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
-    let number = select.selection.as_mut().and_then(lake_index_bound)?;
+    let number = select.selection.as_mut().and_then(find_lake_index_lower_bound)?;
     let place = std::mem::replace(number, "0".to_owned()).parse().ok()?;
     // Hash the debug form, because two different strings with quotes in them may print as the same
     // SQL.
@@ -228,7 +232,7 @@ pub(super) fn detect_tail_query(query: &Query) -> Option<TailPosition> {
 }
 
 /// Returns true if a query reads a single table and is either unordered or ordered by `lake_index`.
-fn is_in_lake_order(query: &Query) -> bool {
+fn reads_one_table_in_lake_order(query: &Query) -> bool {
     let SetExpr::Select(select) = query.body.as_ref() else { return false };
     let is_table = |from: &TableWithJoins| {
         from.joins.is_empty() && matches!(from.relation, TableFactor::Table { alias: None, .. })
@@ -242,11 +246,11 @@ fn is_in_lake_order(query: &Query) -> bool {
 }
 
 /// Returns the number in the first `lake_index > n` conjunct of `condition`.
-fn lake_index_bound(condition: &mut Expr) -> Option<&mut String> {
+fn find_lake_index_lower_bound(condition: &mut Expr) -> Option<&mut String> {
     let Expr::BinaryOp { left, op, right } = condition else { return None };
     if *op == BinaryOperator::And {
-        let found = lake_index_bound(left);
-        return if found.is_some() { found } else { lake_index_bound(right) };
+        let found = find_lake_index_lower_bound(left);
+        return if found.is_some() { found } else { find_lake_index_lower_bound(right) };
     }
     let is_place =
         matches!(left.as_ref(), Expr::Identifier(name) if name.value == LAKE_INDEX_COLUMN);
@@ -266,7 +270,7 @@ mod tests {
         let values = [None, Some(Bytes::from_static(b"it's")), Some(Bytes::from_static(&[0, 1]))];
         let asked = QueryReport::new("SELECT 'a\0\u{1}'", &values, "");
         let mut encoded = bytes::BytesMut::new();
-        asked.to_message().encode(&mut encoded).expect("encoded");
+        asked.to_notification_response().encode(&mut encoded).expect("encoded");
         assert_eq!((encoded[0], QueryReport::decode(&encoded[5..])), (b'A', Some(asked.clone())));
         let binary = BindValue::Binary(vec![0, 1]);
         let expected = vec![BindValue::Null, BindValue::Text("it's".into()), binary];
@@ -278,12 +282,15 @@ mod tests {
     fn same_query_in_another_time_zone_is_reported_again() {
         let mut state = QueryReporterState::default();
         let mut is_new = |zone: &str| {
-            state.should_report(&QueryReport::new("SELECT now()", &[], zone), Instant::now())
+            state.remember_unless_recently_reported(
+                &QueryReport::new("SELECT now()", &[], zone),
+                Instant::now(),
+            )
         };
         assert!(is_new("") && is_new("+03:00") && is_new("+00:03"));
         assert!(!is_new("+03:00"), "control");
         assert_eq!(
-            QueryReport::new("SELECT 1", &[], "Asia/Tokyo").recorded_sql(),
+            QueryReport::new("SELECT 1", &[], "Asia/Tokyo").sql_with_set_statements(),
             "SET TIME ZONE 'Asia/Tokyo'; SELECT 1"
         );
     }
@@ -291,8 +298,11 @@ mod tests {
     #[test]
     fn settings_are_quoted_so_they_cannot_forge_the_recorded_sql() {
         let mut asked = QueryReport::new("SELECT 2", &[], "");
-        asked.set_plan_details(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())], None);
-        assert_eq!(asked.recorded_sql(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
+        asked.set_settings_and_tail_position(
+            vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())],
+            None,
+        );
+        assert_eq!(asked.sql_with_set_statements(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
     }
 
     #[test]
@@ -301,11 +311,13 @@ mod tests {
         let mut is_new = |text: &str, value: &str, after: u64| {
             let mut asked =
                 QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
-            asked.set_plan_details(
+            asked.set_settings_and_tail_position(
                 Vec::new(),
-                detect_tail_query(&writ_lake_pg_dialect::tokens::parse_query(text).expect(text)),
+                detect_log_tailing_query(
+                    &writ_lake_pg_dialect::tokens::parse_query(text).expect(text),
+                ),
             );
-            state.should_report(&asked, begun + Duration::from_secs(after))
+            state.remember_unless_recently_reported(&asked, begun + Duration::from_secs(after))
         };
         assert!(is_new("SELECT * FROM access", "user:dana", 0));
         assert!(!is_new("SELECT * FROM access", "user:dana", 60));

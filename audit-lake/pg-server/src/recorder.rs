@@ -52,7 +52,7 @@ impl OwnChainEnd {
     }
 
     /// Returns the range of records that are missing if the lake's chain is at `state`.
-    fn missing_records(&self, state: ChainState) -> Option<RecordGap> {
+    fn missing_record_range(&self, state: ChainState) -> Option<RecordGap> {
         let other = state.seq == self.seq && hex::encode(state.chain.0) != self.chain;
         let first = if other { state.seq } else { state.seq + 1 };
         let reason =
@@ -175,18 +175,18 @@ impl LakeRecorder {
     }
 
     /// Records a refused login, or only counts it if the rate limit is reached.
-    pub(super) async fn record_refused_login(&self, refused: ConnectionRefused) {
-        let recorded = self.refusals.lock().count_refusal(refused);
-        self.write_refused(recorded).await;
+    pub(super) async fn record_or_count_refused_login(&self, refused: ConnectionRefused) {
+        let recorded = self.refusals.lock().count_and_rate_limit_refusal(refused);
+        self.commit_refused_login_record(recorded).await;
     }
 
     /// Records the number of refused logins that were only counted, and starts a new period.
     pub(super) async fn flush_refusal_summary(&self) {
-        let rest = std::mem::take(&mut *self.refusals.lock()).into_summary();
-        self.write_refused(rest).await;
+        let rest = std::mem::take(&mut *self.refusals.lock()).into_suppressed_refusals_summary();
+        self.commit_refused_login_record(rest).await;
     }
 
-    async fn write_refused(&self, refused: Option<ConnectionRefused>) {
+    async fn commit_refused_login_record(&self, refused: Option<ConnectionRefused>) {
         let Some(refused) = refused else { return };
         tracing::info!(peer = %refused.client_address, reason = ?refused.reason, "login refused");
         if let Err(error) = self
@@ -226,14 +226,16 @@ impl LakeRecorder {
             Some(known) => known,
             None => {
                 let state = self.ingest.resume(&self.source).await?;
-                bodies = self.startup_records(state);
+                bodies = self.pending_startup_records(state);
                 state
             }
         };
         bodies.extend(body);
         let at = (self.clock)();
-        let framed =
-            bodies.into_iter().map(|body| self.chain_record(&mut state, at, body)).collect();
+        let framed = bodies
+            .into_iter()
+            .map(|body| self.append_record_to_hash_chain(&mut state, at, body))
+            .collect();
         // Advance the head only once the records are queued.
         *head = None;
         let pending = self.ingest.submit_urgent(&self.source, framed).await?;
@@ -243,7 +245,7 @@ impl LakeRecorder {
 
     /// Returns the startup records to write if the chain is at `state`. Empty once this process's
     /// start has been recorded.
-    fn startup_records(&self, state: ChainState) -> Vec<RecordBody> {
+    fn pending_startup_records(&self, state: ChainState) -> Vec<RecordBody> {
         if state.seq > *self.start_seq.get_or_init(|| state.seq) {
             return Vec::new();
         }
@@ -253,7 +255,7 @@ impl LakeRecorder {
         let mut bodies =
             vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
         let mut end = self.chain_end_file.last.lock();
-        if let Some(gap) = end.missing_records(state) {
+        if let Some(gap) = end.missing_record_range(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");
             bodies.push(RecordBody::Gap(gap));
             // Continue the chain from the lake's state.
@@ -263,7 +265,7 @@ impl LakeRecorder {
         bodies
     }
 
-    fn chain_record(
+    fn append_record_to_hash_chain(
         &self,
         state: &mut ChainState,
         at: Timestamp,

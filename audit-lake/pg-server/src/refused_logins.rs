@@ -25,7 +25,7 @@ pub(super) struct RefusalLimiter {
 
 impl RefusalLimiter {
     /// Counts a refusal. Returns it, truncated, if it should be recorded.
-    pub(super) fn count_refusal(
+    pub(super) fn count_and_rate_limit_refusal(
         &mut self,
         mut refused: ConnectionRefused,
     ) -> Option<ConnectionRefused> {
@@ -42,7 +42,7 @@ impl RefusalLimiter {
 
     /// Returns the summary to record at the end of the period. The count starts the reason, where a
     /// client cannot forge it.
-    pub(super) fn into_summary(self) -> Option<ConnectionRefused> {
+    pub(super) fn into_suppressed_refusals_summary(self) -> Option<ConnectionRefused> {
         let last = self.last?;
         let reason = format!(
             "the last of {} more in a minute, {}",

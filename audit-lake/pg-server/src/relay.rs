@@ -158,7 +158,9 @@ impl ResponseForwarder {
             let Ok(read) =
                 tokio::time::timeout(CLIENT_PROBE_INTERVAL, from_session.read(&mut chunk)).await
             else {
-                if signs.is_backpressured.load(Ordering::Relaxed) && self.frames.is_at_boundary() {
+                if signs.is_backpressured.load(Ordering::Relaxed)
+                    && self.frames.is_at_message_boundary()
+                {
                     self.write_to_client(to_client, CLIENT_PROBE_MESSAGE).await?;
                 }
                 continue;
@@ -176,7 +178,7 @@ impl ResponseForwarder {
             if let Err(refusal) = watch.check_authorized() {
                 return Ok(Some(refusal));
             }
-            for said in self.frames.split_reports(&chunk[..read]) {
+            for said in self.frames.split_query_reports_from_output(&chunk[..read]) {
                 match said {
                     SessionOutput::Question(question) => {
                         if let Err(refusal) = watch.on_query(&question).await {
@@ -209,7 +211,7 @@ impl ResponseForwarder {
         to_client: &mut WriteHalf<C>,
         refusal: &FatalError,
     ) -> io::Result<()> {
-        if !self.is_mid_write && self.frames.is_at_boundary() {
+        if !self.is_mid_write && self.frames.is_at_message_boundary() {
             to_client.write_all(&refusal.to_message()).await?;
         }
         to_client.shutdown().await

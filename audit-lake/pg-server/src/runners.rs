@@ -109,7 +109,7 @@ impl RunnerSlot {
         !self.runner.kill.is_cancelled()
     }
 
-    fn is_free(&self) -> bool {
+    fn is_alive_and_unleased(&self) -> bool {
         self.is_alive() && self.people.is_empty()
     }
 
@@ -141,14 +141,16 @@ impl RunnerPool {
 
     /// Leases a runner. In order of preference: the one that this person already uses, a free one,
     /// a new one, or the one with the fewest people.
-    pub(crate) fn lease(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
+    pub(crate) fn lease_runner(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
         let mut places = self.slots.lock();
         let first = |holds: &dyn Fn(&RunnerSlot) -> bool| {
             places.iter().position(|place| place.as_ref().is_some_and(holds))
         };
         let known = first(&|place| place.is_alive() && place.people.contains_key(person))
-            .or_else(|| first(&|place| place.is_free() && place.runner.started.is_cancelled()))
-            .or_else(|| first(&RunnerSlot::is_free));
+            .or_else(|| {
+                first(&|place| place.is_alive_and_unleased() && place.runner.started.is_cancelled())
+            })
+            .or_else(|| first(&RunnerSlot::is_alive_and_unleased));
         let at = known.map(Ok).or_else(|| self.spawn_runner(&mut *places)).transpose()?;
         let place = match at {
             Some(at) => places[at].as_mut(),
@@ -210,9 +212,10 @@ impl RunnerPool {
             probe.shutdown().await?;
             probe.read_to_end(&mut Vec::new()).await
         };
-        if let (Err(error), _) =
-            tokio::join!(process.run(self.roster.clone(), &runner.kill), started)
-        {
+        if let (Err(error), _) = tokio::join!(
+            process.supervise_and_send_rosters(self.roster.clone(), &runner.kill),
+            started
+        ) {
             tracing::error!(%error, "a query runner has stopped");
         }
         runner.kill.cancel();
@@ -224,10 +227,10 @@ impl RunnerPool {
 
     /// Enforces the memory and disk limits and sizes the pool, forever. `account` is this process's
     /// slot in the lake's ledger.
-    pub(crate) async fn run_maintenance(self: &Arc<Self>, account: &LedgerSlot) {
+    pub(crate) async fn run_limits_and_resize_loop(self: &Arc<Self>, account: &LedgerSlot) {
         let mut had_room = Instant::now();
         loop {
-            self.enforce_disk_reserve();
+            self.kill_spilling_runners_if_disk_low();
             let all = self.enforce_memory_limit(account, &mut had_room);
             if !self.resize_pool(all) {
                 let _either =
@@ -240,7 +243,7 @@ impl RunnerPool {
 
     /// Kills runners that have spill files when the disk is nearly full. An idle cursor could
     /// otherwise hold them for hours.
-    fn enforce_disk_reserve(&self) {
+    fn kill_spilling_runners_if_disk_low(&self) {
         if has_free(&self.spill, LOW_SPACE_BYTES) {
             return;
         }
@@ -274,7 +277,7 @@ impl RunnerPool {
             }
         };
         while all > RESIDENT_BYTES_MAX
-            && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_free())
+            && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_alive_and_unleased())
         {
             let (bytes, free) = sizes.remove(at);
             free.runner.kill.cancel();
@@ -306,15 +309,16 @@ impl RunnerPool {
     fn resize_pool(self: &Arc<Self>, all: u64) -> bool {
         let mut places = self.slots.lock();
         let alive = || places.iter().flatten().filter(|place| place.is_alive());
-        for free in alive().filter(|place| place.is_free()).skip(1) {
+        for free in alive().filter(|place| place.is_alive_and_unleased()).skip(1) {
             if free.since.elapsed() > RUNNER_IDLE_TIME_MAX {
                 free.runner.kill.cancel();
             }
         }
-        let longest = alive().filter(|it| !it.is_free()).map(|it| it.since.elapsed()).max();
+        let longest =
+            alive().filter(|it| !it.is_alive_and_unleased()).map(|it| it.since.elapsed()).max();
         let is_wanted = longest.is_some_and(|taken| taken > SPARE_RUNNER_START_DELAY)
             && all < RESIDENT_BYTES_MAX / 2
-            && !alive().any(RunnerSlot::is_free);
+            && !alive().any(RunnerSlot::is_alive_and_unleased);
         if is_wanted && let Some(Err(error)) = self.spawn_runner(&mut *places) {
             // A statement that needs a runner reports the error itself.
             tracing::debug!(%error, "no spare runner");
@@ -331,13 +335,13 @@ impl RunnerLease {
         self.runner.socket.connect().await
     }
 
-    pub(crate) fn resident_sizes(&self) -> ResidentSizes {
+    pub(crate) fn resident_memory_sizes(&self) -> ResidentSizes {
         *self.runner.sizes.lock()
     }
 
     /// Kills a runner whose connection broke, and waits until it is gone. Returns the reason if the
     /// pool had already killed it.
-    pub(crate) async fn reap_lost_runner(&self) -> Option<KillReason> {
+    pub(crate) async fn kill_and_reap_lost_runner(&self) -> Option<KillReason> {
         self.runner.kill.cancel();
         self.runner.ended.cancelled().await;
         self.runner.cause.get().copied()
@@ -345,13 +349,13 @@ impl RunnerLease {
 
     /// Kills the runner after the grace period for the leftover work of a statement that has just
     /// ended. `is_urgent` returns true once the statement was cancelled.
-    pub(crate) async fn kill_when_overdue(&self, is_urgent: impl Fn() -> bool) {
+    pub(crate) async fn kill_runner_after_grace_period(&self, is_urgent: impl Fn() -> bool) {
         let (ended, before) = (Instant::now(), resident_memory::cpu_time(self.runner.id));
         tokio::time::sleep(CANCEL_GRACE_PERIOD).await;
         while ended.elapsed() < STARVED_RUNNER_GRACE_PERIOD {
             let worked =
                 resident_memory::cpu_time(self.runner.id).zip(before).map(|(now, then)| now - then);
-            let is_alone = self.with_slot(|place| place.people.values().sum::<usize>() == 1);
+            let is_alone = self.with_runner_slot(|place| place.people.values().sum::<usize>() == 1);
             if worked.is_none_or(|worked| worked >= STUCK_CPU_TIME_MIN)
                 && (is_urgent()
                     || is_alone != Some(false)
@@ -361,12 +365,12 @@ impl RunnerLease {
             }
             tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
         }
-        self.with_slot(|place| place.kill(KillReason::Stubborn));
+        self.with_runner_slot(|place| place.kill(KillReason::Stubborn));
         self.runner.ended.cancelled().await;
     }
 
     /// Calls `look` on the runner's slot. Returns `None` if the runner has exited.
-    fn with_slot<T>(&self, look: impl FnOnce(&mut RunnerSlot) -> T) -> Option<T> {
+    fn with_runner_slot<T>(&self, look: impl FnOnce(&mut RunnerSlot) -> T) -> Option<T> {
         let mut places = self.pool.slots.lock();
         places.iter_mut().flatten().find(|it| Arc::ptr_eq(&it.runner, &self.runner)).map(look)
     }
@@ -374,7 +378,7 @@ impl RunnerLease {
 
 impl Drop for RunnerLease {
     fn drop(&mut self) {
-        self.with_slot(|place| {
+        self.with_runner_slot(|place| {
             place.people.retain(|person, leases| {
                 *leases -= usize::from(*person == self.person);
                 *leases > 0

@@ -89,7 +89,7 @@ impl SessionEndpoint {
                 let sessions = sessions.clone();
                 // Ends when our side of the connection is dropped.
                 tokio::spawn(async move {
-                    if let Err(error) = sessions.serve(theirs).await {
+                    if let Err(error) = sessions.serve_connection(theirs).await {
                         tracing::info!(%error, "a SQL session ended");
                     }
                 });
@@ -113,7 +113,7 @@ struct ProcessSupervisor {
 impl SqlHost {
     /// Returns the connector, and the supervisors that the caller must run for auditors and other
     /// readers. In-process sessions use `engine` and need no supervisors.
-    pub fn open(
+    pub fn into_connector_and_supervisors(
         self,
         engine: &SqlEngine,
         data_dir: &Path,
@@ -169,18 +169,24 @@ impl SessionSupervisors {
             // soon.
             let _none = std::fs::remove_dir_all(&of_others.spill);
             stop.run_until_cancelled(others_connected.cancelled()).await;
-            of_others.run(watch::channel(WorkerRoster::default()).1, stop.clone()).await;
+            of_others
+                .run_with_restarts(watch::channel(WorkerRoster::default()).1, stop.clone())
+                .await;
         };
-        tokio::join!(auditors.run(roster, stop.clone()), others);
+        tokio::join!(auditors.run_with_restarts(roster, stop.clone()), others);
     }
 }
 
 impl ProcessSupervisor {
     /// Starts the process and restarts it whenever it exits. Kills it when `stop` is cancelled.
-    async fn run(self, roster: watch::Receiver<WorkerRoster>, stop: CancellationToken) {
+    async fn run_with_restarts(
+        self,
+        roster: watch::Receiver<WorkerRoster>,
+        stop: CancellationToken,
+    ) {
         while !stop.is_cancelled() {
             let next = Instant::now() + RESTART_INTERVAL_MIN;
-            match self.run_once(roster.clone(), &stop).await {
+            match self.run_process_until_exit(roster.clone(), &stop).await {
                 Ok(()) => break,
                 Err(error) => {
                     tracing::error!(%error, "the SQL session process stopped; restarting it");
@@ -199,7 +205,7 @@ impl ProcessSupervisor {
     }
 
     /// Runs the process once. Returns `Ok` only when the lake stops.
-    async fn run_once(
+    async fn run_process_until_exit(
         &self,
         roster: watch::Receiver<WorkerRoster>,
         stop: &CancellationToken,
@@ -212,7 +218,7 @@ impl ProcessSupervisor {
         let account = (SESSION_SLOT_ENV_VAR, self.ledger.0.slot_name(self.ledger.1));
         self.launcher
             .start(self.listener.try_clone()?, &self.spill, account)?
-            .run(roster, stop)
+            .supervise_and_send_rosters(roster, stop)
             .await
     }
 }

@@ -74,7 +74,7 @@ pub fn configure_runtime(runtime: &mut tokio::runtime::Builder) -> &mut tokio::r
 /// started this one as a runner. The process exits with its parent. Its runtime should be
 /// configured by [`configure_runtime`].
 pub async fn serve(tables: &Path) -> Result<(), LakeError> {
-    limit_memory().map_err(LakeError::SqlProcess)?;
+    set_rlimits_and_oom_score().map_err(LakeError::SqlProcess)?;
     let (listener, key) = (inherited_listener(), lake_public_key());
     let (listener, key) =
         (listener.map_err(LakeError::SqlProcess)?, key.map_err(LakeError::SqlProcess)?);
@@ -82,7 +82,8 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
         Ok(account) => {
             set_process_name("writ-runner");
             let account = LedgerSlot::open(&account).map_err(LakeError::SqlProcess)?;
-            run_queries(listener, LogFollower::open(tables, key)?, Arc::new(account)).await
+            serve_as_query_runner(listener, LogFollower::open(tables, key)?, Arc::new(account))
+                .await
         }
         Err(_) => serve_sessions(listener, tables, key).await.map_err(LakeError::SqlProcess),
     }
@@ -110,16 +111,16 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     let sessions = SqlSessions::new(RunnerLocation::Apart(Arc::clone(&runners)));
     let serve = |stream| {
         let sessions = sessions.clone();
-        async move { sessions.serve(stream).await }
+        async move { sessions.serve_connection(stream).await }
     };
     tokio::select! {
         () = pulse.run_heartbeat() => Ok(()),
-        () = runners.run_maintenance(&account) => Ok(()),
+        () = runners.run_limits_and_resize_loop(&account) => Ok(()),
         failed = accept_connections(listener, serve) => failed,
     }
 }
 
-async fn run_queries(
+async fn serve_as_query_runner(
     listener: UnixListener,
     follower: LogFollower,
     account: Arc<LedgerSlot>,
@@ -142,10 +143,11 @@ async fn run_queries(
     // Use a dedicated thread, so that cancellation is received while all other threads compute.
     let calls = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(accept_connections(listener, |stream| runner.clone().serve(stream)))
+        runtime
+            .block_on(accept_connections(listener, |stream| runner.clone().serve_one_query(stream)))
     });
     tokio::select! {
-        () = follow_log(follower) => Ok(()),
+        () = poll_lake_log_forever(follower) => Ok(()),
         failed = calls => failed.map_err(io::Error::other).flatten().map_err(LakeError::SqlProcess),
     }
 }
@@ -163,7 +165,7 @@ fn lake_public_key() -> io::Result<PublicKey> {
 
 /// Limits this process's address space, disables core dumps, and makes it the OOM killer's first
 /// victim.
-pub fn limit_memory() -> io::Result<()> {
+pub fn set_rlimits_and_oom_score() -> io::Result<()> {
     let most = ADDRESS_SPACE_BYTES_MAX
         + ((worker_thread_count() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
     let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
@@ -244,7 +246,7 @@ fn inherited_listener() -> io::Result<UnixListener> {
     listener.set_nonblocking(true).map(|()| listener)
 }
 
-async fn follow_log(follower: Arc<LogFollower>) {
+async fn poll_lake_log_forever(follower: Arc<LogFollower>) {
     loop {
         tokio::time::sleep(HEARTBEAT_AND_POLL_INTERVAL).await;
         let follower = Arc::clone(&follower);

@@ -48,7 +48,7 @@ impl SessionWatcher<'_> {
         }
     }
 
-    fn query_record(&self, asked: &QueryReport) -> LakeQuery {
+    fn build_query_audit_record(&self, asked: &QueryReport) -> LakeQuery {
         let actor = self.identity.token.actor();
         LakeQuery {
             principal: actor.principal.id.clone(),
@@ -58,7 +58,7 @@ impl SessionWatcher<'_> {
                 [..self.application.floor_char_boundary(NAME_BYTES_MAX)]
                 .to_owned(),
             binds: asked.bind_values(),
-            text: TextValue::Clear(asked.recorded_sql()),
+            text: TextValue::Clear(asked.sql_with_set_statements()),
         }
     }
 }
@@ -106,7 +106,7 @@ impl RelayHooks for SessionWatcher<'_> {
             return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));
         }
         recorder
-            .record_query(self.query_record(&asked))
+            .record_query(self.build_query_audit_record(&asked))
             .await
             .map_err(|error| refusal(&error.to_string()))?;
         self.ports.usage.queries.fetch_add(1, Ordering::Relaxed);

@@ -70,12 +70,16 @@ pub(super) enum SessionOutput {
 impl FrameTracker {
     /// Advances over `bytes`. Returns the length of the longest message that starts in them.
     pub(super) fn advance(&mut self, bytes: &[u8]) -> usize {
-        self.advance_with(bytes, |_, _, _| {})
+        self.advance_with_callback(bytes, |_, _, _| {})
     }
 
     /// Like [`Self::advance`], and calls `part` with the message type, each piece of the message, and
     /// whether it is the last piece. The first piece is the header.
-    fn advance_with(&mut self, mut bytes: &[u8], mut part: impl FnMut(u8, &[u8], bool)) -> usize {
+    fn advance_with_callback(
+        &mut self,
+        mut bytes: &[u8],
+        mut part: impl FnMut(u8, &[u8], bool),
+    ) -> usize {
         let mut longest = 0;
         while !bytes.is_empty() {
             let inside = self.remaining.min(bytes.len());
@@ -101,9 +105,9 @@ impl FrameTracker {
     }
 
     /// Splits a session's output into bytes for the client and query reports, in order.
-    pub(super) fn split_reports(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
+    pub(super) fn split_query_reports_from_output(&mut self, bytes: &[u8]) -> Vec<SessionOutput> {
         let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.partial_report));
-        self.advance_with(bytes, |kind, part, is_last| {
+        self.advance_with_callback(bytes, |kind, part, is_last| {
             if kind != QUERY_REPORT_TYPE {
                 match said.last_mut() {
                     Some(SessionOutput::Answer(answer)) => answer.extend(part),
@@ -122,7 +126,7 @@ impl FrameTracker {
     }
 
     /// Returns true if the stream is at a message boundary.
-    pub(super) fn is_at_boundary(&self) -> bool {
+    pub(super) fn is_at_message_boundary(&self) -> bool {
         self.remaining == 0 && self.header.is_empty()
     }
 
@@ -155,7 +159,7 @@ mod tests {
             for chunk in stream.chunks(size) {
                 longest = longest.max(frames.advance(chunk));
                 at += chunk.len();
-                assert_eq!(frames.is_at_boundary(), ends.contains(&at), "{size}: {at}");
+                assert_eq!(frames.is_at_message_boundary(), ends.contains(&at), "{size}: {at}");
             }
             assert_eq!((longest, frames.last_message_type()), (304, ERROR_RESPONSE_TYPE), "{size}");
         }
@@ -180,7 +184,9 @@ mod tests {
         for size in 1..=stream.len() {
             let (mut frames, mut heard, mut asked) =
                 (FrameTracker::default(), Vec::new(), Vec::new());
-            for said in stream.chunks(size).flat_map(|chunk| frames.split_reports(chunk)) {
+            for said in
+                stream.chunks(size).flat_map(|chunk| frames.split_query_reports_from_output(chunk))
+            {
                 match said {
                     SessionOutput::Answer(bytes) => heard.extend(bytes),
                     // Where it stands among the answers.

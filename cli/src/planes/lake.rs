@@ -101,7 +101,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
     };
     let failed = |error: &dyn std::fmt::Display| Failure::other(format!("worker: {error}"));
     sql_process::set_process_name("writ");
-    sql_process::limit_memory().map_err(|error| failed(&error))?;
+    sql_process::set_rlimits_and_oom_score().map_err(|error| failed(&error))?;
     let running = worker::start(worker::WorkerConfig { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
     running.on_stuck(reexec_self).map_err(|error| failed(&error))?;

@@ -19,7 +19,7 @@ const _: () = assert!(STATEMENT_TIME_MAX.as_millis() < REPLACED_FILE_TTL.0 as u1
 
 /// Starts a statement with the client's timeout `given`. The returned future completes with the
 /// error for the client when the statement must end.
-pub(super) async fn statement_interrupt(
+pub(super) async fn watch_for_cancel_or_timeout(
     cancel: &ConnectionHandle,
     given: Option<Duration>,
     gone: CancellationToken,

@@ -77,7 +77,7 @@ impl ClientConnection {
     ) -> io::Result<Option<ClientInput>> {
         // Release the last query, which may be large, because the client may stay idle for a long
         // time.
-        self.stream_after_report();
+        self.queue_report_and_get_stream();
         self.reporter.end_statement();
         self.permit = None;
         self.stream.flush_if_full().await?;
@@ -127,7 +127,7 @@ impl ClientConnection {
     }
 
     /// Returns the connection, after queueing the audit report if the statement has read the lake.
-    pub(super) fn stream_after_report(&mut self) -> &mut MessageStream {
+    pub(super) fn queue_report_and_get_stream(&mut self) -> &mut MessageStream {
         if let Some(question) = self.reporter.take_pending_report() {
             self.stream.queue_message(&question);
         }
@@ -136,13 +136,13 @@ impl ClientConnection {
 
     /// Reports immediately that the statement reads the lake. Its running time also reveals
     /// information, and the client may disconnect before it ends.
-    pub(super) async fn report_lake_read(&mut self) -> io::Result<()> {
-        self.reporter.mark_lake_read();
-        self.stream_after_report().flush().await
+    pub(super) async fn send_lake_read_report(&mut self) -> io::Result<()> {
+        self.reporter.mark_statement_reads_lake();
+        self.queue_report_and_get_stream().flush().await
     }
 
     pub(super) fn queue_message(&mut self, message: &PgWireBackendMessage) {
-        self.stream_after_report().queue_message(message);
+        self.queue_report_and_get_stream().queue_message(message);
     }
 
     pub(super) fn send_command_complete(&mut self, tag: &str) {

@@ -128,11 +128,11 @@ impl SessionCommand {
         let grammar = BoundedDialect::default();
         let mut words = CommandParser(grammar.parser_with_step_budget(tokens), None);
         let command = words.parse_command()?;
-        if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected_token()) }
+        if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected_token_error()) }
     }
 
     /// Returns true if the tokens start a command that cannot contain a query.
-    pub(super) fn is_queryless(tokens: &[Token]) -> bool {
+    pub(super) fn is_command_without_query(tokens: &[Token]) -> bool {
         let Some(Token::Word(first)) = tokens.first() else { return false };
         let is_it = |words: &&str| {
             words.split(' ').next().is_some_and(|word| first.value.eq_ignore_ascii_case(word))
@@ -144,7 +144,7 @@ impl SessionCommand {
     }
 
     /// Returns true if the command is allowed in a failed transaction.
-    pub(super) fn is_allowed_when_aborted(&self) -> bool {
+    pub(super) fn is_allowed_in_failed_transaction(&self) -> bool {
         matches!(self, Self::Empty | Self::End { .. } | Self::RollbackTo(_))
     }
 }
@@ -157,7 +157,7 @@ impl CommandParser<'_> {
         self.0.peek_token_ref().token == Token::EOF
     }
 
-    pub(super) fn unexpected_token(&self) -> DataFusionError {
+    pub(super) fn unexpected_token_error(&self) -> DataFusionError {
         let near = if self.is_at_end() {
             "end of input".to_owned()
         } else {
@@ -171,18 +171,18 @@ impl CommandParser<'_> {
     }
 
     /// Consumes these space-separated keywords if all of them come next. Returns true if it did.
-    pub(super) fn eat_words(&mut self, words: &str) -> bool {
+    pub(super) fn eat_keywords(&mut self, words: &str) -> bool {
         let come = words.split(' ').enumerate().all(|(at, word)| self.is_keyword_at(at, word));
         words.split(' ').filter(|_| come).for_each(|_| self.0.advance_token());
         come
     }
 
     fn eat_one_of<'w>(&mut self, choices: &[&'w str]) -> Option<&'w str> {
-        choices.iter().copied().find(|words| self.eat_words(words))
+        choices.iter().copied().find(|words| self.eat_keywords(words))
     }
 
-    fn expect_words(&mut self, words: &str) -> Result<()> {
-        if self.eat_words(words) { Ok(()) } else { Err(self.unexpected_token()) }
+    fn expect_keywords(&mut self, words: &str) -> Result<()> {
+        if self.eat_keywords(words) { Ok(()) } else { Err(self.unexpected_token_error()) }
     }
 
     pub(super) fn eat_token(&mut self, token: &Token) -> bool {
@@ -191,7 +191,7 @@ impl CommandParser<'_> {
 
     pub(super) fn parse_name(&mut self) -> Result<String> {
         let Token::Word(word) = self.0.peek_token().token else {
-            return Err(self.unexpected_token());
+            return Err(self.unexpected_token_error());
         };
         self.0.advance_token();
         Ok(if word.quote_style.is_some() { word.value } else { word.value.to_ascii_lowercase() })
@@ -228,12 +228,12 @@ impl CommandParser<'_> {
 
     /// Parses a comma-separated list and its closing parenthesis. The opening one must already be
     /// consumed.
-    pub(super) fn parse_list_to_paren<T>(
+    pub(super) fn parse_list_and_closing_paren<T>(
         &mut self,
         item: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<Vec<T>> {
         let items = self.parse_list(item)?;
-        if self.eat_token(&Token::RParen) { Ok(items) } else { Err(self.unexpected_token()) }
+        if self.eat_token(&Token::RParen) { Ok(items) } else { Err(self.unexpected_token_error()) }
     }
 
     /// Parses the value of an option in parentheses. Returns `None` if it has no value.
@@ -254,29 +254,29 @@ impl CommandParser<'_> {
         if begins {
             self.0.parse_query().map_err(syntax_error)
         } else {
-            Err(self.unexpected_token())
+            Err(self.unexpected_token_error())
         }
     }
 
     /// Parses the rest of the statement as a query.
-    fn parse_query_for(&mut self, purpose: QueryPurpose) -> Result<SessionCommand> {
+    fn parse_rest_as_query(&mut self, purpose: QueryPurpose) -> Result<SessionCommand> {
         self.1 = Some(self.parse_query()?);
         Ok(SessionCommand::Query(purpose))
     }
 
     fn parse_command(&mut self) -> Result<SessionCommand> {
         let name_or_all = |words: &mut Self| {
-            if words.eat_words("all") { Ok(None) } else { words.parse_name().map(Some) }
+            if words.eat_keywords("all") { Ok(None) } else { words.parse_name().map(Some) }
         };
         Ok(match self.eat_one_of(&COMMAND_KEYWORDS) {
-            None => self.parse_query_for(QueryPurpose::Answer)?,
+            None => self.parse_rest_as_query(QueryPurpose::Answer)?,
             Some("explain") => self.parse_explain()?,
             Some("copy") => self.parse_copy()?,
             Some("declare") => self.parse_declare()?,
             Some(word @ ("fetch" | "move")) => self.parse_fetch(word == "move")?,
             Some("close") => SessionCommand::Close(name_or_all(self)?),
             Some("set") => SessionCommand::Set(self.parse_set()?, "SET".into()),
-            Some("reset") if self.eat_words("all") => SessionCommand::ResetAll,
+            Some("reset") if self.eat_keywords("all") => SessionCommand::ResetAll,
             Some("reset") => SessionCommand::Set(
                 vec![SettingChange {
                     name: self.parse_setting_name()?,
@@ -294,10 +294,12 @@ impl CommandParser<'_> {
                 )
             }
             Some("savepoint") => SessionCommand::Savepoint(self.parse_name()?),
-            Some("release") => SessionCommand::Release(self.parse_name_after("savepoint")?),
+            Some("release") => {
+                SessionCommand::Release(self.parse_name_after_optional_keyword("savepoint")?)
+            }
             Some("discard") => match self
                 .eat_one_of(&["all", "plans", "sequences", "temporary", "temp"])
-                .ok_or_else(|| self.unexpected_token())?
+                .ok_or_else(|| self.unexpected_token_error())?
             {
                 "all" => SessionCommand::DiscardAll,
                 "plans" => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
@@ -305,7 +307,7 @@ impl CommandParser<'_> {
                 _ => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
             },
             Some("deallocate") => {
-                self.eat_words("prepare");
+                self.eat_keywords("prepare");
                 SessionCommand::Deallocate(name_or_all(self)?)
             }
             // Connection poolers send this before they reuse a connection.
@@ -317,8 +319,10 @@ impl CommandParser<'_> {
             }
             Some(word) => {
                 self.eat_one_of(&["work", "transaction"]);
-                match word == "rollback" && self.eat_words("to") {
-                    true => SessionCommand::RollbackTo(self.parse_name_after("savepoint")?),
+                match word == "rollback" && self.eat_keywords("to") {
+                    true => SessionCommand::RollbackTo(
+                        self.parse_name_after_optional_keyword("savepoint")?,
+                    ),
                     false => SessionCommand::End {
                         commits: ["commit", "end"].contains(&word),
                         chains: self.eat_one_of(&["and chain", "and no chain"])
@@ -330,16 +334,16 @@ impl CommandParser<'_> {
     }
 
     /// Parses a name, optionally preceded by the keyword `word`.
-    fn parse_name_after(&mut self, word: &str) -> Result<String> {
-        self.eat_words(word);
+    fn parse_name_after_optional_keyword(&mut self, word: &str) -> Result<String> {
+        self.eat_keywords(word);
         self.parse_name()
     }
 
     fn parse_explain(&mut self) -> Result<SessionCommand> {
         let (mut analyze, mut verbose) =
-            (self.eat_one_of(&["analyze", "analyse"]).is_some(), self.eat_words("verbose"));
+            (self.eat_one_of(&["analyze", "analyse"]).is_some(), self.eat_keywords("verbose"));
         if !self.is_keyword_at(1, "select") && self.eat_token(&Token::LParen) {
-            for (name, value) in self.parse_list_to_paren(|words| {
+            for (name, value) in self.parse_list_and_closing_paren(|words| {
                 Ok((words.parse_name()?, words.parse_option_value()?))
             })? {
                 let is_on = value.as_deref().and_then(parse_bool).unwrap_or(true);
@@ -353,7 +357,7 @@ impl CommandParser<'_> {
                 }
             }
         }
-        self.parse_query_for(QueryPurpose::Explain { verbose, analyze })
+        self.parse_rest_as_query(QueryPurpose::Explain { verbose, analyze })
     }
 
     fn parse_copy(&mut self) -> Result<SessionCommand> {
@@ -367,18 +371,19 @@ impl CommandParser<'_> {
                 table.push(quote_ident(&self.parse_name()?));
             }
             let columns = if self.eat_token(&Token::LParen) {
-                self.parse_list_to_paren(|words| Ok(quote_ident(&words.parse_name()?)))?.join(", ")
+                self.parse_list_and_closing_paren(|words| Ok(quote_ident(&words.parse_name()?)))?
+                    .join(", ")
             } else {
                 "*".to_owned()
             };
             let text = format!("SELECT {columns} FROM {}", table.join("."));
-            super::limits::check_query_size(&text)?;
+            super::limits::check_query_size_and_complexity(&text)?;
             Box::new(tokens::parse_query(&text)?)
         };
-        if !self.eat_words("to stdout") {
+        if !self.eat_keywords("to stdout") {
             return Err(read_only_error());
         }
-        self.eat_words("with");
+        self.eat_keywords("with");
         self.1 = Some(query);
         Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::parse(self)?)))
     }
@@ -390,10 +395,10 @@ impl CommandParser<'_> {
         {
             is_binary |= option == "binary";
         }
-        self.expect_words("cursor")?;
+        self.expect_keywords("cursor")?;
         let is_held = self.eat_one_of(&["with hold", "without hold"]) == Some("with hold");
-        self.expect_words("for")?;
-        self.parse_query_for(QueryPurpose::Declare { name, is_held, is_binary })
+        self.expect_keywords("for")?;
+        self.parse_rest_as_query(QueryPurpose::Declare { name, is_held, is_binary })
     }
 
     fn parse_fetch(&mut self, is_move: bool) -> Result<SessionCommand> {
@@ -405,7 +410,7 @@ impl CommandParser<'_> {
             Token::Number(..) | Token::Minus | Token::Plus => {
                 Some(self.parse_value()?.parse().unwrap_or(0))
             }
-            _ => (!self.eat_words("all")).then_some(1),
+            _ => (!self.eat_keywords("all")).then_some(1),
         };
         if goes_back || count == Some(0) {
             return Err(unsupported(
@@ -457,17 +462,18 @@ impl CommandParser<'_> {
     }
 
     fn parse_set(&mut self) -> Result<Vec<SettingChange>> {
-        if self.eat_words("session characteristics as transaction") {
+        if self.eat_keywords("session characteristics as transaction") {
             return self.parse_transaction_modes("default_", false);
         }
         let is_local = !self.is_keyword_at(1, "authorization")
             && self.eat_one_of(&["local", "session"]) == Some("local");
-        if self.eat_words("transaction") {
+        if self.eat_keywords("transaction") {
             return self.parse_transaction_modes("", true);
         }
         let name = self.parse_setting_name()?;
-        let _is_said = self.eat_words("to") || self.eat_token(&Token::Eq);
-        let value = match self.eat_words("default") || name == "timezone" && self.eat_words("local")
+        let _is_said = self.eat_keywords("to") || self.eat_token(&Token::Eq);
+        let value = match self.eat_keywords("default")
+            || name == "timezone" && self.eat_keywords("local")
         {
             true => None,
             false if name == "search_path" => {
@@ -486,10 +492,10 @@ impl CommandParser<'_> {
     ) -> Result<Vec<SettingChange>> {
         let mut changes = Vec::new();
         while !self.is_at_end() {
-            if self.eat_words("isolation level") {
+            if self.eat_keywords("isolation level") {
                 let level = self
                     .eat_one_of(&settings::ISOLATION_LEVELS)
-                    .ok_or_else(|| self.unexpected_token())?;
+                    .ok_or_else(|| self.unexpected_token_error())?;
                 changes.push(SettingChange {
                     name: format!("{prefix}transaction_isolation"),
                     value: Some(level.to_owned()),
@@ -500,7 +506,7 @@ impl CommandParser<'_> {
                 .is_none()
                 && !self.eat_token(&Token::Comma)
             {
-                return Err(self.unexpected_token());
+                return Err(self.unexpected_token_error());
             }
         }
         Ok(changes)

@@ -48,7 +48,7 @@ impl CopyOutOptions {
     pub(super) fn parse(words: &mut CommandParser<'_>) -> Result<Self> {
         let mut style = Self::default();
         if words.eat_token(&Token::LParen) {
-            words.parse_list_to_paren(|words| match words.parse_name()?.as_str() {
+            words.parse_list_and_closing_paren(|words| match words.parse_name()?.as_str() {
                 "force_quote" => style.parse_force_quote(words),
                 name => style.set_option(name, words.parse_option_value()?.as_deref()),
             })?;
@@ -57,9 +57,9 @@ impl CopyOutOptions {
             match name.as_str() {
                 "csv" | "binary" => style.set_option("format", Some(&name))?,
                 "header" => style.header = true,
-                "force" if words.eat_words("quote") => style.parse_force_quote(words)?,
+                "force" if words.eat_keywords("quote") => style.parse_force_quote(words)?,
                 _ => {
-                    words.eat_words("as");
+                    words.eat_keywords("as");
                     style.set_option(&name, Some(&words.parse_value()?))?;
                 }
             }
@@ -71,7 +71,7 @@ impl CopyOutOptions {
         self.forced = Some(match words.eat_token(&Token::Mul) {
             true => Vec::new(),
             false if words.eat_token(&Token::LParen) => {
-                words.parse_list_to_paren(CommandParser::parse_name)?
+                words.parse_list_and_closing_paren(CommandParser::parse_name)?
             }
             false => words.parse_list(CommandParser::parse_name)?,
         });
@@ -240,11 +240,13 @@ pub(super) async fn send_rows(
         names.len() as i16,
         vec![is_binary.into(); names.len()],
     );
-    caller.stream_after_report().queue_message(&PgWireBackendMessage::CopyOutResponse(begin));
+    caller
+        .queue_report_and_get_stream()
+        .queue_message(&PgWireBackendMessage::CopyOutResponse(begin));
     if style.header {
         caller
-            .stream_after_report()
-            .queue_raw(COPY_DATA_TYPE, style.format_line(&names, &[]).as_bytes());
+            .queue_report_and_get_stream()
+            .queue_raw_message(COPY_DATA_TYPE, style.format_line(&names, &[]).as_bytes());
     }
     // Drivers expect the binary header in the same message as the first row.
     let (mut count, mut body, binary) = (
@@ -252,23 +254,25 @@ pub(super) async fn send_rows(
         BytesMut::from(if is_binary { BINARY_HEADER_AND_TRAILER.0 } else { &[] }),
         FormatCodes(vec![1]),
     );
-    while let Some(row) = rows.next_row(zone, caller).await? {
+    while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
         match is_binary {
             true => rows.write_data_row(row, &binary, &mut body)?,
             false => body
                 .extend_from_slice(style.format_line(&rows.row_as_text(row)?, &forced).as_bytes()),
         }
-        caller.stream_after_report().queue_raw(COPY_DATA_TYPE, &body);
-        caller.stream_after_report().flush_if_full().await?;
+        caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
+        caller.queue_report_and_get_stream().flush_if_full().await?;
         body.clear();
         count += 1;
     }
     if is_binary {
         caller
-            .stream_after_report()
-            .queue_raw(COPY_DATA_TYPE, &[&body, BINARY_HEADER_AND_TRAILER.1].concat());
+            .queue_report_and_get_stream()
+            .queue_raw_message(COPY_DATA_TYPE, &[&body, BINARY_HEADER_AND_TRAILER.1].concat());
     }
-    caller.stream_after_report().queue_message(&PgWireBackendMessage::CopyDone(CopyDone::new()));
+    caller
+        .queue_report_and_get_stream()
+        .queue_message(&PgWireBackendMessage::CopyDone(CopyDone::new()));
     Ok(count)
 }
 

@@ -32,7 +32,7 @@ const PREPARED_OR_CURSOR_COUNT_MAX: usize = 1_024;
 /// cursors.
 const PREPARED_OR_CURSOR_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-pub(super) fn check_length(text: &str) -> Result<()> {
+pub(super) fn check_query_byte_length(text: &str) -> Result<()> {
     match text.len() {
         ..=QUERY_BYTES_MAX => Ok(()),
         length => Err(too_large_error(format!(
@@ -42,12 +42,12 @@ pub(super) fn check_length(text: &str) -> Result<()> {
 }
 
 /// Refuses a query string that is too large to plan.
-pub(super) fn check_query_size(text: &str) -> Result<()> {
-    check_length(text)?;
+pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
+    check_query_byte_length(text)?;
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
     // Leave it to the parser to report invalid SQL.
     let tokens = tokens.unwrap_or_default();
-    let expanded = expanded_token_count(&tokens);
+    let expanded = count_tokens_with_ctes_inlined(&tokens);
     if expanded > EXPANDED_TOKENS_MAX {
         return Err(too_large_error(format!(
             "the query has {expanded} tokens after its WITH queries are expanded, but the maximum is {EXPANDED_TOKENS_MAX}; use each name less often"
@@ -68,7 +68,7 @@ pub(super) fn check_query_size(text: &str) -> Result<()> {
             "a query may have at most {SET_OPERATIONS_MAX} UNION, INTERSECT and EXCEPT operations; write VALUES, or split it into smaller statements"
         )));
     }
-    let run = longest_token_run(&tokens);
+    let run = syntax_depth_upper_bound(&tokens);
     if run > TOKENS_WITHOUT_COMMA_MAX {
         return Err(too_large_error(format!(
             "an expression has {run} consecutive tokens, but the maximum is {TOKENS_WITHOUT_COMMA_MAX}; write a list, as in `x IN (1, 2)`, \
@@ -92,7 +92,10 @@ pub(super) fn check_parameter_sizes(values: &[Option<Bytes>]) -> Result<usize> {
 
 /// Refuses another prepared statement or cursor if the session's would exceed their limits. `sizes`
 /// are in bytes.
-pub(super) fn check_retained_limits(what: &str, sizes: impl Iterator<Item = usize>) -> Result<()> {
+pub(super) fn check_prepared_or_cursor_limits(
+    what: &str,
+    sizes: impl Iterator<Item = usize>,
+) -> Result<()> {
     let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
     if count > PREPARED_OR_CURSOR_COUNT_MAX || bytes > PREPARED_OR_CURSOR_BYTES_MAX {
         return Err(too_large_error(format!(
@@ -118,7 +121,7 @@ struct NestingLevel {
 }
 
 impl NestingLevel {
-    fn end_run(&mut self) -> usize {
+    fn end_token_run_and_get_longest(&mut self) -> usize {
         self.longest = self.longest.max(self.run + self.inner);
         (self.run, self.inner) = (0, 0);
         self.longest
@@ -126,17 +129,17 @@ impl NestingLevel {
 }
 
 /// Returns the longest run of tokens, which is an upper bound on the depth of the syntax tree.
-fn longest_token_run(tokens: &[Token]) -> usize {
+fn syntax_depth_upper_bound(tokens: &[Token]) -> usize {
     let (mut outer, mut level) = (Vec::new(), NestingLevel::default());
     for token in tokens {
         match token {
             Token::Whitespace(_) => {}
             Token::Comma | Token::SemiColon => {
-                level.end_run();
+                level.end_token_run_and_get_longest();
             }
             Token::LParen | Token::LBracket => outer.push(std::mem::take(&mut level)),
             Token::RParen | Token::RBracket => {
-                let inner = level.end_run();
+                let inner = level.end_token_run_and_get_longest();
                 level = outer.pop().unwrap_or_default();
                 level.run += 1;
                 level.inner = level.inner.max(inner);
@@ -144,7 +147,7 @@ fn longest_token_run(tokens: &[Token]) -> usize {
             _ => level.run += 1,
         }
     }
-    level.end_run()
+    level.end_token_run_and_get_longest()
 }
 
 /// The token count of a parenthesized query, or of the top level.
@@ -158,7 +161,7 @@ struct QueryTokenCount<'t> {
 }
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
-fn expanded_token_count(tokens: &[Token]) -> u64 {
+fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
     let (mut outer, mut query) = (Vec::new(), QueryTokenCount::default());
     let mut known: HashMap<String, u64> = HashMap::new();
     let mut after_as = false;
@@ -202,7 +205,9 @@ mod tests {
     use super::*;
 
     fn longest_run_in(text: &str) -> usize {
-        longest_token_run(&Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"))
+        syntax_depth_upper_bound(
+            &Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"),
+        )
     }
 
     #[test]
@@ -217,7 +222,7 @@ mod tests {
     #[test]
     fn cte_size_is_counted_at_every_reference() {
         let size = |text: &str| {
-            expanded_token_count(
+            count_tokens_with_ctes_inlined(
                 &Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().expect("tokens"),
             )
         };
@@ -233,14 +238,14 @@ mod tests {
                 (1..count).map(next).collect::<String>()
             )
         };
-        assert!(check_query_size(&steps(40, "? l JOIN ? r USING (x)")).is_err());
-        assert!(check_query_size(&steps(12, "? l JOIN ? r USING (x)")).is_ok());
-        assert!(check_query_size(&steps(100, "?")).is_ok());
+        assert!(check_query_size_and_complexity(&steps(40, "? l JOIN ? r USING (x)")).is_err());
+        assert!(check_query_size_and_complexity(&steps(12, "? l JOIN ? r USING (x)")).is_ok());
+        assert!(check_query_size_and_complexity(&steps(100, "?")).is_ok());
     }
 
     #[test]
     fn large_statements_are_refused_and_ordinary_ones_are_not() {
-        let refused = |text: &str| check_query_size(text).is_err();
+        let refused = |text: &str| check_query_size_and_complexity(text).is_err();
         assert!(refused(&format!("SELECT 1{}", "+1".repeat(2_999))));
         assert!(refused(&format!("SELECT '{}'", "x".repeat(QUERY_BYTES_MAX))));
         // What tools generate: a thousand alternatives, and a list of many keys.

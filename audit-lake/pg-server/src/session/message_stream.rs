@@ -117,7 +117,7 @@ impl MessageStream {
     }
 
     /// Queues a message from its type and raw body, for messages that pgwire cannot build in place.
-    pub(super) fn queue_raw(&mut self, kind: u8, body: &[u8]) {
+    pub(super) fn queue_raw_message(&mut self, kind: u8, body: &[u8]) {
         self.unsent.put_u8(kind);
         self.unsent.put_u32((body.len() + size_of::<u32>()) as u32);
         self.unsent.put_slice(body);
@@ -138,7 +138,7 @@ impl MessageStream {
     }
 
     /// Shuts down writing, and waits until the peer has closed its side too.
-    pub(super) async fn close(self) -> io::Result<()> {
+    pub(super) async fn close_and_wait_for_peer(self) -> io::Result<()> {
         let Self { mut stream, .. } = self;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)

@@ -93,7 +93,7 @@ impl SqlSessions {
     }
 
     /// Serves one connection until it ends. It carries either a session or a cancel request.
-    pub(crate) async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
+    pub(crate) async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         let auditor = AuditorHeader::read(&mut stream).await?;
         if auditor.is_anonymous() {
             return self.handle_cancel_request(stream).await;

@@ -48,27 +48,27 @@ fn parse_commands(text: &str, pieces: Vec<StatementTokens<'_>>) -> Result<Vec<Pa
     pieces.into_iter().map(read).collect()
 }
 
-fn check_and_split(text: &str) -> Result<Vec<StatementTokens<'_>>> {
-    limits::check_query_size(text).and_then(|()| tokens::split_statements(text))
+fn check_size_and_split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
+    limits::check_query_size_and_complexity(text).and_then(|()| tokens::split_statements(text))
 }
 
 /// Parses a query string in the session process. Returns `None` if a runner must parse it.
-pub(super) fn parse_if_queryless(text: &str) -> Result<Option<Vec<ParsedCommand>>> {
-    limits::check_length(text)?;
+pub(super) fn parse_unless_runner_needed(text: &str) -> Result<Option<Vec<ParsedCommand>>> {
+    limits::check_query_byte_length(text)?;
     if text.len() > LOCAL_PARSE_BYTES_MAX {
         return Ok(None);
     }
-    let pieces = check_and_split(text)?;
+    let pieces = check_size_and_split_statements(text)?;
     pieces
         .iter()
-        .all(|piece| SessionCommand::is_queryless(&piece.tokens))
+        .all(|piece| SessionCommand::is_command_without_query(&piece.tokens))
         .then(|| parse_commands(text, pieces))
         .transpose()
 }
 
 /// Parses a query string in a runner. Returns one empty statement if it has none.
 pub(super) fn parse_statements(text: &str) -> Result<Vec<ParsedCommand>> {
-    parse_commands(text, check_and_split(text)?)
+    parse_commands(text, check_size_and_split_statements(text)?)
 }
 
 /// Parses a single statement again in a runner, and returns it with its query.
@@ -91,7 +91,7 @@ mod tests {
             "ROLLBACK TO a",
             "CLOSE ALL",
         ] {
-            assert!(parse_if_queryless(text).expect(text).is_some(), "{text}");
+            assert!(parse_unless_runner_needed(text).expect(text).is_some(), "{text}");
         }
         for text in [
             "SELECT 1",
@@ -102,7 +102,7 @@ mod tests {
             "COPY t TO STDOUT",
             "DECLARE c CURSOR FOR SELECT 1",
         ] {
-            assert!(parse_if_queryless(text).expect(text).is_none(), "{text}");
+            assert!(parse_unless_runner_needed(text).expect(text).is_none(), "{text}");
             let last = parse_statements(text).expect(text).pop().expect(text);
             assert!(reparse_query(&last.text).expect(text).is_some(), "{text}");
         }

@@ -97,7 +97,7 @@ enum PortalLifetime {
 
 impl Portal {
     /// Handles the end of the transaction. Returns true if the portal survives it.
-    pub(super) fn survives_transaction_end(&mut self, commits: bool) -> bool {
+    pub(super) fn retain_at_transaction_end(&mut self, commits: bool) -> bool {
         if self.lifetime == PortalLifetime::ToBeHeld && commits {
             self.lifetime = PortalLifetime::Held;
         }
@@ -143,7 +143,7 @@ impl Session {
     }
 
     /// Infers the parameter types that the client left unspecified, and the result column types.
-    pub(super) async fn infer_statement_types(
+    pub(super) async fn infer_parameter_and_result_types(
         &mut self,
         statement: &mut PreparedStatement,
     ) -> Result<()> {
@@ -186,7 +186,7 @@ impl Session {
         of_values: &FormatCodes,
         formats: FormatCodes,
     ) -> Result<Portal> {
-        self.check_not_aborted(&statement.command)?;
+        self.check_transaction_not_failed(&statement.command)?;
         let zone = Some(self.settings.zone())
             .filter(|zone| *zone != PgTimeZone::UTC)
             .map_or("", |_| self.settings.get("TimeZone"));
@@ -228,16 +228,22 @@ impl Session {
         if planned.moment.is_some() {
             self.ensure_transaction().snapshot = planned.moment;
         }
-        portal.report.set_plan_details(planned.settings, planned.following);
+        portal.report.set_settings_and_tail_position(planned.settings, planned.following);
         (portal.rows, portal.changes) = (Some(answer), planned.changes);
         Ok(portal)
     }
 
     /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is
     /// free: there is only one of each, and drivers need them to send `CLOSE ALL`.
-    pub(super) fn charge_memory(&self, name: &str, bytes: usize) -> Result<RetainedMemory> {
+    pub(super) fn charge_memory_to_quota(
+        &self,
+        name: &str,
+        bytes: usize,
+    ) -> Result<RetainedMemory> {
         let free = if name.is_empty() { LONG_MESSAGE_BYTES } else { 0 };
-        self.dispatcher.quota.reserve_retained((name.len() + bytes).saturating_sub(free))
+        self.dispatcher
+            .quota
+            .reserve_session_state_memory((name.len() + bytes).saturating_sub(free))
     }
 
     pub(super) fn store_portal(&mut self, name: String, mut portal: Portal) -> Result<()> {
@@ -247,7 +253,7 @@ impl Session {
                 format!("cursor {} already exists", quote_for_error(&name)),
             ));
         }
-        limits::check_retained_limits(
+        limits::check_prepared_or_cursor_limits(
             "cursors",
             self.portals
                 .iter()
@@ -259,7 +265,7 @@ impl Session {
             + portal.statement.size_bytes()
             + portal.report.size_bytes()
             + size_of_val(&portal.formats.0[..]);
-        portal.reservation = Some(self.charge_memory(&name, bytes)?);
+        portal.reservation = Some(self.charge_memory_to_quota(&name, bytes)?);
         self.portals.insert(name, portal);
         Ok(())
     }
@@ -286,7 +292,7 @@ impl Session {
 
     /// Returns the formats of the cursor that a `FETCH` reads. In the simple query protocol, the
     /// cursor determines whether values are binary.
-    pub(super) fn cursor_formats(&self, portal: &Portal) -> Option<FormatCodes> {
+    pub(super) fn format_codes_for_fetch(&self, portal: &Portal) -> Option<FormatCodes> {
         self.cursor_for_fetch(&portal.statement.command)
             .ok()
             .flatten()
@@ -319,13 +325,21 @@ impl Session {
             .iter()
             .try_for_each(|change| self.settings.set(change))?;
         let Some(rows) = &mut portal.rows else { return Ok(0) };
-        rows.fetch(FetchRequest { most, shape, zone: self.settings.zone() }, &mut self.client).await
+        rows.forward_rows_to_client(
+            FetchRequest { most, shape, zone: self.settings.zone() },
+            &mut self.client,
+        )
+        .await
     }
 
     /// Executes a portal, returning at most `most` rows.
-    pub(super) async fn execute(&mut self, portal: &mut Portal, most: Option<u64>) -> Result<()> {
+    pub(super) async fn execute_portal(
+        &mut self,
+        portal: &mut Portal,
+        most: Option<u64>,
+    ) -> Result<()> {
         let (statement, formats) = (Arc::clone(&portal.statement), portal.formats.clone());
-        self.check_not_aborted(&statement.command)?;
+        self.check_transaction_not_failed(&statement.command)?;
         let tag = match &statement.command {
             SessionCommand::Empty => {
                 return {
@@ -386,11 +400,11 @@ impl Session {
         is_binary: bool,
     ) -> Result<()> {
         if !is_held && !self.ensure_transaction().is_multi_statement {
-            self.ensure_transaction().require_block("DECLARE CURSOR")?;
+            self.ensure_transaction().require_explicit_block("DECLARE CURSOR")?;
         }
         // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
         self.client.reporter.begin_statement(portal.report.clone());
-        self.client.reporter.mark_lake_read();
+        self.client.reporter.mark_statement_reads_lake();
         let (statement, report, lifetime) = (
             Arc::clone(&portal.statement),
             portal.report.clone(),
@@ -421,7 +435,7 @@ impl Session {
             SessionCommand::Set(changes, _) => {
                 changes.iter().try_for_each(|change| self.settings.set(change))?
             }
-            SessionCommand::ResetAll => self.settings.reset(),
+            SessionCommand::ResetAll => self.settings.reset_to_startup_values(),
             SessionCommand::Begin(changes, _) => {
                 self.ensure_transaction().status = TransactionStatus::Transaction;
                 changes.iter().try_for_each(|change| self.settings.set(change))?;
@@ -433,22 +447,22 @@ impl Session {
                 let kept = self
                     .dispatcher
                     .quota
-                    .reserve_retained(name.len() + self.settings.size_bytes())?;
+                    .reserve_session_state_memory(name.len() + self.settings.size_bytes())?;
                 let settings = self.settings.clone();
                 self.ensure_transaction().add_savepoint(name, (settings, kept))?;
             }
             SessionCommand::Release(name) => self.ensure_transaction().release_savepoint(name)?,
             SessionCommand::RollbackTo(name) => {
-                self.settings = self.ensure_transaction().roll_back_to(name)?
+                self.settings = self.ensure_transaction().roll_back_to_savepoint(name)?
             }
-            SessionCommand::DiscardAll if self.ensure_transaction().is_block() => {
+            SessionCommand::DiscardAll if self.ensure_transaction().is_explicit_block() => {
                 return Err(pg_error(
                     SqlState("25001"),
                     "DISCARD ALL cannot run inside a transaction block",
                 ));
             }
             SessionCommand::DiscardAll => {
-                self.settings.reset();
+                self.settings.reset_to_startup_values();
                 (self.portals, self.statements) = Default::default();
             }
             SessionCommand::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
@@ -478,7 +492,7 @@ impl Session {
 
     fn commit_or_roll_back(&mut self, commits: bool, chains: bool) -> Result<&'static str> {
         if chains {
-            self.ensure_transaction().require_block("AND CHAIN")?;
+            self.ensure_transaction().require_explicit_block("AND CHAIN")?;
         }
         let level = SettingChange {
             name: "transaction_isolation".to_owned(),

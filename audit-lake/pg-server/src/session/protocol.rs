@@ -24,7 +24,7 @@ use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
 
-use super::cancellation::{catch_panic, statement_interrupt};
+use super::cancellation::{catch_panic, watch_for_cancel_or_timeout};
 use super::client::ClientInput;
 use super::commands::SessionCommand;
 use super::message_stream::LONG_MESSAGE_BYTES;
@@ -52,25 +52,25 @@ impl Session {
                 ClientInput::Skipped => {}
                 ClientInput::Message(Heard::Query(query)) => {
                     let done = self.handle_simple_query(query.query).await;
-                    self.report_if_failed(done);
+                    self.send_error_and_abort_if_failed(done);
                     self.send_ready_for_query();
                 }
                 ClientInput::Message(other) => {
                     let done = self
                         .run_cancellable(|session| session.handle_extended_message(other).boxed())
                         .await;
-                    is_skipping = !self.report_if_failed(done);
+                    is_skipping = !self.send_error_and_abort_if_failed(done);
                 }
                 ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
                     self.statements.remove("");
-                    self.report_if_failed(Err(why));
+                    self.send_error_and_abort_if_failed(Err(why));
                     self.send_ready_for_query();
                 }
                 ClientInput::Ended { kind, is_unnamed, why } => {
                     if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
                         self.statements.remove("");
                     }
-                    is_skipping = !self.report_if_failed(Err(why));
+                    is_skipping = !self.send_error_and_abort_if_failed(Err(why));
                 }
             }
         }
@@ -80,8 +80,8 @@ impl Session {
     /// Reads the next message. Returns `None` if the client has disconnected.
     async fn next_message(&mut self, is_skipping: bool) -> io::Result<Option<ClientInput>> {
         let (cancel, given, gone) =
-            (&self.cancel, self.settings.timeout(), &self.dispatcher.disconnected);
-        let end = statement_interrupt(cancel, given, gone.clone()).flatten();
+            (&self.cancel, self.settings.statement_timeout(), &self.dispatcher.disconnected);
+        let end = watch_for_cancel_or_timeout(cancel, given, gone.clone()).flatten();
         let next = self.client.next_message(&self.dispatcher.quota, is_skipping, end);
         gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
     }
@@ -95,17 +95,17 @@ impl Session {
     pub(super) fn end_transaction(&mut self, commits: bool) {
         match self.transaction.take() {
             Some(ended) if !commits => self.settings = ended.initial_settings,
-            _ => self.settings.commit(),
+            _ => self.settings.discard_transaction_local_values(),
         }
-        self.portals.retain(|_, portal| portal.survives_transaction_end(commits));
+        self.portals.retain(|_, portal| portal.retain_at_transaction_end(commits));
     }
 
     /// Sends the error in `done`, if any, and fails the transaction. Returns true if there was no
     /// error.
-    fn report_if_failed(&mut self, done: Result<()>) -> bool {
+    fn send_error_and_abort_if_failed(&mut self, done: Result<()>) -> bool {
         let Err(error) = done else { return true };
         self.client.send_error("ERROR", &PgError::from_datafusion(&error));
-        match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
+        match self.transaction.as_mut().filter(|transaction| transaction.is_explicit_block()) {
             Some(block) => block.status = TransactionStatus::Error,
             None => self.end_transaction(false),
         }
@@ -120,7 +120,7 @@ impl Session {
         if status == TransactionStatus::Idle {
             self.end_transaction(true);
         }
-        for (name, value) in self.settings.reported_settings() {
+        for (name, value) in self.settings.parameter_status_settings() {
             if self.reported.insert(name, value.to_owned()).as_deref() != Some(value) {
                 self.client.queue_message(&Said::ParameterStatus(ParameterStatus::new(
                     name.to_owned(),
@@ -132,9 +132,9 @@ impl Session {
     }
 
     /// Refuses a command that is not allowed because the transaction has failed.
-    pub(super) fn check_not_aborted(&mut self, command: &SessionCommand) -> Result<()> {
+    pub(super) fn check_transaction_not_failed(&mut self, command: &SessionCommand) -> Result<()> {
         if self.ensure_transaction().status == TransactionStatus::Error
-            && !command.is_allowed_when_aborted()
+            && !command.is_allowed_in_failed_transaction()
         {
             return Err(pg_error(
                 FAILED_TRANSACTION,
@@ -149,11 +149,12 @@ impl Session {
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
     ) -> Result<T> {
-        let (given, gone) = (self.settings.timeout(), self.dispatcher.disconnected.clone());
-        let end = statement_interrupt(&self.cancel, given, gone).await;
+        let (given, gone) =
+            (self.settings.statement_timeout(), self.dispatcher.disconnected.clone());
+        let end = watch_for_cancel_or_timeout(&self.cancel, given, gone).await;
         let run = async {
             let done = work(self).await?;
-            self.client.stream_after_report().flush_if_full().await?;
+            self.client.queue_report_and_get_stream().flush_if_full().await?;
             Ok(done)
         };
         let ended = tokio::select! {
@@ -182,8 +183,10 @@ impl Session {
         let statements: Vec<_> = read.await?.into_iter().map(PreparedStatement::new).collect();
         // Short statements are free, so that a person over their quota can still send `CLOSE ALL`.
         let bytes = statements.iter().map(PreparedStatement::size_bytes).sum::<usize>();
-        let _kept =
-            self.dispatcher.quota.reserve_retained(bytes.saturating_sub(LONG_MESSAGE_BYTES))?;
+        let _kept = self
+            .dispatcher
+            .quota
+            .reserve_session_state_memory(bytes.saturating_sub(LONG_MESSAGE_BYTES))?;
         if statements.len() > 1 {
             self.ensure_transaction().is_multi_statement = true;
         }
@@ -202,13 +205,13 @@ impl Session {
                 FormatCodes::default(),
             )
             .await?;
-        if let Some(formats) = self.cursor_formats(&portal) {
+        if let Some(formats) = self.format_codes_for_fetch(&portal) {
             portal.formats = formats;
         }
         if let Some(columns) = self.portal_columns(&portal)? {
             self.client.send_row_description(&columns, &portal.formats);
         }
-        self.execute(&mut portal, None).await
+        self.execute_portal(&mut portal, None).await
     }
 
     async fn handle_extended_message(&mut self, message: Heard) -> Result<()> {
@@ -221,7 +224,7 @@ impl Session {
                 // A portal that fails or is cancelled is not put back.
                 let mut portal =
                     self.portals.remove(&name).ok_or_else(|| unknown_portal_error(&name))?;
-                self.execute(
+                self.execute_portal(
                     &mut portal,
                     u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0),
                 )
@@ -263,8 +266,8 @@ impl Session {
                 format!("prepared statement {} already exists", quote_for_error(&name)),
             ));
         }
-        self.check_not_aborted(&statement.command)?;
-        limits::check_retained_limits(
+        self.check_transaction_not_failed(&statement.command)?;
+        limits::check_prepared_or_cursor_limits(
             "prepared statements",
             self.statements
                 .iter()
@@ -280,8 +283,8 @@ impl Session {
         };
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
-        self.infer_statement_types(&mut statement).await?;
-        statement.reservation = Some(self.charge_memory(&name, statement.size_bytes())?);
+        self.infer_parameter_and_result_types(&mut statement).await?;
+        statement.reservation = Some(self.charge_memory_to_quota(&name, statement.size_bytes())?);
         self.statements.insert(name, Arc::new(statement));
         self.client.queue_message(&Said::ParseComplete(ParseComplete::new()));
         Ok(())

@@ -126,7 +126,10 @@ impl PersonQuota {
 
     /// Reserves memory for state that a session keeps between messages, because all users share the
     /// process. Fails if the quota is exceeded.
-    pub(super) fn reserve_retained(self: &Arc<Self>, bytes: usize) -> Result<RetainedMemory> {
+    pub(super) fn reserve_session_state_memory(
+        self: &Arc<Self>,
+        bytes: usize,
+    ) -> Result<RetainedMemory> {
         let mut all = self.registry.retained_bytes.lock();
         let theirs = self.retained_bytes.load(Ordering::Relaxed);
         let most = (RETAINED_BYTES_MAX.saturating_sub(*all - theirs) / 2)
@@ -175,14 +178,18 @@ mod tests {
             people.quota_for("user:lee"),
         );
         let all = (
-            one.reserve_retained(RETAINED_BYTES_MAX / 2).expect("her part"),
+            one.reserve_session_state_memory(RETAINED_BYTES_MAX / 2).expect("her part"),
             one.sent.reserve(usize::MAX).await,
         );
         let mut row = std::pin::pin!(two.sent.reserve(1));
-        assert!(two.reserve_retained(1).is_err() && futures::poll!(&mut row).is_pending());
-        assert!(other.reserve_retained(1).is_ok() && other.sent.reserve(1).await.is_some());
+        assert!(
+            two.reserve_session_state_memory(1).is_err() && futures::poll!(&mut row).is_pending()
+        );
+        assert!(
+            other.reserve_session_state_memory(1).is_ok() && other.sent.reserve(1).await.is_some()
+        );
         drop(all);
-        assert!(two.reserve_retained(1).is_ok() && row.await.is_some());
+        assert!(two.reserve_session_state_memory(1).is_ok() && row.await.is_some());
     }
 
     #[tokio::test]
@@ -191,16 +198,16 @@ mod tests {
         let (mut kept, mut sent) = (Vec::new(), Vec::new());
         for person in 0..100 {
             let turns = people.quota_for(&person.to_string());
-            kept.extend(std::iter::from_fn(|| turns.reserve_retained(MIB).ok()));
+            kept.extend(std::iter::from_fn(|| turns.reserve_session_state_memory(MIB).ok()));
             sent.extend(futures::FutureExt::now_or_never(turns.sent.reserve(32 * MIB)));
         }
         assert_eq!((kept.len(), sent.len()), (127, 8));
         let erin = people.quota_for("user:erin");
         assert!(
-            erin.reserve_retained(RETAINED_BYTES_PER_PERSON_MIN).is_ok()
-                && erin.reserve_retained(MIB).is_err()
+            erin.reserve_session_state_memory(RETAINED_BYTES_PER_PERSON_MIN).is_ok()
+                && erin.reserve_session_state_memory(MIB).is_err()
         );
         drop(kept);
-        assert!(erin.reserve_retained(64 * MIB).is_ok());
+        assert!(erin.reserve_session_state_memory(64 * MIB).is_ok());
     }
 }

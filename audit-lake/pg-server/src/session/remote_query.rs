@@ -122,14 +122,14 @@ fn out_of_memory_failure() -> RunnerFailure {
     ))
 }
 
-fn unreachable_failure(error: impl std::fmt::Display) -> RunnerFailure {
+fn runner_unavailable_failure(error: impl std::fmt::Display) -> RunnerFailure {
     let text = format!("no process is available to run this statement: {error}; try again later");
     RunnerFailure::Failed(pg_error(SYSTEM_ERROR, text))
 }
 
 async fn diagnose_lost_runner(lease: Option<&RunnerLease>) -> RunnerFailure {
     let Some(lease) = lease else { return RunnerFailure::Lost };
-    match lease.reap_lost_runner().await {
+    match lease.kill_and_reap_lost_runner().await {
         Some(KillReason::DiskFull) => {
             RunnerFailure::Failed(pg_error(DISK_FULL, DISK_NEARLY_FULL_MESSAGE))
         }
@@ -155,18 +155,20 @@ impl RunnerConnection {
     async fn new(asker: &QueryDispatcher) -> Result<Self, RunnerFailure> {
         let (stream, lease) = match &asker.runners {
             RunnerLocation::Here(runner) => {
-                let (ours, theirs) = UnixStream::pair().map_err(unreachable_failure)?;
-                tokio::spawn(runner.clone().serve(theirs));
+                let (ours, theirs) = UnixStream::pair().map_err(runner_unavailable_failure)?;
+                tokio::spawn(runner.clone().serve_one_query(theirs));
                 (ours, None)
             }
             RunnerLocation::Apart(runners) => {
-                let lease = runners.lease(asker.quota.person()).map_err(unreachable_failure)?;
+                let lease = runners
+                    .lease_runner(asker.quota.person())
+                    .map_err(runner_unavailable_failure)?;
                 match lease.connect().await {
                     Ok(stream) => (stream, Some(lease)),
                     Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                         return Err(diagnose_lost_runner(Some(&lease)).await);
                     }
-                    Err(error) => return Err(unreachable_failure(error)),
+                    Err(error) => return Err(runner_unavailable_failure(error)),
                 }
             }
         };
@@ -176,7 +178,7 @@ impl RunnerConnection {
 
     /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
     /// precede the reply go to the client in `to`, whose flag is then set.
-    async fn send_request(
+    async fn send_request_and_await_reply(
         &mut self,
         request: &(impl serde::Serialize + Sync),
         mut to: Option<(&mut ClientConnection, &mut bool)>,
@@ -200,18 +202,18 @@ impl RunnerConnection {
                 let said = (kind == RUNNER_MESSAGE_TYPE)
                     .then(|| serde_json::from_slice(&body))
                     .transpose();
-                let sent = match (said.map_err(unreachable_failure)?, &mut to) {
+                let sent = match (said.map_err(runner_unavailable_failure)?, &mut to) {
                     (Some(RunnerReply::Reads), Some((client, _))) => {
-                        client.report_lake_read().await
+                        client.send_lake_read_report().await
                     }
                     (Some(RunnerReply::Reads) | None, None) => Ok(()),
                     (Some(reply), _) => return Ok(reply),
                     (None, Some((client, has_begun))) => {
                         **has_begun = true;
-                        client.stream_after_report().queue_raw(kind, &body);
+                        client.queue_report_and_get_stream().queue_raw_message(kind, &body);
                         drop(body);
-                        client.stream_after_report().permit = long;
-                        client.stream_after_report().flush_if_full().await
+                        client.queue_report_and_get_stream().permit = long;
+                        client.queue_report_and_get_stream().flush_if_full().await
                     }
                 };
                 sent.map_err(DataFusionError::from)?;
@@ -219,7 +221,7 @@ impl RunnerConnection {
         };
         let reply = tokio::select! {
             reply = reply => reply?,
-            () = wait_until_over_limit(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_sizes)) => return Err(out_of_memory_failure()),
+            () = wait_until_over_limit(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_memory_sizes)) => return Err(out_of_memory_failure()),
         };
         link.free_empty_buffers();
         self.is_busy = false;
@@ -228,13 +230,13 @@ impl RunnerConnection {
 
     /// Opens a connection and sends its first request, retrying if the runner is lost. Returns the
     /// connection and the reply.
-    async fn open_with_request(
+    async fn connect_and_send_with_retry(
         asker: &QueryDispatcher,
         request: RunnerRequest<&str, &PlanRequest>,
     ) -> Result<(Self, RunnerReply), RunnerFailure> {
         let begin = async || {
             let mut call = Self::new(asker).await?;
-            call.send_request(&request, None).await.map(|reply| (call, reply))
+            call.send_request_and_await_reply(&request, None).await.map(|reply| (call, reply))
         };
         let mut losses = LOST_RUNNER_RETRIES_MAX;
         loop {
@@ -245,11 +247,11 @@ impl RunnerConnection {
         }
     }
 
-    async fn open_and_plan(
+    async fn connect_and_plan_query(
         asker: &QueryDispatcher,
         question: &PlanRequest,
     ) -> Result<(Self, PlanSummary), RunnerFailure> {
-        match Self::open_with_request(asker, RunnerRequest::Plan(question)).await? {
+        match Self::connect_and_send_with_retry(asker, RunnerRequest::Plan(question)).await? {
             (call, RunnerReply::Planned(outline)) => Ok((call, outline)),
             (_, other) => Err(failure_from_reply(other)),
         }
@@ -259,10 +261,13 @@ impl RunnerConnection {
 impl QueryDispatcher {
     /// Parses a query string into statements. Returns one empty statement if it has none.
     pub(super) async fn parse_statements(&self, text: &str) -> Result<Vec<ParsedCommand>> {
-        if let Some(plain) = parsing::parse_if_queryless(text)? {
+        if let Some(plain) = parsing::parse_unless_runner_needed(text)? {
             return Ok(plain);
         }
-        match RunnerConnection::open_with_request(self, RunnerRequest::Read(text)).await?.1 {
+        match RunnerConnection::connect_and_send_with_retry(self, RunnerRequest::Read(text))
+            .await?
+            .1
+        {
             RunnerReply::Statements(all) => Ok(all),
             other => Err(failure_from_reply(other).into()),
         }
@@ -272,9 +277,9 @@ impl QueryDispatcher {
 fn failure_from_reply(reply: RunnerReply) -> RunnerFailure {
     match reply {
         RunnerReply::Failed(state, text) => {
-            RunnerFailure::Failed(runner_protocol::rebuild_error(state, text))
+            RunnerFailure::Failed(runner_protocol::error_from_failed_reply(state, text))
         }
-        _ => unreachable_failure(io::ErrorKind::InvalidData),
+        _ => runner_unavailable_failure(io::ErrorKind::InvalidData),
     }
 }
 
@@ -287,12 +292,12 @@ impl Drop for RunnerConnection {
         let is_urgent =
             move || was_interrupted || ending.is_closed() || disconnected.is_cancelled();
         self.dispatcher.ending.spawn(async move {
-            let closed = link.close();
+            let closed = link.close_and_wait_for_peer();
             let Some(lease) = lease else { return drop(closed.await) };
             tokio::select! {
                 biased;
                 _either = closed => {}
-                () = lease.kill_when_overdue(is_urgent) => {}
+                () = lease.kill_runner_after_grace_period(is_urgent) => {}
             }
         });
     }
@@ -313,11 +318,12 @@ impl RemoteQuery {
         dispatcher: &QueryDispatcher,
         mut request: PlanRequest,
     ) -> Result<(Self, PlanSummary)> {
-        let (call, outline) = RunnerConnection::open_and_plan(dispatcher, &request).await?;
+        let (call, outline) =
+            RunnerConnection::connect_and_plan_query(dispatcher, &request).await?;
         if let Some(moment) = &outline.moment {
             request.sees = SnapshotChoice::Pinned(Some(moment.clone()));
         }
-        let _reservation = dispatcher.quota.reserve_retained(
+        let _reservation = dispatcher.quota.reserve_session_state_memory(
             OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + outline.size_bytes(),
         )?;
         let (columns, dispatcher) = (outline.columns.clone(), dispatcher.clone());
@@ -336,7 +342,7 @@ impl RemoteQuery {
 
     /// Forwards rows to the client and returns their number. After an error, the query has no more
     /// rows.
-    pub(super) async fn fetch(
+    pub(super) async fn forward_rows_to_client(
         &mut self,
         fetch: FetchRequest,
         client: &mut ClientConnection,
@@ -345,10 +351,15 @@ impl RemoteQuery {
         let (mut unsaid, mut losses) =
             (LakeReadGuard(Some(&self.dispatcher.read_flag)), LOST_RUNNER_RETRIES_MAX);
         let reply = loop {
-            match call.send_request(&fetch, Some((client, &mut self.has_begun))).await {
+            match call
+                .send_request_and_await_reply(&fetch, Some((client, &mut self.has_begun)))
+                .await
+            {
                 Err(why) if !self.has_begun && why.should_retry(&mut losses) => {
                     call =
-                        RunnerConnection::open_and_plan(&self.dispatcher, &self.request).await?.0;
+                        RunnerConnection::connect_and_plan_query(&self.dispatcher, &self.request)
+                            .await?
+                            .0;
                 }
                 reply => break reply?,
             }

@@ -79,7 +79,7 @@ pub(super) struct ResultRows {
 }
 
 /// Removes internal name suffixes from `EXPLAIN` output.
-fn clean_explain_output(plans: &RecordBatch) -> Result<RecordBatch> {
+fn strip_name_suffixes_from_explain(plans: &RecordBatch) -> Result<RecordBatch> {
     let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
         Some(texts) => Arc::new(
             texts.iter().map(|it| it.map(strip_internal_name_suffixes)).collect::<StringArray>(),
@@ -105,12 +105,12 @@ fn run_to_first_batch<'p>(
             None => state.create_physical_plan(plan).await?,
         };
         // If the query reads the lake, send that notice now.
-        caller.stream_after_report().flush().await?;
+        caller.queue_report_and_get_stream().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
         if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
             rest = Box::pin(RecordBatchStreamAdapter::new(
                 rest.schema(),
-                rest.map(|it| clean_explain_output(&it?)),
+                rest.map(|it| strip_name_suffixes_from_explain(&it?)),
             ));
         }
         Ok((rest.try_next().await?, rest))
@@ -134,7 +134,7 @@ impl ResultRows {
 
     /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
     /// after an error.
-    pub(super) async fn next_row(
+    pub(super) async fn advance_to_next_row(
         &mut self,
         zone: PgTimeZone,
         caller: &mut SessionConnection,
@@ -149,7 +149,7 @@ impl ResultRows {
             self.idle_reservation.1 = 0;
             let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
                 ResultSource::Waiting(query) => {
-                    start_with_join_retry(query.0, query.1, caller).await?
+                    start_plan_retrying_join_oom(query.0, query.1, caller).await?
                 }
                 ResultSource::Running(mut rest) => (rest.try_next().await?, rest),
                 ResultSource::Ended => return Ok(None),
@@ -172,11 +172,11 @@ impl ResultRows {
 
     /// Charges the current batch to the user's memory share between fetches, because a session may
     /// keep many cursors open.
-    pub(super) fn reserve_idle_batch(&mut self) -> Result<()> {
+    pub(super) fn reserve_memory_for_held_batch(&mut self) -> Result<()> {
         self.idle_reservation.0.try_resize(self.idle_reservation.1)
     }
 
-    /// Returns the values and types of the row that [`Self::next_row`] has just returned.
+    /// Returns the values and types of the row that [`Self::advance_to_next_row`] has just returned.
     fn row_values(&self, row: usize) -> impl Iterator<Item = Result<(PgValue<'_>, &PgType)>> {
         let mut bytes = 0;
         self.batch.0.iter().zip(&self.columns).map(move |(column, (_, kind))| {
@@ -231,7 +231,7 @@ fn is_out_of_memory(answer: &Result<StartedResult>, wanted_by: &str) -> bool {
 /// DataFusion's fast joins keep one side in memory and fail before their first row if it is too
 /// large. The first retry builds on the sides that are actually smaller. Later retries use
 /// sort-merge joins, which can spill to disk.
-async fn start_with_join_retry(
+async fn start_plan_retrying_join_oom(
     plan: LogicalPlan,
     mut state: SessionState,
     caller: &mut SessionConnection,

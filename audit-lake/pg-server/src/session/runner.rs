@@ -64,7 +64,7 @@ pub(super) struct SessionConnection {
 }
 
 impl SessionConnection {
-    pub(super) fn stream_after_report(&mut self) -> &mut MessageStream {
+    pub(super) fn queue_report_and_get_stream(&mut self) -> &mut MessageStream {
         if self.read_flag.take() {
             runner_protocol::queue_message(&mut self.stream, &RunnerReply::Reads);
         }
@@ -82,7 +82,7 @@ impl QueryExecutor {
     /// query's work has stopped.
     ///
     /// Call this on a runtime that queries cannot keep busy.
-    pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
+    pub(crate) async fn serve_one_query(self, stream: UnixStream) -> io::Result<()> {
         let (same, stop, work) =
             (DisconnectDetector::from_socket(&stream)?, CancelFlag::default(), QueryTasks::new());
         let (threads, caller) = (
@@ -125,7 +125,7 @@ impl QueryExecutor {
         let mut reply =
             catch_panic(first).await.unwrap_or_else(|error| RunnerReply::from_error(&error));
         loop {
-            reply.queue_reply(caller.stream_after_report());
+            reply.queue_reply(caller.queue_report_and_get_stream());
             if tokio::time::timeout(READ_AHEAD_TIME_MAX, caller.stream.peek_header()).await.is_err()
             {
                 work.pause();
@@ -169,7 +169,7 @@ impl QueryExecutor {
             ));
         };
         let following = matches!(purpose, QueryPurpose::Answer)
-            .then(|| query_report::detect_tail_query(&query))
+            .then(|| query_report::detect_log_tailing_query(&query))
             .flatten();
         let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
@@ -243,15 +243,15 @@ async fn send_rows(
     }
     let (mut count, mut body) = (0, BytesMut::new());
     while most != Some(count)
-        && let Some(row) = rows.next_row(zone, caller).await?
+        && let Some(row) = rows.advance_to_next_row(zone, caller).await?
     {
         count += 1;
         if let RowEncoding::Rows(formats) = &shape {
             body.clear();
             rows.write_data_row(row, formats, &mut body)?;
-            caller.stream_after_report().queue_raw(DATA_ROW_TYPE, &body);
-            caller.stream_after_report().flush_if_full().await?;
+            caller.queue_report_and_get_stream().queue_raw_message(DATA_ROW_TYPE, &body);
+            caller.queue_report_and_get_stream().flush_if_full().await?;
         }
     }
-    rows.reserve_idle_batch().map(|()| count)
+    rows.reserve_memory_for_held_batch().map(|()| count)
 }

@@ -128,7 +128,7 @@ impl RunnerReply {
     /// Queues the reply, or an error if the reply is too long.
     pub(super) fn queue_reply(&self, link: &mut MessageStream) {
         match serde_json::to_vec(self).ok().filter(|said| said.len() <= REPLY_BYTES_MAX) {
-            Some(said) => link.queue_raw(RUNNER_MESSAGE_TYPE, &said),
+            Some(said) => link.queue_raw_message(RUNNER_MESSAGE_TYPE, &said),
             None => queue_message(
                 link,
                 &Self::from_error(&pg_error(
@@ -141,7 +141,7 @@ impl RunnerReply {
 }
 
 /// Rebuilds the error from a [`RunnerReply::Failed`].
-pub(super) fn rebuild_error(state: String, text: String) -> DataFusionError {
+pub(super) fn error_from_failed_reply(state: String, text: String) -> DataFusionError {
     // The leak is bounded by the number of SQLSTATEs in the program.
     static KNOWN: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     let mut known = KNOWN.lock();
@@ -152,7 +152,7 @@ pub(super) fn rebuild_error(state: String, text: String) -> DataFusionError {
 
 pub(super) fn queue_message(link: &mut MessageStream, message: &impl Serialize) {
     // Serialization cannot fail, because all map keys are strings.
-    link.queue_raw(RUNNER_MESSAGE_TYPE, &serde_json::to_vec(message).unwrap_or_default());
+    link.queue_raw_message(RUNNER_MESSAGE_TYPE, &serde_json::to_vec(message).unwrap_or_default());
 }
 
 pub(super) async fn read_message<T: DeserializeOwned>(link: &mut MessageStream) -> io::Result<T> {

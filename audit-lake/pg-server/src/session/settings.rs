@@ -90,13 +90,13 @@ const SETTING_DEFINITIONS: [(&str, &str, SettingRule, bool); 34] = [
     ("transaction_read_only", "on", SettingRule::Only(&["off", "true", "false"]), false),
 ];
 
-fn find_definition(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
+fn find_setting_definition(name: &str) -> Option<(&'static str, &'static str, SettingRule, bool)> {
     SETTING_DEFINITIONS.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
 }
 
 /// Returns a setting's name in PostgreSQL's canonical spelling.
 pub(super) fn canonical_name(name: &str) -> &str {
-    find_definition(name).map_or(name, |(name, ..)| name)
+    find_setting_definition(name).map_or(name, |(name, ..)| name)
 }
 
 /// The settings that were set, keyed by their [`canonical_name`] names.
@@ -123,7 +123,7 @@ impl SessionSettings {
             options.chain(said.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         {
             match (
-                find_definition(name),
+                find_setting_definition(name),
                 settings.set(&SettingChange {
                     name: name.to_owned(),
                     value: Some(value.to_owned()),
@@ -143,7 +143,7 @@ impl SessionSettings {
         match self.local.get(name).or(self.session.get(name)) {
             Some(value) => value,
             None if name == "transaction_isolation" => self.get("default_transaction_isolation"),
-            None => find_definition(name).map_or("", |(_, default, ..)| default),
+            None => find_setting_definition(name).map_or("", |(_, default, ..)| default),
         }
     }
 
@@ -172,7 +172,7 @@ impl SessionSettings {
     }
 
     /// Returns the settings that are reported to clients with `ParameterStatus`.
-    pub(super) fn reported_settings(&self) -> impl Iterator<Item = (&'static str, &str)> {
+    pub(super) fn parameter_status_settings(&self) -> impl Iterator<Item = (&'static str, &str)> {
         SETTING_DEFINITIONS
             .into_iter()
             .filter(|(.., is_reported)| *is_reported)
@@ -183,7 +183,7 @@ impl SessionSettings {
         PgTimeZone::from_setting(self.get("TimeZone")).unwrap_or(PgTimeZone::UTC)
     }
 
-    pub(super) fn timeout(&self) -> Option<Duration> {
+    pub(super) fn statement_timeout(&self) -> Option<Duration> {
         parse_duration_ms(self.get("statement_timeout"))
             .filter(|ms| *ms > 0)
             .map(Duration::from_millis)
@@ -196,7 +196,7 @@ impl SessionSettings {
 
     pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
         let name = canonical_name(&change.name.to_lowercase()).to_owned();
-        let (default, rule) = match find_definition(&name) {
+        let (default, rule) = match find_setting_definition(&name) {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
                 return Err(pg_error(
@@ -220,7 +220,7 @@ impl SessionSettings {
             .as_deref()
             .or(self.startup.get(&name).map(String::as_str))
             .unwrap_or(default);
-        let is_one_more = find_definition(&name).is_none()
+        let is_one_more = find_setting_definition(&name).is_none()
             && self.session.len().max(self.local.len())
                 > SETTING_DEFINITIONS.len() + CUSTOM_SETTINGS_MAX;
         if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
@@ -231,7 +231,7 @@ impl SessionSettings {
                 ),
             ));
         }
-        let value = validate_value(&name, value, default, rule)?;
+        let value = validate_and_normalize_value(&name, value, default, rule)?;
         if change.is_local || name == "transaction_isolation" {
             self.local.insert(name, value);
         } else {
@@ -241,19 +241,24 @@ impl SessionSettings {
         Ok(())
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset_to_startup_values(&mut self) {
         self.session = self.startup.clone();
         self.local.retain(|name, _| name == "transaction_isolation");
     }
 
     /// Discards the transaction-local values after a commit.
-    pub(super) fn commit(&mut self) {
+    pub(super) fn discard_transaction_local_values(&mut self) {
         self.local.clear();
     }
 }
 
 /// Validates a value and returns it as `SHOW` prints it.
-fn validate_value(name: &str, value: &str, default: &str, rule: SettingRule) -> Result<String> {
+fn validate_and_normalize_value(
+    name: &str,
+    value: &str,
+    default: &str,
+    rule: SettingRule,
+) -> Result<String> {
     let invalid = |hint: &str| {
         pg_error(
             INVALID_VALUE,

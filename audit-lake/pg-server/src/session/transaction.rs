@@ -43,13 +43,13 @@ impl Transaction {
         }
     }
 
-    pub(super) fn is_block(&self) -> bool {
+    pub(super) fn is_explicit_block(&self) -> bool {
         self.status != TransactionStatus::Idle
     }
 
     /// Refuses `what` outside a transaction block.
-    pub(super) fn require_block(&self, what: &str) -> Result<()> {
-        if self.is_block() {
+    pub(super) fn require_explicit_block(&self, what: &str) -> Result<()> {
+        if self.is_explicit_block() {
             Ok(())
         } else {
             Err(pg_error(
@@ -64,7 +64,7 @@ impl Transaction {
         name: &str,
         settings: (SessionSettings, RetainedMemory),
     ) -> Result<()> {
-        self.require_block("SAVEPOINT")?;
+        self.require_explicit_block("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(pg_error(
                 TOO_LARGE,
@@ -76,7 +76,7 @@ impl Transaction {
     }
 
     fn savepoint_index(&self, name: &str) -> Result<usize> {
-        self.require_block("a savepoint")?;
+        self.require_explicit_block("a savepoint")?;
         let found = self.savepoints.iter().rposition(|(its, _)| its == name);
         found.ok_or_else(|| {
             pg_error(
@@ -92,7 +92,7 @@ impl Transaction {
 
     /// Rolls back to a savepoint, which also clears a failed state. Returns the settings saved with
     /// it.
-    pub(super) fn roll_back_to(&mut self, name: &str) -> Result<SessionSettings> {
+    pub(super) fn roll_back_to_savepoint(&mut self, name: &str) -> Result<SessionSettings> {
         let at = self.savepoint_index(name)?;
         self.savepoints.truncate(at + 1);
         self.status = TransactionStatus::Transaction;
