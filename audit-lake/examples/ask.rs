@@ -133,7 +133,7 @@ async fn main() -> Result<(), Error> {
     for table in SMALL {
         let file = directory.join(format!("{table}.parquet"));
         let copy = format!("COPY {table} TO '{}'", file.display());
-        lake.engine().session().await?.sql(&copy).await?.collect().await?;
+        lake.engine().unrestricted_session().await?.sql(&copy).await?.collect().await?;
     }
     lake.close().await?;
     Ok(())

@@ -222,12 +222,14 @@ impl RunningLake {
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
         // Without workers, the SQL process needs no private key.
         if !team.addresses.is_empty() {
-            self.spawn_until_stopped(WorkerRoster::follow(team, &self.follower, move |roster| {
-                match &here {
+            self.spawn_until_stopped(WorkerRoster::watch_updates(
+                team,
+                &self.follower,
+                move |roster| match &here {
                     Some(workers) => workers.set_roster(roster),
                     None => drop(rosters.send_replace(roster)),
-                }
-            }));
+                },
+            ));
         }
         if let Some(supervisor) = supervisor {
             self.tasks.spawn(supervisor.run(roster, self.stop.clone()));

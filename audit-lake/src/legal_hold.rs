@@ -48,7 +48,7 @@ pub(crate) async fn resolve_retention_and_holds(
 async fn last_recorded_holds(records: &SqlEngine) -> Result<Option<String>, LakeError> {
     let last =
         "SELECT record FROM records WHERE kind = 'retention' ORDER BY lake_index DESC LIMIT 1";
-    let found = records.session().await?.sql(last).await?.collect().await?;
+    let found = records.unrestricted_session().await?.sql(last).await?.collect().await?;
     let Some(found) = found.iter().find(|rows| rows.num_rows() > 0) else { return Ok(None) };
     let bytes =
         arrow::compute::cast(found.column(0), &DataType::Binary).map_err(StoreError::from)?;

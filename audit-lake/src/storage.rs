@@ -92,7 +92,7 @@ impl BackgroundTasks {
                 Arc::clone(shared),
                 key,
                 clock,
-                writ_lake_query::derive::derive,
+                writ_lake_query::derive::derive_tables,
                 stop.clone(),
             ))
         };

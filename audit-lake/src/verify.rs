@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use writ_audit::PublicKey;
-use writ_lake_query::derive::derive;
+use writ_lake_query::derive::derive_tables;
 pub use writ_lake_store::verify::*;
 
 /// Verifies the whole lake in `lake`, the directory that holds `records/` and `checkpoints/`.
@@ -17,5 +17,5 @@ pub fn verify_with(
     keys: &[PublicKey],
     extent: VerifyOptions<'_>,
 ) -> Result<VerifyReport, VerifyError> {
-    verify_lake(lake, keys, extent, derive)
+    verify_lake(lake, keys, extent, derive_tables)
 }

@@ -219,7 +219,7 @@ impl RunnerPool {
             tracing::error!(%error, "a query runner has stopped");
         }
         runner.kill.cancel();
-        self.ledger.clear(at);
+        self.ledger.clear_slot(at);
         let _removed = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(spill)).await;
         self.slots.lock()[at] = None;
         runner.ended.cancel();
@@ -267,12 +267,12 @@ impl RunnerPool {
         sizes.sort_by_key(|(bytes, _)| *bytes);
         let here = resident_memory::resident_bytes(std::process::id()).unwrap_or_default()
             + sizes.iter().map(|it| it.0).sum::<u64>();
-        account.set(SharedResource::Resident, here);
+        account.set_usage(SharedResource::Resident, here);
         let mut all = match account.index() {
             AUDITOR_PROCESS_SLOT => here,
             _ => {
                 here + account
-                    .others_usage(SharedResource::Resident)
+                    .usage_of_other_slots(SharedResource::Resident)
                     .saturating_sub(NON_AUDITOR_EXTRA_BYTES)
             }
         };

@@ -136,7 +136,7 @@ impl SqlHost {
             let (socket, listener) =
                 UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
             let (program, tables) = (program.clone(), tables.to_owned());
-            let launcher = ProcessLauncher { program, tables, key: engine.public_key() };
+            let launcher = ProcessLauncher { program, tables, key: engine.checkpoint_public_key() };
             let (spill, ledger) =
                 (data_dir.join(SPILL_DIRECTORIES[place]), (Arc::clone(&ledger), place));
             let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };

@@ -128,17 +128,20 @@ async fn serve_as_query_runner(
     let (follower, workers) = (Arc::new(follower), Arc::new(WorkerPool::default()));
     let shares = QueryMemoryPool::with_ledger(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
     let engine = SqlEngine::with_memory_pool(Arc::<LogFollower>::clone(&follower), shares)?;
-    let (spill, engine) = (engine.spill().clone(), engine.with_workers(Arc::clone(&workers)));
+    let (spill, engine) =
+        (engine.spill_manager().clone(), engine.with_workers(Arc::clone(&workers)));
     let share_the_disk = move || {
-        account.set(
+        account.set_usage(
             SharedResource::Disk,
-            spill.update_disk_limit(account.others_usage(SharedResource::Disk)),
+            spill.update_disk_limit_and_get_usage(
+                account.usage_of_other_slots(SharedResource::Disk),
+            ),
         )
     };
     start_watchdog(move |roster| workers.set_roster(roster), share_the_disk)
         .map_err(LakeError::SqlProcess)?;
     // Warm up: the first session is slow to create.
-    drop(engine.session().await?);
+    drop(engine.unrestricted_session().await?);
     let runner = QueryExecutor::new(engine);
     // Use a dedicated thread, so that cancellation is received while all other threads compute.
     let calls = tokio::task::spawn_blocking(move || {

@@ -16,7 +16,7 @@ use writ_lake_pg_dialect::to_char::ToChar;
 use writ_proto::redaction;
 
 /// Registers the functions that are resolved by name.
-pub(crate) fn register(context: &SessionContext) {
+pub(crate) fn register_named_udfs(context: &SessionContext) {
     context.register_udf(ToChar::new().into());
 }
 
@@ -24,8 +24,8 @@ pub(crate) fn register(context: &SessionContext) {
 /// only in plans.
 pub fn all_udfs() -> Vec<Arc<ScalarUDF>> {
     let context = SessionContext::new();
-    register(&context);
-    let of_plans = [leaf_hash_udf(), redact_location_udf(), ocsf_event_udf()]
+    register_named_udfs(&context);
+    let of_plans = [leaf_hash_udf(), redact_database_location_udf(), ocsf_event_udf()]
         .map(Arc::new)
         .into_iter()
         .chain(DispatchUdf::all_udfs());
@@ -48,7 +48,7 @@ pub(crate) fn leaf_hash_udf() -> ScalarUDF {
 }
 
 /// Returns a function that redacts a database's location from an event payload.
-pub(crate) fn redact_location_udf() -> ScalarUDF {
+pub(crate) fn redact_database_location_udf() -> ScalarUDF {
     let shown = |arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;
         let [payloads] = &arrays[..] else {
@@ -65,7 +65,7 @@ pub(crate) fn redact_location_udf() -> ScalarUDF {
 
 /// Returns an expression that renders a row of `ocsf_datastore_activity` as the OCSF event that
 /// streams send.
-pub(crate) fn ocsf_event() -> Expr {
+pub(crate) fn ocsf_event_expr() -> Expr {
     let texts = ocsf_event_inputs().map(|(_, value)| cast(value, DataType::Utf8));
     ocsf_event_udf().call(texts.collect())
 }

@@ -6,7 +6,7 @@ use datafusion::error::DataFusionError;
 use writ_lake_store::error::StoreError;
 
 /// Wraps a storage error so that a query can return it.
-pub(crate) fn from_store(error: StoreError) -> DataFusionError {
+pub(crate) fn from_store_error(error: StoreError) -> DataFusionError {
     DataFusionError::External(error.into())
 }
 

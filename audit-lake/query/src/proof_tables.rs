@@ -24,7 +24,7 @@ use writ_lake_store::lake_view::LakeView;
 use writ_lake_store::records::row::to_bigint;
 use writ_model::time::Timestamp;
 
-use crate::lake_error::from_store;
+use crate::lake_error::from_store_error;
 use crate::provider::ViewAsTable;
 
 /// A row of either table.
@@ -38,7 +38,7 @@ struct ProofRow {
 
 type ProofLoader = fn(&dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError>;
 
-fn retirement_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
+fn retirement_proof_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
     let proof = |signed: SignedRetirement| ProofRow {
         at: signed.content.at,
         records: MerkleFrontier::from_bytes(&signed.content.frontier).ok().map(|tree| tree.size()),
@@ -48,7 +48,7 @@ fn retirement_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, St
     Ok(lake.retirement_proof()?.into_iter().map(proof).collect())
 }
 
-fn erasure_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
+fn erasure_proof_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
     let proof = |erasure: SignedErasure| ProofRow {
         at: erasure.order.at,
         records: Some(erasure.order.found),
@@ -66,7 +66,7 @@ struct ProofsPartition {
 }
 
 /// Returns both tables with their names. Each scan reads the current proofs.
-pub(crate) fn tables(
+pub(crate) fn build_table_providers(
     lake: &Arc<dyn LakeView>,
 ) -> Result<Vec<(&'static str, Arc<dyn TableProvider>)>> {
     let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
@@ -82,7 +82,7 @@ pub(crate) fn tables(
         let table = StreamingTable::try_new(Arc::clone(&schema), vec![Arc::new(stream)])?;
         Ok((name, Arc::new(ViewAsTable(Arc::new(table))) as _))
     };
-    [("retirement", retirement_rows as ProofLoader), ("erasures", erasure_rows)]
+    [("retirement", retirement_proof_rows as ProofLoader), ("erasures", erasure_proof_rows)]
         .into_iter()
         .map(table)
         .collect()
@@ -90,7 +90,7 @@ pub(crate) fn tables(
 
 impl ProofsPartition {
     fn load_batch(&self) -> Result<RecordBatch> {
-        let all = (self.loader)(&*self.lake).map_err(from_store)?;
+        let all = (self.loader)(&*self.lake).map_err(from_store_error)?;
         let times: TimestampMicrosecondArray = all.iter().map(|one| Some(one.at.0)).collect();
         let sizes: Int64Array = all.iter().map(|one| one.records.map(to_bigint)).collect();
         let rules: StringArray = all.iter().map(|one| Some(&one.rule)).collect();

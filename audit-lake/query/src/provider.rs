@@ -32,10 +32,10 @@ use writ_lake_store::records::columns;
 use writ_lake_store::records::row::to_bigint;
 use writ_lake_store::records::value_sizes::LongValueSizes;
 
-use crate::lake_error::from_store;
+use crate::lake_error::from_store_error;
 use crate::plan::batch_size::BatchSizeOverride;
 use crate::plan::read_detection::LakeReadFlag;
-use crate::scan::{ScanFile, ScanRequest, may_be_long};
+use crate::scan::{ScanFile, ScanRequest, may_have_long_values};
 
 /// The object store URLs of the records directory and the derived tables directory.
 pub(crate) const RECORDS_URL: &str = "writ-lake://records";
@@ -44,17 +44,21 @@ const DERIVED_URL: &str = "writ-lake://derived";
 const LAKE_INDEX_COLUMN: &str = "lake_index";
 
 /// Registers the directories of the lake in `lake` as object stores.
-pub(crate) fn register_stores(runtime: &RuntimeEnv, lake: &Path) -> Result<()> {
+pub(crate) fn register_object_stores(runtime: &RuntimeEnv, lake: &Path) -> Result<()> {
     for (url, directory) in [(RECORDS_URL, table::DIRECTORY), (DERIVED_URL, derived::DIRECTORY)] {
         // If the directory is missing, nothing refers to its files.
         if let Ok(store) = LocalFileSystem::new_with_prefix(lake.join(directory)) {
-            register_store(runtime, url, Arc::new(store))?;
+            register_object_store(runtime, url, Arc::new(store))?;
         }
     }
     Ok(())
 }
 
-fn register_store(runtime: &RuntimeEnv, url: &str, store: Arc<dyn ObjectStore>) -> Result<()> {
+fn register_object_store(
+    runtime: &RuntimeEnv,
+    url: &str,
+    store: Arc<dyn ObjectStore>,
+) -> Result<()> {
     let url = url::Url::parse(url).map_err(|error| DataFusionError::External(error.into()))?;
     runtime.register_object_store(&url, store);
     Ok(())
@@ -83,19 +87,21 @@ struct SelectedFiles {
 
 impl RowSubset {
     /// Returns the files to scan, skipping those whose rows are all before lake index `least`.
-    fn select_files(&self, snapshot: &LakeSnapshot, least: u64) -> SelectedFiles {
-        let records = |range| SelectedFiles::from_records(&snapshot.files, range, least);
+    fn select_files_to_scan(&self, snapshot: &LakeSnapshot, least: u64) -> SelectedFiles {
+        let records = |range| SelectedFiles::from_record_files(&snapshot.files, range, least);
         match self {
             Self::Records => records(0..u64::MAX),
             Self::Recent => records(snapshot.derived.end()..u64::MAX),
             Self::Range(range) => records(range.clone()),
-            Self::Derived(table) => SelectedFiles::from_derived(&snapshot.derived, *table, least),
+            Self::Derived(table) => {
+                SelectedFiles::from_derived_table(&snapshot.derived, *table, least)
+            }
         }
     }
 }
 
 /// Returns the lowest lake index that can satisfy `filters`.
-fn min_lake_index(filters: &[Expr]) -> u64 {
+fn min_lake_index_from_filters(filters: &[Expr]) -> u64 {
     let least = |filter: &Expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
         let (Expr::Column(column), Expr::Literal(ScalarValue::Int64(Some(value)), _)) =
@@ -114,7 +120,7 @@ fn min_lake_index(filters: &[Expr]) -> u64 {
 }
 
 impl SelectedFiles {
-    fn from_records(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
+    fn from_record_files(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
         let is_wanted = |f: &&DataFile| f.end() > range.start.max(least) && f.first < range.end;
         let files: Vec<&DataFile> = files.iter().filter(is_wanted).collect();
         let is_whole = files.iter().all(|f| f.first >= range.start && f.end() <= range.end);
@@ -129,7 +135,7 @@ impl SelectedFiles {
         Self { url: RECORDS_URL, files, index_range: (!is_whole).then_some(range) }
     }
 
-    fn from_derived(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
+    fn from_derived_table(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
         let files = derived.files(table, least).into_iter().filter(|file| file.rows > 0);
         let scanned = |&DerivedFile { ref path, size_bytes, rows, long, sha256: _ }| ScanFile {
             path: path.clone(),
@@ -178,13 +184,13 @@ impl LakeTableProvider {
         Self { read_point: ReadPoint::At(snapshot), ..self.clone() }
     }
 
-    fn select_files(&self, filters: &[Expr]) -> Result<SelectedFiles> {
-        let least = min_lake_index(filters);
+    fn select_files_for_filters(&self, filters: &[Expr]) -> Result<SelectedFiles> {
+        let least = min_lake_index_from_filters(filters);
         Ok(match &self.read_point {
-            ReadPoint::Now(lake) => {
-                self.selection.select_files(&lake.snapshot().map_err(from_store)?, least)
-            }
-            ReadPoint::At(snapshot) => self.selection.select_files(snapshot, least),
+            ReadPoint::Now(lake) => self
+                .selection
+                .select_files_to_scan(&lake.snapshot().map_err(from_store_error)?, least),
+            ReadPoint::At(snapshot) => self.selection.select_files_to_scan(snapshot, least),
         })
     }
 
@@ -200,11 +206,11 @@ impl LakeTableProvider {
             projection.is_none_or(|wanted| wanted.contains(&at)) || filters.iter().any(is_asked)
         };
         let mut columns = self.schema.fields().iter().enumerate();
-        if !columns.any(|(at, column)| may_be_long(column) && is_read(at, column.name())) {
+        if !columns.any(|(at, column)| may_have_long_values(column) && is_read(at, column.name())) {
             return Ok(LongValueSizes::default());
         }
         Ok(self
-            .select_files(filters)?
+            .select_files_for_filters(filters)?
             .files
             .iter()
             .map(|file| file.long_values)
@@ -212,7 +218,7 @@ impl LakeTableProvider {
     }
 
     /// Returns the lake, unless the table is pinned to a snapshot.
-    pub(crate) fn unpinned_lake(&self) -> Option<&Arc<dyn LakeView>> {
+    pub(crate) fn lake_unless_pinned(&self) -> Option<&Arc<dyn LakeView>> {
         match &self.read_point {
             ReadPoint::Now(lake) => Some(lake),
             ReadPoint::At(_) => None,
@@ -245,7 +251,7 @@ impl TableProvider for LakeTableProvider {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         LakeReadFlag::set_in_config(state.config());
-        let SelectedFiles { url, files, index_range } = self.select_files(filters)?;
+        let SelectedFiles { url, files, index_range } = self.select_files_for_filters(filters)?;
         let wanted =
             projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         if files.is_empty() {

@@ -68,7 +68,7 @@ const FILTER_BUFFER_ROWS_MAX: usize = 64;
 const ESTIMATED_VALUE_BYTES: usize = 16;
 
 /// Returns true if a column can have long values.
-pub(crate) fn may_be_long(column: &Field) -> bool {
+pub(crate) fn may_have_long_values(column: &Field) -> bool {
     let name = column.name().as_str();
     let is_text = matches!(column.data_type(), DataType::Utf8 | DataType::Binary);
     is_text && !LOW_CARDINALITY_COLUMNS.contains(&name) && !SHORT_STRING_COLUMNS.contains(&name)
@@ -117,7 +117,7 @@ pub(crate) fn estimate_statistics(
         usize::try_from(files.iter().map(of).sum::<u64>()).unwrap_or(usize::MAX).div_ceil(one_of)
     };
     let (rows, columns) = (sum(|file| file.rows), read.fields());
-    let has_texts = columns.iter().any(|column| may_be_long(column));
+    let has_texts = columns.iter().any(|column| may_have_long_values(column));
     let long = if has_texts { sum(|file| file.long_values.total_bytes()) } else { 0 };
     let bytes = rows.saturating_mul(ESTIMATED_VALUE_BYTES * columns.len()).saturating_add(long);
     Statistics::new_unknown(schema)
@@ -126,7 +126,7 @@ pub(crate) fn estimate_statistics(
 }
 
 /// Returns the low-cardinality columns that `filter` only compares with constants.
-fn comparison_only_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
+fn dictionary_filterable_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
     let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
     columns.retain(|name| LOW_CARDINALITY_COLUMNS.contains(name));
@@ -178,7 +178,7 @@ impl ScanRequest<'_> {
         let Some(filter) = self.filter else {
             return self.parquet_source_plan(state, self.schema, files);
         };
-        let packed = comparison_only_columns(filter)?;
+        let packed = dictionary_filterable_columns(filter)?;
         let fields =
             self.schema.fields().iter().map(|field| match packed.contains(field.name().as_str()) {
                 true => Arc::new(Field::new_dictionary(

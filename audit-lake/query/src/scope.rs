@@ -33,7 +33,7 @@ const APPROVERS_COLUMN: &str = "approved_by";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReadScope(Vec<PrincipalReach>);
 
-fn audited_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+fn audited_environments_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
     in_list_filter("environment", &reach.environments, table)
 }
 
@@ -41,19 +41,19 @@ fn audited_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
 ///
 /// Tables without an `actor_user` column are for auditors only. `records` holds more than users
 /// were shown, and a refused connection can name any database.
-fn audited_or_own_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
+fn audited_or_own_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
     let Some(person) = reach.person.as_ref().filter(|_| has_actor_column(table)) else {
-        return audited_rows_filter(reach, table);
+        return audited_environments_filter(reach, table);
     };
     // The list is comma-separated, and names contain no commas.
     let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
     let for_them = contains(list, lit(format!(",{person},")));
-    audited_rows_filter(reach, table).or(ident("actor_user").eq(lit(person))).or(for_them)
+    audited_environments_filter(reach, table).or(ident("actor_user").eq(lit(person))).or(for_them)
 }
 
 /// Returns a predicate for the rows that the principal may read.
 fn readable_rows_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
-    audited_or_own_filter(reach, table).or(if has_actor_column(table) {
+    audited_or_own_rows_filter(reach, table).or(if has_actor_column(table) {
         owned_databases_filter(reach, table)
     } else {
         lit(false)
@@ -76,7 +76,7 @@ fn owned_databases_filter(reach: &PrincipalReach, table: &DFSchema) -> Expr {
     by_environment.into_iter().map(in_one).fold(lit(false), Expr::or)
 }
 
-fn describe_reach(reach: &PrincipalReach) -> String {
+fn describe_readable_scope(reach: &PrincipalReach) -> String {
     let environments = reach.environments.iter().map(|name| format!("environment {name}"));
     let databases = reach.databases.iter().map(|name| format!("database {name}"));
     let all: Vec<String> = environments.chain(databases).chain(reach.person.clone()).collect();
@@ -123,7 +123,10 @@ impl ReadScope {
     /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
     /// unrestricted.
     pub fn describe(&self) -> Option<String> {
-        self.0.iter().map(describe_reach).reduce(|one, other| format!("{one}, and also {other}"))
+        self.0
+            .iter()
+            .map(describe_readable_scope)
+            .reduce(|one, other| format!("{one}, and also {other}"))
     }
 
     /// Restricts a table to the rows and values in this scope.
@@ -138,9 +141,11 @@ impl ReadScope {
         let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
         let shown = |name: &str| {
             let is_shown = match name {
-                AUDITOR_ONLY_COLUMN => of_all(audited_rows_filter),
-                REASON_COLUMN if is_of_requests => of_all(audited_or_own_filter),
-                _ if STATEMENT_CONTENT_COLUMNS.contains(&name) => of_all(audited_or_own_filter),
+                AUDITOR_ONLY_COLUMN => of_all(audited_environments_filter),
+                REASON_COLUMN if is_of_requests => of_all(audited_or_own_rows_filter),
+                _ if STATEMENT_CONTENT_COLUMNS.contains(&name) => {
+                    of_all(audited_or_own_rows_filter)
+                }
                 _ => return Ok(ident(name)),
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))

@@ -36,14 +36,14 @@ use writ_lake_store::views::{EVENTS, VIEWS};
 use writ_model::time::Timestamp;
 use writ_proto::redaction::DATABASE_SET_EVENT;
 
-use crate::lake_error::from_store;
+use crate::lake_error::from_store_error;
 use crate::memory::memory_pool::{MemoryShare, QueryMemoryPool};
 use crate::memory::spill::SpillManager;
 use crate::plan::cooperative_join::CooperativeJoins;
 use crate::plan::pin_snapshot::PinSnapshot;
 use crate::plan::result_limits::{DEFAULT_BATCH_ROWS, LimitResultSizes};
 use crate::plan::window_memory::ReserveWindowMemory;
-use crate::provider::{LakeTableProvider, RowSubset, ViewAsTable, register_stores};
+use crate::provider::{LakeTableProvider, RowSubset, ViewAsTable, register_object_stores};
 use crate::scope::ReadScope;
 use crate::workers::{DistributingPlanner, WorkerPool};
 use crate::{internal_udfs, parquet_reader, proof_tables};
@@ -91,10 +91,10 @@ pub fn build_runtime(
     spill: SpillManager,
 ) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
-        .with_memory_pool(shares.share_for(INTERNAL_MEMORY_SHARE_NAME))
+        .with_memory_pool(shares.share_for_person(INTERNAL_MEMORY_SHARE_NAME))
         .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
         .build_arc()?;
-    register_stores(&runtime, lake)?;
+    register_object_stores(&runtime, lake)?;
     Ok(runtime)
 }
 
@@ -122,22 +122,22 @@ impl SqlEngine {
     }
 
     /// Returns the spill file factory.
-    pub fn spill(&self) -> &SpillManager {
+    pub fn spill_manager(&self) -> &SpillManager {
         &self.spill
     }
 
     /// Returns the lake's public checkpoint key.
-    pub fn public_key(&self) -> PublicKey {
+    pub fn checkpoint_public_key(&self) -> PublicKey {
         self.lake.key()
     }
 
     /// Returns the memory share of this person, which all of their sessions use together.
     pub fn memory_share(&self, person: &str) -> Arc<MemoryShare> {
-        self.memory.share_for(person)
+        self.memory.share_for_person(person)
     }
 
     /// Creates an isolated session with unrestricted access to all tables.
-    pub async fn session(&self) -> Result<SessionContext> {
+    pub async fn unrestricted_session(&self) -> Result<SessionContext> {
         self.scoped_session(self.memory_share(INTERNAL_MEMORY_SHARE_NAME), &ReadScope::ALL).await
     }
 
@@ -181,24 +181,33 @@ impl SqlEngine {
         // is missing.
         let leaf = internal_udfs::leaf_hash_udf().call(vec![ident(columns::RECORD_COLUMN)]);
         let records = records.with_column("leaf", leaf)?;
-        context.register_table("records", scope.restrict_table(redact_records(records)?)?)?;
+        context.register_table(
+            "records",
+            scope.restrict_table(redact_addresses_and_credentials(records)?)?,
+        )?;
         let checkpoints = context.read_table(checkpoints_table(Arc::clone(&self.lake))?)?;
         context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
-        for (name, proofs) in proof_tables::tables(&self.lake)? {
+        for (name, proofs) in proof_tables::build_table_providers(&self.lake)? {
             context.register_table(name, scope.restrict_table(context.read_table(proofs)?)?)?;
         }
         context.register_table(EVENTS_TABLE, self.events_table().await?)?;
         for (name, definition) in VIEWS {
             let view = match *name {
                 "statements" => {
-                    self.union_with_derived(DerivedTable::Statements, definition).await?
+                    self.union_derived_with_newer_records(DerivedTable::Statements, definition)
+                        .await?
                 }
-                "access" => self.union_with_derived(DerivedTable::Access, definition).await?,
-                "sessions" => self.union_with_derived(DerivedTable::Sessions, definition).await?,
+                "access" => {
+                    self.union_derived_with_newer_records(DerivedTable::Access, definition).await?
+                }
+                "sessions" => {
+                    self.union_derived_with_newer_records(DerivedTable::Sessions, definition)
+                        .await?
+                }
                 "ocsf_datastore_activity" => context
                     .sql(definition)
                     .await?
-                    .with_column("event", internal_udfs::ocsf_event())?,
+                    .with_column("event", internal_udfs::ocsf_event_expr())?,
                 _ => context.sql(definition).await?,
             };
             let is_of_others = definition.contains("FROM statements");
@@ -210,7 +219,7 @@ impl SqlEngine {
             context.register_table(*name, table?)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
-        internal_udfs::register(&context);
+        internal_udfs::register_named_udfs(&context);
         register_pg_catalog(&context).await?;
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
         if let Some(analyzer) = builder.analyzer() {
@@ -229,7 +238,11 @@ impl SqlEngine {
     }
 
     /// Returns the union of a derived table and the same view over the newer records.
-    async fn union_with_derived(&self, table: DerivedTable, definition: &str) -> Result<DataFrame> {
+    async fn union_derived_with_newer_records(
+        &self,
+        table: DerivedTable,
+        definition: &str,
+    ) -> Result<DataFrame> {
         let mut newer = vec![self.table_provider(RowSubset::Recent, columns::schema())];
         if matches!(table, DerivedTable::Statements | DerivedTable::Sessions) {
             // Open statements and sessions may have ended since.
@@ -238,7 +251,7 @@ impl SqlEngine {
             );
         }
         // This session is used only for planning.
-        let context = crate::derive::session_over_tables(&self.runtime, 1, newer)?;
+        let context = crate::derive::session_with_records_union(&self.runtime, 1, newer)?;
         let newer = context.sql(definition).await?;
         let schema = derived::storage_schema(newer.schema().as_arrow());
         let derived = context.read_table(self.table_provider(RowSubset::Derived(table), schema))?;
@@ -248,8 +261,8 @@ impl SqlEngine {
     /// Returns the table behind the views of control events, approvals, gaps and refused
     /// connections.
     async fn events_table(&self) -> Result<Arc<dyn TableProvider>> {
-        let events = self.union_with_derived(DerivedTable::Events, EVENTS).await?;
-        Ok(Arc::new(ViewAsTable(redact_records(events)?.into_view())))
+        let events = self.union_derived_with_newer_records(DerivedTable::Events, EVENTS).await?;
+        Ok(Arc::new(ViewAsTable(redact_addresses_and_credentials(events)?.into_view())))
     }
 
     fn table_provider(&self, selection: RowSubset, schema: SchemaRef) -> Arc<dyn TableProvider> {
@@ -289,7 +302,8 @@ impl SqlEngine {
 
     /// Runs one query in a new session, in the same way as an auditor's, and returns all rows.
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
-        let (session, now) = (self.session().await?, writ_lake_pg_dialect::now_micros());
+        let (session, now) =
+            (self.unrestricted_session().await?, writ_lake_pg_dialect::now_micros());
         let scene = StatementContext {
             zone: PgTimeZone::UTC,
             began: (now, now),
@@ -330,16 +344,17 @@ async fn register_pg_catalog(context: &SessionContext) -> Result<()> {
 
 /// Redacts database addresses and credentials from the records. Only administrators may see them,
 /// in `writ cluster events`. The files keep them, because the proofs depend on them.
-fn redact_records(records: DataFrame) -> Result<DataFrame> {
+fn redact_addresses_and_credentials(records: DataFrame) -> Result<DataFrame> {
     let names = records.schema().fields().iter().map(|field| field.name().clone());
     let instead = |name: &str, value: Expr| {
         let says_where = ident("event_kind").eq(lit(DATABASE_SET_EVENT));
         when(says_where, value).otherwise(ident(name)).map(|shown| shown.alias(name))
     };
     let shown = names.map(|name| match name.as_str() {
-        "payload" => {
-            instead(&name, internal_udfs::redact_location_udf().call(vec![ident("payload")]))
-        }
+        "payload" => instead(
+            &name,
+            internal_udfs::redact_database_location_udf().call(vec![ident("payload")]),
+        ),
         "record" => instead(&name, lit(ScalarValue::Binary(None))),
         _ => Ok(ident(name)),
     });
@@ -450,15 +465,16 @@ impl PartitionStream for CheckpointsPartition {
     fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
         let this = Self { lake: Arc::clone(&self.lake), schema: Arc::clone(&self.schema) };
         let read = move || -> Result<_> {
-            let mut all =
-                checkpoint_bundles::read_all(this.lake.directory()).map_err(from_store)?.peekable();
+            let mut all = checkpoint_bundles::read_all(this.lake.directory())
+                .map_err(from_store_error)?
+                .peekable();
             Ok(std::iter::from_fn(move || {
                 all.peek()?;
                 let next = all.by_ref().take(CHECKPOINTS_PER_BATCH);
                 let shown = next
                     .map(|signed| signed.map(CheckpointsTableRow::from))
                     .collect::<Result<Vec<_>, _>>();
-                Some(shown.map_err(from_store).and_then(|shown| this.to_batch(&shown)))
+                Some(shown.map_err(from_store_error).and_then(|shown| this.to_batch(&shown)))
             }))
         };
         let batches: Box<dyn Iterator<Item = _> + Send> = match read() {
@@ -512,8 +528,10 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn sessions_share_one_catalog_that_is_freed_with_the_engine() {
         let engine = empty_engine();
-        let (one, two) =
-            (engine.session().await.expect("one"), engine.session().await.expect("two"));
+        let (one, two) = (
+            engine.unrestricted_session().await.expect("one"),
+            engine.unrestricted_session().await.expect("two"),
+        );
         let catalog = |session: &SessionContext| Arc::clone(session.state().catalog_list());
         assert!(Arc::ptr_eq(&catalog(&one), &catalog(&two)));
         // What one session sets is not seen by the other.
@@ -539,8 +557,8 @@ pub(crate) mod tests {
         for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {
             let memory = QueryMemoryPool::new(16 * 1024 * 1024);
             let engine = SqlEngine::with_memory_pool(Arc::new(Empty), memory).expect("an engine");
-            engine.spill.update_disk_limit(SPILL_BYTES_MAX - left);
-            let session = engine.session().await.expect("a session");
+            engine.spill.update_disk_limit_and_get_usage(SPILL_BYTES_MAX - left);
+            let session = engine.unrestricted_session().await.expect("a session");
             let answer = session.sql(sorted).await.expect("planned").collect().await;
             let fault = answer
                 .err()
@@ -557,10 +575,10 @@ pub(crate) mod tests {
             .await
             .expect("hers");
         let left = Arc::downgrade(session.state().catalog_list());
-        drop(engine.session().await.expect("another"));
+        drop(engine.unrestricted_session().await.expect("another"));
         session.sql("SELECT * FROM pg_catalog.pg_class").await.expect("she still has it");
         drop(session);
-        drop(engine.session().await.expect("another"));
+        drop(engine.unrestricted_session().await.expect("another"));
         assert!(left.upgrade().is_none());
     }
 }

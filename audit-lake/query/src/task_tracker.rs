@@ -53,11 +53,14 @@ impl QueryTasks {
         task: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
         let mut task = task.boxed();
-        poll_fn(move |cx| self.run_step(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)).boxed()
+        poll_fn(move |cx| {
+            self.run_unless_query_ended(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)
+        })
+        .boxed()
     }
 
     /// Runs `step` as part of this query. Returns `None` if the query has ended.
-    pub fn run_step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+    pub fn run_unless_query_ended<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _on_a_thread = self.0.running.try_read().ok()?;
         Some(CURRENT_VERSION_STAGE.sync_scope(self.clone(), step))
     }
@@ -74,7 +77,7 @@ impl QueryTasks {
     }
 
     /// Ends the query, and waits until none of its tasks is running.
-    pub async fn end(&self) {
+    pub async fn end_and_wait_for_tasks(&self) {
         #[expect(clippy::mem_forget, reason = "the lock stays held, so that no task starts again")]
         std::mem::forget(self.0.running.write().await);
     }
@@ -126,7 +129,7 @@ mod tests {
         let work = QueryTasks::new();
         let query = tokio::spawn(work.clone().track(async { SpawnedTask::spawn(stubborn).await }));
         begun.await.expect("it runs");
-        let mut end = std::pin::pin!(work.end());
+        let mut end = std::pin::pin!(work.end_and_wait_for_tasks());
         assert!(futures::poll!(&mut end).is_pending());
         leave.send(()).expect("it waits");
         end.await;

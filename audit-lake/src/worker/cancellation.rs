@@ -93,10 +93,10 @@ impl ExecutionStrategy for UntilEnded {
     ) -> Result<SendableRecordBatchStream> {
         let work = self.0.clone();
         let mut rows = work
-            .run_step(|| input.execute(partition, context))
+            .run_unless_query_ended(|| input.execute(partition, context))
             .unwrap_or_else(query_ended_error)?;
         let rows = stream::poll_fn(move |cx| {
-            work.run_step(|| rows.poll_next_unpin(cx))
+            work.run_unless_query_ended(|| rows.poll_next_unpin(cx))
                 .unwrap_or_else(|| Poll::Ready(Some(query_ended_error())))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), rows)))

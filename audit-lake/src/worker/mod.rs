@@ -113,9 +113,10 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let stop = CancellationToken::new();
     let others = Arc::new(WorkerPool::default());
     let told = Arc::clone(&others);
-    let roster = WorkerRoster::follow(WorkerPoolConfig::default(), &followed, move |roster| {
-        told.set_roster(roster)
-    });
+    let roster =
+        WorkerRoster::watch_updates(WorkerPoolConfig::default(), &followed, move |roster| {
+            told.set_roster(roster)
+        });
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
     let (own_tls, tls) = watch::channel(configs.ingest);
     let unused = watch::channel(configs.sql).0;

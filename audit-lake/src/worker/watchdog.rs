@@ -35,7 +35,7 @@ fn process_cpu_time() -> Duration {
 impl StuckWorkDetector {
     /// Notes that the request of `work` has ended.
     pub(super) fn track_abandoned_work(&self, work: QueryTasks) {
-        let end = async move { work.end().await }.boxed();
+        let end = async move { work.end_and_wait_for_tasks().await }.boxed();
         self.0.lock().push(AbandonedWork {
             end,
             since: Instant::now(),

@@ -11,7 +11,7 @@ use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
 use writ_lake_pg_dialect::error::{pg_error, quote_for_error};
 use writ_lake_pg_dialect::values::{PgTimeZone, PgType};
 use writ_lake_pg_dialect::{SettingChange, StatementContext, now_micros};
-use writ_lake_query::plan::result_limits::batch_size_for;
+use writ_lake_query::plan::result_limits::batch_size_for_query_bytes;
 use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
 use super::commands::{QueryPurpose, SessionCommand};
@@ -136,7 +136,7 @@ impl Session {
                 who: self.identity.clone(),
             },
             parameters: statement.parameters.iter().enumerate().map(given).collect(),
-            rows_at_once: batch_size_for(bytes),
+            rows_at_once: batch_size_for_query_bytes(bytes),
             sees,
         };
         RemoteQuery::plan(&self.dispatcher, question).await.map(Some)

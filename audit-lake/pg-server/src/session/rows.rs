@@ -242,7 +242,7 @@ async fn start_plan_retrying_join_oom(
     }
     let can_sort = is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     let JoinMeasurement { plan: weighed, row_bytes } =
-        catch_panic(join_sides::measure_joins(&plan, &state)).boxed().await?;
+        catch_panic(join_sides::measure_join_input_sizes(&plan, &state)).boxed().await?;
     if weighed.is_some() {
         answer = run_to_first_batch(&plan, weighed, &state, caller).await;
     }

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use writ_lake_pg_dialect::error::{INTERNAL_ERROR, pg_error, wrap_external_error};
 use writ_lake_pg_dialect::values::{PgValue, binary, text};
 use writ_lake_pg_dialect::{CancelFlag, PlannedQuery, QueryParameter, StatementContext};
-use writ_lake_query::plan::pin_snapshot::pin_scans;
+use writ_lake_query::plan::pin_snapshot::pin_scans_to_snapshot;
 use writ_lake_query::plan::read_detection::LakeReadFlag;
 use writ_lake_query::sql::SqlEngine;
 use writ_lake_query::task_tracker::QueryTasks;
@@ -97,7 +97,7 @@ impl QueryExecutor {
             _closed = answer => {}
         }
         stop.set();
-        work.end().await;
+        work.end_and_wait_for_tasks().await;
         same.close().await
     }
 
@@ -195,7 +195,7 @@ impl QueryExecutor {
         let mut moment = None;
         if let SnapshotChoice::Pinned(before) = sees {
             let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
-            plan = pin_scans(plan, &mut snapshot)?.data;
+            plan = pin_scans_to_snapshot(plan, &mut snapshot)?.data;
             moment = snapshot
                 .filter(|_| before.is_none())
                 .map(|it| serialize_snapshot(&it))

@@ -30,13 +30,13 @@ use writ_lake_store::records::columns;
 use writ_lake_store::records::data_files::{read_batch_size, total_record_bytes};
 use writ_lake_store::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 
-use crate::provider::{LakeTableProvider, RowSubset, register_stores};
+use crate::provider::{LakeTableProvider, RowSubset, register_object_stores};
 
 /// The memory limit for the sorts and joins of one part, in bytes.
 const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Derives the tables from the records in `range` of the lake in `lake`, and from those that were `open` before it.
-pub fn derive(
+pub fn derive_tables(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
     range: Range<u64>,
@@ -64,7 +64,7 @@ async fn derive_rows(
         .with_memory_pool(Arc::new(GreedyMemoryPool::new(MEMORY_BYTES_MAX)))
         .with_disk_manager_builder(nowhere)
         .build_arc()?;
-    register_stores(&runtime, lake)?;
+    register_object_stores(&runtime, lake)?;
     let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..LakeSnapshot::default() });
     let new = || -> Arc<dyn TableProvider> {
         let selection = RowSubset::Range(range.clone());
@@ -80,8 +80,8 @@ async fn derive_rows(
     // Their texts may be long.
     let overlaps = |file: &&DataFile| file.first < range.end && file.end() > range.start;
     let at_once = files.iter().filter(overlaps).map(read_batch_size).min().unwrap_or(1);
-    let all = session_over_tables(&runtime, at_once, vec![new(), open])?;
-    let new = session_over_tables(&runtime, at_once, vec![new()])?;
+    let all = session_with_records_union(&runtime, at_once, vec![new(), open])?;
+    let new = session_with_records_union(&runtime, at_once, vec![new()])?;
     let ended = |of| ENDED_ROWS_SQL.replace("{all}", of);
     let mut parts = BTreeMap::new();
     for (table, records, sql) in [
@@ -101,7 +101,7 @@ async fn derive_rows(
 }
 
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.
-pub(crate) fn session_over_tables(
+pub(crate) fn session_with_records_union(
     runtime: &Arc<RuntimeEnv>,
     at_once: usize,
     tables: Vec<Arc<dyn TableProvider>>,

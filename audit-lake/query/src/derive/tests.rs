@@ -26,8 +26,8 @@ use writ_lake_store::records::{columns, data_files};
 use writ_lake_store::verify::{Finding, check_derived};
 use writ_lake_store::views::VIEWS;
 
-use super::{derive, session_over_tables};
-use crate::provider::{LakeTableProvider, RowSubset, register_stores};
+use super::{derive_tables, session_with_records_union};
+use crate::provider::{LakeTableProvider, RowSubset, register_object_stores};
 use crate::sql::SqlEngine;
 
 /// The size of a test record's canonical bytes.
@@ -191,7 +191,7 @@ impl FakeLakeView {
             records * RECORD_BYTES as u64,
             None,
             &key(),
-            derive,
+            derive_tables,
         )
         .expect("derived")
     }
@@ -205,7 +205,7 @@ impl FakeLakeView {
         let log = DeltaLog { files, ..DeltaLog::default() };
         let keys = [key().public()];
         let said = verified_manifest(self.directory(), &keys);
-        check_derived(self.directory(), (said, &keys), (&log, 0), derive, &mut findings);
+        check_derived(self.directory(), (said, &keys), (&log, 0), derive_tables, &mut findings);
         findings
     }
 
@@ -228,11 +228,12 @@ fn format_rows(batches: &[RecordBatch]) -> Vec<String> {
 /// Computes a table from the records alone.
 async fn from_records(lake: &Arc<FakeLakeView>, definition: &str) -> Vec<String> {
     let runtime: Arc<RuntimeEnv> = Arc::default();
-    register_stores(&runtime, lake.directory()).expect("registered");
+    register_object_stores(&runtime, lake.directory()).expect("registered");
     let snapshot =
         Arc::new(LakeSnapshot { files: lake.files().expect("files"), ..LakeSnapshot::default() });
     let records = LakeTableProvider::from_snapshot(snapshot, RowSubset::Records, columns::schema());
-    let context = session_over_tables(&runtime, 100, vec![Arc::new(records)]).expect("a session");
+    let context =
+        session_with_records_union(&runtime, 100, vec![Arc::new(records)]).expect("a session");
     format_rows(&context.sql(definition).await.expect("planned").collect().await.expect("run"))
 }
 
@@ -302,7 +303,7 @@ async fn statement_reads_all_tables_from_one_snapshot() {
     lake.publish(vec![file.clone()]);
     assert!(lake.derive_step(100));
     let engine = SqlEngine::new(Arc::<FakeLakeView>::clone(&lake)).expect("an engine");
-    let context = engine.session().await.expect("a session");
+    let context = engine.unrestricted_session().await.expect("a session");
     let both = "SELECT (SELECT count(*) FROM statements) AS a, (SELECT count(*) FROM records WHERE kind = 'intent') AS b";
     let planned = context.sql(both).await.expect("planned").into_optimized_plan().expect("a plan");
     // More comes in and more is derived before it is run.

@@ -42,12 +42,12 @@ impl FileRemover {
         *files += usize::from(self.queue.send(Box::new(remove)).is_ok());
     }
 
-    pub(crate) fn is_busy(&self) -> bool {
+    pub(crate) fn has_pending_removals(&self) -> bool {
         *self.backlog.files.lock() > 0
     }
 
     /// Blocks while `holds` returns true and deletions are pending.
-    pub(crate) fn wait_while(&self, holds: impl Fn() -> bool) {
+    pub(crate) fn wait_for_removals_while(&self, holds: impl Fn() -> bool) {
         let RemovalBacklog { files, shrunk } = &*self.backlog;
         shrunk.wait_while(&mut files.lock(), |files| *files > 0 && holds());
     }
@@ -55,6 +55,6 @@ impl FileRemover {
 
 impl Drop for FileRemover {
     fn drop(&mut self) {
-        self.wait_while(|| true);
+        self.wait_for_removals_while(|| true);
     }
 }

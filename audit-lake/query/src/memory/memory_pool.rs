@@ -59,15 +59,15 @@ impl QueryMemoryPool {
         Arc::new(Self { bytes_max, used_bytes, ledger_slot: account, people })
     }
 
-    fn set_used(&self, used: &mut usize, bytes: usize) {
+    fn set_used_bytes_and_update_ledger(&self, used: &mut usize, bytes: usize) {
         *used = bytes;
         self.ledger_slot
             .as_ref()
-            .inspect(|account| account.set(SharedResource::Memory, bytes as u64));
+            .inspect(|account| account.set_usage(SharedResource::Memory, bytes as u64));
     }
 
     /// Returns a handle to this person's share, which all of their sessions use together.
-    pub(crate) fn share_for(self: &Arc<Self>, name: &str) -> Arc<MemoryShare> {
+    pub(crate) fn share_for_person(self: &Arc<Self>, name: &str) -> Arc<MemoryShare> {
         let person = Arc::clone(self.people.lock().entry(name.to_owned()).or_default());
         Arc::new(MemoryShare { pool: Arc::clone(self), name: name.to_owned(), person })
     }
@@ -75,14 +75,17 @@ impl QueryMemoryPool {
 
 /// Returns true if a consumer takes all the memory that it gets, but can work with less. A merge
 /// opens as many files as its memory allows.
-fn is_greedy(consumer: &MemoryConsumer) -> bool {
+fn takes_all_available_memory(consumer: &MemoryConsumer) -> bool {
     consumer.can_spill() || consumer.name().starts_with(SORT_CONSUMER_PREFIXES.1)
 }
 
 /// Returns the number of fair shares that a consumer counts for. A sort's buffering and merging
 /// phases count as one.
 fn fair_share_weight(consumer: &MemoryConsumer) -> usize {
-    usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT_CONSUMER_PREFIXES.0))
+    usize::from(
+        takes_all_available_memory(consumer)
+            && !consumer.name().starts_with(SORT_CONSUMER_PREFIXES.0),
+    )
 }
 
 impl Drop for MemoryShare {
@@ -117,14 +120,14 @@ impl MemoryPool for MemoryShare {
     fn grow(&self, _: &MemoryReservation, additional: usize) {
         let mut all = self.pool.used_bytes.lock();
         let bytes = *all + additional;
-        self.pool.set_used(&mut all, bytes);
+        self.pool.set_used_bytes_and_update_ledger(&mut all, bytes);
         self.person.used_bytes.fetch_add(additional, Ordering::Relaxed);
     }
 
     fn shrink(&self, _: &MemoryReservation, shrink: usize) {
         let mut all = self.pool.used_bytes.lock();
         let bytes = all.saturating_sub(shrink);
-        self.pool.set_used(&mut all, bytes);
+        self.pool.set_used_bytes_and_update_ledger(&mut all, bytes);
         self.person.used_bytes.fetch_sub(shrink, Ordering::Relaxed);
     }
 
@@ -137,7 +140,7 @@ impl MemoryPool for MemoryShare {
             .pool
             .ledger_slot
             .as_ref()
-            .map(|account| account.others_usage(SharedResource::Memory));
+            .map(|account| account.usage_of_other_slots(SharedResource::Memory));
         let wanted = here + elsewhere.unwrap_or_default() as usize;
         let free = self.pool.bytes_max.checked_sub(wanted);
         // Spillable consumers evenly split half of what other people leave, so that none fails
@@ -147,7 +150,7 @@ impl MemoryPool for MemoryShare {
             / 2
             / self.person.spilling.load(Ordering::Relaxed).max(1);
         // A consumer that holds nothing yet has nothing to spill.
-        let is_unfair = is_greedy(reservation.consumer())
+        let is_unfair = takes_all_available_memory(reservation.consumer())
             && reservation.size() > 0
             && reservation.size() + additional > each;
         if is_unfair
@@ -162,7 +165,7 @@ impl MemoryPool for MemoryShare {
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }
-        self.pool.set_used(&mut all, here);
+        self.pool.set_used_bytes_and_update_ledger(&mut all, here);
         self.person.used_bytes.store(theirs, Ordering::Relaxed);
         Ok(())
     }
@@ -194,12 +197,12 @@ mod tests {
     #[test]
     fn one_person_cannot_reserve_the_whole_pool() {
         let shares = QueryMemoryPool::new(64 * MIB);
-        let erin = shares.share_for("user:erin");
+        let erin = shares.share_for_person("user:erin");
         let first = reserve_all(&erin);
         assert_eq!(first.size(), 48 * MIB);
         // Another session of hers gets no more, another person does.
-        assert_eq!(reserve_all(&shares.share_for("user:erin")).size(), 0);
-        let lee = shares.share_for("user:lee");
+        assert_eq!(reserve_all(&shares.share_for_person("user:erin")).size(), 0);
+        let lee = shares.share_for_person("user:lee");
         let others = reserve_all(&lee);
         assert_eq!(others.size(), 12 * MIB);
         let refused = first.try_grow(MIB).expect_err("she has her part").to_string();
@@ -212,7 +215,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_sorts_spill_to_disk_and_complete() {
-        let pool = QueryMemoryPool::new(256 * MIB).share_for("user:erin");
+        let pool = QueryMemoryPool::new(256 * MIB).share_for_person("user:erin");
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
         let mut config = SessionConfig::new().with_target_partitions(2).with_batch_size(64);
         config.options_mut().optimizer.prefer_hash_join = false;
@@ -227,7 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_merge_of_one_sort_leaves_memory_for_the_others() {
-        let pool = QueryMemoryPool::new(128 * MIB).share_for("user:erin");
+        let pool = QueryMemoryPool::new(128 * MIB).share_for_person("user:erin");
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
         let config = SessionConfig::new().with_target_partitions(2).with_batch_size(2);
         let context = SessionContext::new_with_config_rt(config, runtime.expect("a runtime"));
@@ -242,11 +245,12 @@ mod tests {
         let ledger = crate::memory::resource_ledger::ResourceLedger::new().expect("a ledger");
         let [erin, lee] = [0, 1].map(|place| {
             let account = LedgerSlot::open(&ledger.slot_name(place)).expect("an account");
-            QueryMemoryPool::with_ledger(64 * MIB, Some(Arc::new(account))).share_for("somebody")
+            QueryMemoryPool::with_ledger(64 * MIB, Some(Arc::new(account)))
+                .share_for_person("somebody")
         });
         let hers = reserve_all(&erin);
         assert_eq!((hers.size(), reserve_all(&lee).size()), (48 * MIB, 12 * MIB));
-        ledger.clear(0);
+        ledger.clear_slot(0);
         assert_eq!(reserve_all(&lee).size(), 48 * MIB);
     }
 }

@@ -49,7 +49,7 @@ struct MemoryBaseline(u64);
 
 impl MemoryBaseline {
     /// Returns true if the statement must be aborted.
-    fn should_abort(&mut self, now: ResidentSizes) -> bool {
+    fn should_abort_statement(&mut self, now: ResidentSizes) -> bool {
         self.0 = self.0.min(now.runner);
         now.total > RESIDENT_BYTES_MAX && now.runner - self.0 >= ABORT_GROWTH_BYTES_MIN
     }
@@ -58,7 +58,7 @@ impl MemoryBaseline {
 /// Waits until a statement that starts now must be aborted for its memory use.
 pub async fn wait_until_over_limit(sizes: impl Fn() -> ResidentSizes) {
     let mut least = MemoryBaseline(u64::MAX);
-    while !least.should_abort(sizes()) {
+    while !least.should_abort_statement(sizes()) {
         tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     fn abort_size(sizes: &[u64], others: u64) -> Option<u64> {
         let mut least = MemoryBaseline(u64::MAX);
         let now = |own: u64| ResidentSizes { runner: own << 20, total: (own + others) << 20 };
-        sizes.iter().copied().find(|own| least.should_abort(now(*own)))
+        sizes.iter().copied().find(|own| least.should_abort_statement(now(*own)))
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl ResourceLedger {
     }
 
     /// Clears the slot of a runner that has exited.
-    pub fn clear(&self, place: usize) {
+    pub fn clear_slot(&self, place: usize) {
         write_usage(&self.0, place, SharedResource::Memory, 0);
         write_usage(&self.0, place, SharedResource::Disk, 0);
     }
@@ -101,12 +101,12 @@ impl LedgerSlot {
     }
 
     /// Sets this slot's usage of `what`, in bytes.
-    pub fn set(&self, what: SharedResource, bytes: u64) {
+    pub fn set_usage(&self, what: SharedResource, bytes: u64) {
         write_usage(&self.file, self.index, what, bytes);
     }
 
     /// Returns the total usage of all other slots.
-    pub fn others_usage(&self, what: SharedResource) -> u64 {
+    pub fn usage_of_other_slots(&self, what: SharedResource) -> u64 {
         let places = read_usage(&self.file, what).into_iter().enumerate();
         places.filter(|(place, _)| *place != self.index).map(|(_, has)| has).sum()
     }

@@ -49,23 +49,23 @@ struct UnsyncedFiles {
 }
 
 impl UnsyncedFiles {
-    fn position(&self, path: &Arc<Path>) -> Option<usize> {
+    fn index_of_file(&self, path: &Arc<Path>) -> Option<usize> {
         self.files.iter().rposition(|(it, _)| Arc::ptr_eq(it, path))
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn is_within_unsynced_limit(&self, bytes: usize) -> bool {
         self.bytes + bytes <= DIRTY_BYTES_MAX
     }
 
     /// Syncs the oldest files until `bytes` more may be written, and charges them to `path`.
-    fn sync_and_charge(&mut self, path: &Arc<Path>, bytes: usize) -> io::Result<()> {
-        while !self.has_room(bytes)
+    fn sync_oldest_and_reserve_bytes(&mut self, path: &Arc<Path>, bytes: usize) -> io::Result<()> {
+        while !self.is_within_unsynced_limit(bytes)
             && let Some((oldest, its)) = self.files.pop_front()
         {
             self.bytes -= its;
             File::open(oldest)?.sync_data()?;
         }
-        match self.position(path) {
+        match self.index_of_file(path) {
             Some(at) => self.files[at].1 += bytes,
             None => self.files.push_back((Arc::clone(path), bytes)),
         }
@@ -73,8 +73,8 @@ impl UnsyncedFiles {
         Ok(())
     }
 
-    fn forget(&mut self, path: &Arc<Path>) {
-        let gone = self.position(path).and_then(|at| self.files.remove(at));
+    fn untrack_file(&mut self, path: &Arc<Path>) {
+        let gone = self.index_of_file(path).and_then(|at| self.files.remove(at));
         self.bytes -= gone.map_or(0, |(_, its)| its);
     }
 }
@@ -94,7 +94,7 @@ impl SpillManager {
 
     /// Limits this process to three quarters of the space that `of_others` leaves, and returns the
     /// bytes that it uses.
-    pub fn update_disk_limit(&self, of_others: u64) -> u64 {
+    pub fn update_disk_limit_and_get_usage(&self, of_others: u64) -> u64 {
         let room = SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3;
         let _has_a_disk = self.disk.set_max_temp_directory_size(room);
         self.disk.used_disk_space()
@@ -116,14 +116,14 @@ impl SpillManager {
         if let Some(mut dirty) = self
             .dirty
             .try_lock_for(INLINE_LOCK_WAIT_MAX)
-            .filter(|it| it.has_room(bytes) && !is_full())
+            .filter(|it| it.is_within_unsynced_limit(bytes) && !is_full())
         {
             return write(&mut dirty);
         }
         run_blocking(|| {
             let mut dirty = self.dirty.lock();
-            while self.remover.is_busy() && is_full() {
-                MutexGuard::unlocked(&mut dirty, || self.remover.wait_while(is_full));
+            while self.remover.has_pending_removals() && is_full() {
+                MutexGuard::unlocked(&mut dirty, || self.remover.wait_for_removals_while(is_full));
             }
             if is_reserved() {
                 Err(io::Error::other(DISK_NEARLY_FULL_MESSAGE))
@@ -162,7 +162,7 @@ impl Drop for SpillFileGuard {
         let last = self.file.take();
         self.spill.remover.queue_removal(move || {
             // Small, short-lived files are never synced.
-            dirty.lock().forget(&path);
+            dirty.lock().untrack_file(&path);
             drop(last);
         });
     }
@@ -207,7 +207,7 @@ impl Write for GuardedSpillFile<Box<dyn SpillWriter>> {
         let SpillFileGuard { path, spill, .. } = &*self.guard;
         let bytes = &bytes[..bytes.len().min(DIRTY_BYTES_MAX)];
         spill.write_under_lock(path, bytes.len(), |dirty| {
-            dirty.sync_and_charge(path, bytes.len())?;
+            dirty.sync_oldest_and_reserve_bytes(path, bytes.len())?;
             self.file.write(bytes)
         })
     }
@@ -263,7 +263,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let spill = SpillManager::new(Some(directory.path().into())).expect("a directory");
         let file = write_spill_file(&query_disk_manager(Path::new(""), &spill), b"rows");
-        let left = || (spill.update_disk_limit(0), files_below(directory.path()).len());
+        let left =
+            || (spill.update_disk_limit_and_get_usage(0), files_below(directory.path()).len());
         let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
         std::thread::spawn(move || {
             drop(file);
@@ -272,7 +273,7 @@ mod tests {
         has_ended.recv_timeout(Duration::from_secs(60)).expect("it has not waited");
         assert_eq!(left(), (4, 1));
         drop(at_the_disk);
-        spill.remover.wait_while(|| true);
+        spill.remover.wait_for_removals_while(|| true);
         assert_eq!(left(), (0, 0));
     }
 
@@ -281,7 +282,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
         let (runtime, spill) =
             (runtime.expect("a runtime"), SpillManager::new(None).expect("a directory"));
-        spill.update_disk_limit(SPILL_BYTES_MAX - 8);
+        spill.update_disk_limit_and_get_usage(SPILL_BYTES_MAX - 8);
         let disk = query_disk_manager(Path::new(""), &spill);
         let (first, next) = (write_spill_file(&disk, b"rows"), write_spill_file(&disk, b""));
         let mut next = next.open_writer().expect("a writer");
@@ -338,9 +339,12 @@ mod tests {
         let file = write_spill_file(&query_disk_manager(Path::new(""), &spill), &bytes);
         let read: Vec<_> = file.read_stream().expect("a stream").try_collect().await.expect("read");
         assert!(read.concat() == bytes);
-        assert_eq!((spill.update_disk_limit(0), spill.dirty.lock().bytes), (bytes.len() as u64, 5));
+        assert_eq!(
+            (spill.update_disk_limit_and_get_usage(0), spill.dirty.lock().bytes),
+            (bytes.len() as u64, 5)
+        );
         drop(file);
-        spill.remover.wait_while(|| true);
-        assert_eq!((spill.update_disk_limit(0), spill.dirty.lock().bytes), (0, 0));
+        spill.remover.wait_for_removals_while(|| true);
+        assert_eq!((spill.update_disk_limit_and_get_usage(0), spill.dirty.lock().bytes), (0, 0));
     }
 }

@@ -27,7 +27,7 @@ use crate::scan::ScanFile;
 type DecodedBatches = Box<dyn Iterator<Item = Result<DecodedBatch>> + Send>;
 
 /// Returns true if the statistics prove that no row of the group matches.
-fn is_ruled_out(by: Option<&PruningPredicate>, group: &ScanRowGroup) -> bool {
+fn can_prune_row_group(by: Option<&PruningPredicate>, group: &ScanRowGroup) -> bool {
     by.is_some_and(|by| by.prune(group).is_ok_and(|may| may == [false]))
 }
 
@@ -69,7 +69,7 @@ impl PartitionReader {
                 let wanted = filter_record_batch(&all, &BooleanArray::from(rows.wanted))?;
                 return Ok(Some(pad_empty_buffers(&wanted)?));
             } else if let Some((object, group)) = self.groups.pop_front() {
-                self.start_row_group(&object, &group).await?;
+                self.start_reading_row_group(&object, &group).await?;
             } else if let Some(file) = self.files.next() {
                 self.groups = self.load_row_groups(file).await?;
             } else {
@@ -109,14 +109,21 @@ impl PartitionReader {
     }
 
     /// Finds the matching rows of a row group, and starts reading them.
-    async fn start_row_group(&mut self, object: &ObjectMeta, group: &ScanRowGroup) -> Result<()> {
+    async fn start_reading_row_group(
+        &mut self,
+        object: &ObjectMeta,
+        group: &ScanRowGroup,
+    ) -> Result<()> {
         let read = Arc::clone(&self.scan.definition);
         let by_filter = read.pruning.get_or_init(|| self.pruning_predicate(read.filter.as_ref()?));
-        if is_ruled_out(by_filter.as_ref(), group) {
+        if can_prune_row_group(by_filter.as_ref(), group) {
             return Ok(());
         }
         let hints = self.scan.current_dynamic_filters()?;
-        if hints.iter().any(|hint| is_ruled_out(self.pruning_predicate(hint).as_ref(), group)) {
+        if hints
+            .iter()
+            .any(|hint| can_prune_row_group(self.pruning_predicate(hint).as_ref(), group))
+        {
             return Ok(());
         }
         let GetResultPayload::File(file, _) = self.store.get(&object.location).await?.payload

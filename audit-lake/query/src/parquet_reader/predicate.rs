@@ -53,7 +53,7 @@ impl PredicateTerm {
     }
 
     /// Returns the term's column, if it uses exactly one and is not volatile.
-    fn single_column(&self) -> Option<usize> {
+    fn sole_referenced_column(&self) -> Option<usize> {
         let [column] = self.columns[..] else { return None };
         (!is_volatile(&self.expr)).then_some(column)
     }
@@ -88,14 +88,14 @@ impl PredicateTerm {
 
     /// Like `evaluate`, but evaluates once per dictionary value if the column has a dictionary of at
     /// most `at_once` values.
-    fn evaluate_by_dictionary(
+    fn evaluate_per_dictionary_value(
         &self,
         rows: &DecodedBatch,
         known: &mut Option<DictionaryResults>,
         at_once: usize,
     ) -> Result<BooleanBuffer> {
         let columns = self.input_columns(rows);
-        let keys = self.single_column().and_then(|_| columns.first()?.as_dictionary_opt());
+        let keys = self.sole_referenced_column().and_then(|_| columns.first()?.as_dictionary_opt());
         let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
             return self.evaluate(columns, rows.wanted.len(), None);
         };
@@ -123,7 +123,7 @@ impl PredicateTerm {
         let is_ordered = matches!(compared.op(), Lt | LtEq | Gt | GtEq)
             && compared.right().is::<Literal>()
             && matches!(kind, DataType::Int64 | DataType::Timestamp(..))
-            && !group.may_have_nulls(self.single_column()?);
+            && !group.may_have_nulls(self.sole_referenced_column()?);
         let ends =
             is_ordered.then(|| group.min_values(&column).zip(group.max_values(&column)))??;
         let ends = concat(&[&ends.0, &ends.1]).ok()?;
@@ -151,7 +151,7 @@ impl DictionaryResults {
 
     /// Returns the result for the whole row group, if it is the same for all rows. A non-empty
     /// dictionary holds every value in its row group.
-    fn uniform_result(&self, may_have_nulls: bool) -> Option<bool> {
+    fn result_if_same_for_all_rows(&self, may_have_nulls: bool) -> Option<bool> {
         let (null, values) = self.matches.split_last()?;
         let first = values.first()?;
         values.iter().chain(may_have_nulls.then_some(null)).all(|it| it == first).then_some(*first)
@@ -180,7 +180,8 @@ impl ScanPredicate {
     /// Returns the estimated cost per rejected row, in thousandths of a byte. The cheapest
     /// predicate is evaluated first.
     pub(super) fn cost_per_rejected_row(&self, group: &ScanRowGroup) -> u64 {
-        let bytes: u64 = self.whole.columns.iter().map(|column| group.column_bytes(*column)).sum();
+        let bytes: u64 =
+            self.whole.columns.iter().map(|column| group.column_uncompressed_bytes(*column)).sum();
         let each = bytes.saturating_mul(1_000) / (group.row_count() as u64).max(1)
             + ROW_BASE_COST_BYTES * 1_000;
         let [asked, removed] =
@@ -211,21 +212,22 @@ impl ScanPredicate {
         if self.terms.iter().any(|term| term.evaluate_on_statistics(group) == Some(true)) {
             return Ok(wanted.clone());
         }
-        let as_keys = self.terms.iter().filter_map(PredicateTerm::single_column);
-        let as_keys: Vec<usize> = as_keys.filter(|column| group.is_dictionary(*column)).collect();
+        let as_keys = self.terms.iter().filter_map(PredicateTerm::sole_referenced_column);
+        let as_keys: Vec<usize> =
+            as_keys.filter(|column| group.is_dictionary_encoded_string(*column)).collect();
         let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
-        let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
+        let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for rows in
             group.decode_columns(file, (&self.whole.columns, &as_keys), wanted, turn.rows)?
         {
             let (rows, mut is_open) = (rows?, false);
             let mut holds = BooleanBuffer::new_unset(rows.wanted.len());
             for (term, known) in self.terms.iter().zip(&mut known) {
-                holds = &holds | &term.evaluate_by_dictionary(&rows, known, turn.rows)?;
+                holds = &holds | &term.evaluate_per_dictionary_value(&rows, known, turn.rows)?;
                 let of_all = known.as_ref().zip(term.columns.first()).filter(|_| kept.is_empty());
-                match of_all
-                    .and_then(|(known, column)| known.uniform_result(group.may_have_nulls(*column)))
-                {
+                match of_all.and_then(|(known, column)| {
+                    known.result_if_same_for_all_rows(group.may_have_nulls(*column))
+                }) {
                     Some(true) => return Ok(wanted.clone()),
                     of_all => is_open |= of_all.is_none(),
                 }
@@ -247,7 +249,7 @@ impl ScanPredicate {
         wanted: &WantedRows,
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
-        let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
+        let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for rows in group.decode_columns(file, (&self.whole.columns, &[]), wanted, turn.rows)? {
             let rows = rows?;
             let columns = self.whole.input_columns(&rows);

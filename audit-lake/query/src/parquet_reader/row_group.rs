@@ -61,7 +61,7 @@ impl ScanRowGroup {
     }
 
     /// Returns a column's uncompressed size, in bytes.
-    pub(super) fn column_bytes(&self, column: usize) -> u64 {
+    pub(super) fn column_uncompressed_bytes(&self, column: usize) -> u64 {
         self.column_chunk(column).map_or(0, |chunk| chunk.uncompressed_size().unsigned_abs())
     }
 
@@ -70,7 +70,7 @@ impl ScanRowGroup {
     }
 
     /// Returns true if a column holds strings and is entirely dictionary-encoded.
-    pub(super) fn is_dictionary(&self, column: usize) -> bool {
+    pub(super) fn is_dictionary_encoded_string(&self, column: usize) -> bool {
         let encodings =
             self.column_chunk(column).and_then(|chunk| chunk.page_encoding_stats_mask());
         *self.table.field(column).data_type() == DataType::Utf8
@@ -103,13 +103,13 @@ impl ScanRowGroup {
         )
         .with_row_groups(vec![self.number])
         .with_projection(ProjectionMask::roots(self.footer.file_metadata().schema_descr(), there))
-        .with_row_selection(wanted.selection())
+        .with_row_selection(wanted.to_row_selection())
         // The mask policy decodes skipped rows beyond the batch size, however long they
         // are.
         .with_row_selection_policy(RowSelectionPolicy::Selectors)
         .with_batch_size(at_once)
         .build()?;
-        let (flags, mut at) = (wanted.flags().clone(), 0);
+        let (flags, mut at) = (wanted.decoded_row_mask().clone(), 0);
         Ok(std::iter::from_fn(move || {
             let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
             let next = reader.next().transpose().map_err(Into::into).and_then(|batch| {
@@ -124,7 +124,7 @@ impl ScanRowGroup {
         }))
     }
 
-    fn statistics(&self, column: &Column) -> Option<StatisticsConverter<'_>> {
+    fn column_statistics_converter(&self, column: &Column) -> Option<StatisticsConverter<'_>> {
         let leaves = self.footer.file_metadata().schema_descr();
         let all = StatisticsConverter::try_new(&column.name, &self.table, leaves).ok()?;
         Some(all.with_missing_null_counts_as_zero(false))
@@ -133,11 +133,11 @@ impl ScanRowGroup {
 
 impl PruningStatistics for ScanRowGroup {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.statistics(column)?.row_group_mins([self.metadata()]).ok()
+        self.column_statistics_converter(column)?.row_group_mins([self.metadata()]).ok()
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.statistics(column)?.row_group_maxes([self.metadata()]).ok()
+        self.column_statistics_converter(column)?.row_group_maxes([self.metadata()]).ok()
     }
 
     fn num_containers(&self) -> usize {
@@ -145,7 +145,11 @@ impl PruningStatistics for ScanRowGroup {
     }
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
-        Some(Arc::new(self.statistics(column)?.row_group_null_counts([self.metadata()]).ok()?))
+        Some(Arc::new(
+            self.column_statistics_converter(column)?
+                .row_group_null_counts([self.metadata()])
+                .ok()?,
+        ))
     }
 
     fn row_counts(&self) -> Option<ArrayRef> {

@@ -31,11 +31,11 @@ impl WantedRows {
         self.flags.count_set_bits()
     }
 
-    pub(super) fn flags(&self) -> &BooleanBuffer {
+    pub(super) fn decoded_row_mask(&self) -> &BooleanBuffer {
         &self.flags
     }
 
-    pub(super) fn selection(&self) -> RowSelection {
+    pub(super) fn to_row_selection(&self) -> RowSelection {
         let end = self.spans.last().map_or(0, |last| last.end);
         RowSelection::from_consecutive_ranges(self.spans.iter().cloned(), end)
     }
@@ -77,10 +77,11 @@ mod tests {
         for (at, holds) in conditions.iter().enumerate() {
             wanted = wanted.intersect(&unpacked(&wanted).into_iter().map(holds).collect());
             let rows = unpacked(&wanted);
-            let left: Vec<usize> = wanted.flags().set_indices().map(|at| rows[at]).collect();
+            let left: Vec<usize> =
+                wanted.decoded_row_mask().set_indices().map(|at| rows[at]).collect();
             let due = (0..5_000).filter(|row| conditions[..=at].iter().all(|holds| holds(*row)));
             assert_eq!(left, due.collect::<Vec<_>>());
-            assert_eq!(wanted.selection().row_count(), rows.len());
+            assert_eq!(wanted.to_row_selection().row_count(), rows.len());
             assert!(rows.len() <= left.len() * (GAP_ROWS_MAX + 1));
         }
     }

@@ -13,7 +13,7 @@ use writ_lake_store::records::columns;
 use writ_lake_store::records::row::RecordRow;
 
 use super::*;
-use crate::provider::{LakeTableProvider, RowSubset, register_stores};
+use crate::provider::{LakeTableProvider, RowSubset, register_object_stores};
 
 const FILES: i64 = 3;
 const FILE_ROWS: i64 = 500;
@@ -75,7 +75,7 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     let snapshot = Arc::new(LakeSnapshot { files, ..LakeSnapshot::default() });
     let config = base_session_config().with_batch_size(at_once).with_target_partitions(2);
     let [read, kept] = [(); 2].map(|()| SessionContext::new_with_config(config.clone()));
-    register_stores(&read.runtime_env(), lake.path()).expect("known");
+    register_object_stores(&read.runtime_env(), lake.path()).expect("known");
     let files = LakeTableProvider::from_snapshot(snapshot, RowSubset::Records, columns::schema());
     read.register_table("r", Arc::new(files)).expect("a table");
     let all = MemTable::try_new(

@@ -52,7 +52,7 @@ impl ExecutionStrategy for BatchSizeOverride {
 }
 
 /// Returns the batch size for `plan`, in a session whose default batch size is `rule`.
-pub(crate) fn for_plan(plan: &LogicalPlan, rule: usize) -> Result<usize> {
+pub(crate) fn choose_for_plan(plan: &LogicalPlan, rule: usize) -> Result<usize> {
     let long = long_value_sizes(plan)?;
     if !long.is_empty() || rule != DEFAULT_BATCH_ROWS {
         return Ok(long.max_batch_rows().min(rule));
@@ -82,7 +82,7 @@ fn long_value_sizes(plan: &LogicalPlan) -> Result<LongValueSizes> {
             && let Ok(table) = source_as_provider(&scan.source)
         {
             if let Some(barrier) = table.downcast_ref::<SecurityBarrier>() {
-                long = long.combine(long_value_sizes(barrier.plan())?);
+                long = long.combine(long_value_sizes(barrier.inner_plan())?);
             } else if let Some(files) = table.downcast_ref::<LakeTableProvider>() {
                 long =
                     long.combine(files.long_value_sizes(scan.projection.as_ref(), &scan.filters)?);

@@ -36,7 +36,7 @@ impl PhysicalOptimizerRule for CooperativeJoins {
         plan: Arc<dyn ExecutionPlan>,
         _config: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(plan.transform_up(make_join_cooperative)?.data)
+        Ok(plan.transform_up(make_join_yield_periodically)?.data)
     }
 
     fn name(&self) -> &str {
@@ -48,7 +48,7 @@ impl PhysicalOptimizerRule for CooperativeJoins {
     }
 }
 
-fn make_join_cooperative(
+fn make_join_yield_periodically(
     plan: Arc<dyn ExecutionPlan>,
 ) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let children: Vec<_> = plan.children().into_iter().map(Arc::clone).collect();

@@ -33,7 +33,10 @@ pub struct JoinMeasurement {
 
 /// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
 /// in a recursive query, is left as written.
-pub async fn measure_joins(plan: &LogicalPlan, state: &SessionState) -> Result<JoinMeasurement> {
+pub async fn measure_join_input_sizes(
+    plan: &LogicalPlan,
+    state: &SessionState,
+) -> Result<JoinMeasurement> {
     let mut plan = state.optimize(plan)?;
     let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
     scales.state.config_mut().options_mut().optimizer.join_reordering = false;
@@ -43,7 +46,7 @@ pub async fn measure_joins(plan: &LogicalPlan, state: &SessionState) -> Result<J
             Ok(LogicalPlan::Join(found.insert(join).clone()))
         })?;
         let Some(join) = found else { break };
-        match scales.smaller_side(&join).await {
+        match scales.smaller_side_if_fits_memory(&join).await {
             Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: scales.row_bytes }),
             Ok(Some(BuildSide::Right)) if !join.null_aware => {
                 plan = replace_nth_join(plan, place, swap_sides)?
@@ -102,7 +105,7 @@ impl JoinMeasurer {
     }
 
     /// Returns the smaller side, or `None` if neither fits in memory.
-    async fn smaller_side(&mut self, join: &Join) -> Result<Option<BuildSide>> {
+    async fn smaller_side_if_fits_memory(&mut self, join: &Join) -> Result<Option<BuildSide>> {
         let sides = [self.plan_locally(&join.left).await?, self.plan_locally(&join.right).await?];
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
         let [left, right] = SemiJoinDedup::dedup_lookup_side(join.join_type, sides, whole)

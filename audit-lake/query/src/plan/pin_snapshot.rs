@@ -11,7 +11,7 @@ use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::optimizer::AnalyzerRule;
 use writ_lake_store::lake_view::LakeSnapshot;
 
-use crate::lake_error::from_store;
+use crate::lake_error::from_store_error;
 use crate::plan::security_barrier::SecurityBarrier;
 use crate::provider::LakeTableProvider;
 
@@ -21,7 +21,7 @@ pub(crate) struct PinSnapshot;
 
 impl AnalyzerRule for PinSnapshot {
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
-        Ok(pin_scans(plan, &mut None)?.data)
+        Ok(pin_scans_to_snapshot(plan, &mut None)?.data)
     }
 
     fn name(&self) -> &str {
@@ -31,7 +31,7 @@ impl AnalyzerRule for PinSnapshot {
 
 /// Pins the plan's scans to the snapshot `now`. If `now` is `None`, sets it to the current
 /// snapshot.
-pub fn pin_scans(
+pub fn pin_scans_to_snapshot(
     plan: LogicalPlan,
     now: &mut Option<Arc<LakeSnapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {
@@ -47,7 +47,7 @@ fn pin_table_scan(
 ) -> Result<Transformed<LogicalPlan>> {
     let provider = source_as_provider(&scan.source).ok();
     if let Some(barrier) = provider.as_ref().and_then(|it| it.downcast_ref::<SecurityBarrier>()) {
-        let behind = pin_scans(barrier.plan().clone(), now)?;
+        let behind = pin_scans_to_snapshot(barrier.inner_plan().clone(), now)?;
         if behind.transformed {
             scan.source = provider_as_source(Arc::new(SecurityBarrier::new(behind.data)));
         }
@@ -56,12 +56,13 @@ fn pin_table_scan(
     let files = provider.as_ref().and_then(|provider| provider.downcast_ref::<LakeTableProvider>());
     // A scan that already has a snapshot was pinned earlier, together with the rest of the
     // statement.
-    let Some((files, lake)) = files.and_then(|files| Some((files, files.unpinned_lake()?))) else {
+    let Some((files, lake)) = files.and_then(|files| Some((files, files.lake_unless_pinned()?)))
+    else {
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };
     let snapshot = match now {
         Some(now) => Arc::clone(now),
-        None => Arc::clone(now.insert(Arc::new(lake.snapshot().map_err(from_store)?))),
+        None => Arc::clone(now.insert(Arc::new(lake.snapshot().map_err(from_store_error)?))),
     };
     scan.source = provider_as_source(Arc::new(files.pinned_to(snapshot)));
     Ok(Transformed::yes(LogicalPlan::TableScan(scan)))

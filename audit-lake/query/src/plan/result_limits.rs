@@ -56,7 +56,7 @@ const SIZE_LIMIT_EXEMPT_FUNCTIONS: &[&str] = &[
 
 /// Returns the batch size for a statement whose SQL and parameters total `bytes`. Each constant is
 /// repeated for every row of a batch.
-pub fn batch_size_for(bytes: usize) -> usize {
+pub fn batch_size_for_query_bytes(bytes: usize) -> usize {
     (CONSTANTS_BYTES_MAX / bytes.max(1)).clamp(1, DEFAULT_BATCH_ROWS)
 }
 
@@ -72,7 +72,7 @@ impl AnalyzerRule for LimitResultSizes {
             let schema = input_schema(node);
             node.apply_expressions(|expr| {
                 expr.apply(|expr| {
-                    calls += usize::from(may_be_long(expr, &schema));
+                    calls += usize::from(may_produce_long_value(expr, &schema));
                     Ok(TreeNodeRecursion::Continue)
                 })
             })
@@ -84,7 +84,7 @@ impl AnalyzerRule for LimitResultSizes {
         let bounded = plan.transform_up_with_subqueries(|node| {
             let schema = input_schema(&node);
             node.map_expressions(|expr| {
-                expr.transform_up(|expr| Ok(add_size_limit(expr, &schema, bytes_max)))
+                expr.transform_up(|expr| Ok(wrap_expr_with_size_limit(expr, &schema, bytes_max)))
             })
         })?;
         Ok(bounded.data)
@@ -120,7 +120,7 @@ impl FunctionSizeLimits {
     }
 
     /// Wraps `functions` with the limits that they have in the plan.
-    pub(crate) fn wrap_functions(
+    pub(crate) fn wrap_udfs_with_size_limits(
         &self,
         functions: impl Iterator<Item = Arc<ScalarUDF>>,
     ) -> impl Iterator<Item = Arc<ScalarUDF>> {
@@ -143,7 +143,7 @@ pub(crate) fn input_schema(node: &LogicalPlan) -> DFSchema {
     }
 }
 
-fn may_be_long(expr: &Expr, schema: &DFSchema) -> bool {
+fn may_produce_long_value(expr: &Expr, schema: &DFSchema) -> bool {
     let is_candidate = match expr {
         Expr::ScalarFunction(call) => {
             let is_known = call.func.inner().downcast_ref::<SizeLimitedUdf>().is_some();
@@ -161,7 +161,7 @@ fn is_small_fixed_width(kind: &DataType) -> bool {
     kind.is_primitive() || matches!(kind, DataType::Boolean | DataType::Null)
 }
 
-fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
+fn wrap_expr_with_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
     let bound = |call: Arc<ScalarUDF>, args: Vec<Expr>| {
         let is_series = call.name() == functions::GROWING_UDF_NAME
             && args
@@ -173,10 +173,10 @@ fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transforme
             Arc::new(ScalarUDF::from(SizeLimitedUdf { call, bytes_max, volatile_signature }));
         Transformed::yes(Expr::ScalarFunction(ScalarFunction { func, args }))
     };
-    let is_long = may_be_long(&expr, schema);
+    let is_long = may_produce_long_value(&expr, schema);
     match expr {
         // `a || b` that was bounded before.
-        Expr::ScalarFunction(mut call) if is_wrapped_twice(&call) => {
+        Expr::ScalarFunction(mut call) if is_nested_identity_call(&call) => {
             Transformed::yes(call.args.swap_remove(0))
         }
         Expr::ScalarFunction(ScalarFunction { func, args }) if is_long => bound(func, args),
@@ -185,7 +185,7 @@ fn add_size_limit(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transforme
     }
 }
 
-fn is_wrapped_twice(call: &ScalarFunction) -> bool {
+fn is_nested_identity_call(call: &ScalarFunction) -> bool {
     let is_itself = |call: &ScalarFunction| call.func.name() == IdentityUdf::NAME;
     is_itself(call) && matches!(&call.args[..], [Expr::ScalarFunction(inner)] if is_itself(inner))
 }
@@ -305,19 +305,19 @@ impl ScalarUDFImpl for SizeLimitedUdf {
                 self.check_size(
                     args.args
                         .iter()
-                        .map(|arg| value_bytes(arg, rows))
+                        .map(|arg| columnar_value_size_bytes(arg, rows))
                         .fold(0, usize::saturating_add),
                 )?;
                 self.call.invoke_with_args(args)?
             }
         };
-        self.check_size(value_bytes(&result, rows))?;
+        self.check_size(columnar_value_size_bytes(&result, rows))?;
         Ok(result)
     }
 }
 
 /// Returns the size of a value in a batch of `rows` rows. A constant counts once per row.
-fn value_bytes(value: &ColumnarValue, rows: usize) -> usize {
+fn columnar_value_size_bytes(value: &ColumnarValue, rows: usize) -> usize {
     match value {
         ColumnarValue::Array(array) => array_bytes(array),
         ColumnarValue::Scalar(value) => scalar_bytes(value).saturating_mul(rows),
@@ -407,6 +407,9 @@ mod tests {
         ] {
             run(sql.clone()).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
         }
-        assert_eq!((batch_size_for(700), batch_size_for(1024 * 1024)), (DEFAULT_BATCH_ROWS, 64));
+        assert_eq!(
+            (batch_size_for_query_bytes(700), batch_size_for_query_bytes(1024 * 1024)),
+            (DEFAULT_BATCH_ROWS, 64)
+        );
     }
 }

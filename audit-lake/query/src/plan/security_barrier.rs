@@ -52,7 +52,7 @@ impl SecurityBarrier {
     }
 
     /// Returns the plan behind the barrier.
-    pub(crate) fn plan(&self) -> &LogicalPlan {
+    pub(crate) fn inner_plan(&self) -> &LogicalPlan {
         self.0.logical_plan()
     }
 }
@@ -72,7 +72,7 @@ impl TableProvider for SecurityBarrier {
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let schema = self.schema();
-        let supported = |filter: &&Expr| match leakproof_cost(filter, &schema).is_some() {
+        let supported = |filter: &&Expr| match filter_cost_if_leakproof(filter, &schema).is_some() {
             true => TableProviderFilterPushDown::Inexact,
             false => TableProviderFilterPushDown::Unsupported,
         };
@@ -103,7 +103,7 @@ impl TableProvider for SecurityBarrier {
 /// Returns the predicates to push behind the barrier, cheapest first.
 fn pushable_filters(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
     let mut all: Vec<_> =
-        filters.iter().filter_map(|it| Some((leakproof_cost(it, schema)?, it))).collect();
+        filters.iter().filter_map(|it| Some((filter_cost_if_leakproof(it, schema)?, it))).collect();
     all.sort_by_key(|(work, _)| *work);
     let within = all.into_iter().scan(PUSHED_FILTER_COST_MAX, |left, (work, filter)| {
         *left = left.checked_sub(work)?;
@@ -115,23 +115,23 @@ fn pushable_filters(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
 /// Returns the cost of a leakproof expression: a comparison of columns and constants, or a search
 /// for a name in a list. These cannot fail on any row. Returns `None` for any other expression,
 /// which could leak a row.
-fn leakproof_cost(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
+fn filter_cost_if_leakproof(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
     use Operator::{RegexMatch, RegexNotMatch};
     let all = |parts: &[&Expr]| {
-        parts.iter().try_fold(1, |sum, part| Some(sum + leakproof_cost(part, schema)?))
+        parts.iter().try_fold(1, |sum, part| Some(sum + filter_cost_if_leakproof(part, schema)?))
     };
     match filter {
         Expr::Column(_) | Expr::Literal(..) => Some(0),
         // The pattern was already validated during parsing.
         Expr::BinaryExpr(BinaryExpr { left, op: RegexMatch | RegexNotMatch, right }) => {
-            list_search_cost(left, right, "_,|()^$")
+            pattern_search_cost_if_leakproof(left, right, "_,|()^$")
         }
         Expr::Like(Like { expr, pattern, escape_char: None, case_insensitive: false, .. }) => {
             let name = pattern.as_literal()?.try_as_str()??.strip_prefix('%')?.strip_suffix('%')?;
-            list_search_cost(expr, &lit(name), ",.:@-")
+            pattern_search_cost_if_leakproof(expr, &lit(name), ",.:@-")
         }
         Expr::ScalarFunction(call) if call.name() == "strpos" => {
-            list_search_cost(call.args.first()?, call.args.last()?, "_,.:@- ")
+            pattern_search_cost_if_leakproof(call.args.first()?, call.args.last()?, "_,.:@- ")
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => {
             all(&[left, right])
@@ -146,7 +146,7 @@ fn leakproof_cost(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
         // A time in the session's zone.
         Expr::Cast(Cast { expr, field }) => {
             let of = schema.field_with_name(expr.try_as_col()?.name()).ok()?;
-            (is_time(of.data_type()) && is_time(field.data_type())).then_some(0)
+            (is_timestamptz(of.data_type()) && is_timestamptz(field.data_type())).then_some(0)
         }
         _ => None,
     }
@@ -154,7 +154,7 @@ fn leakproof_cost(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
 
 /// Returns the cost of searching a list column for a short pattern of letters, digits and `signs`.
 /// Such a search can neither fail nor be slow.
-fn list_search_cost(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
+fn pattern_search_cost_if_leakproof(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
     let pattern = pattern.as_literal()?.try_as_str()?.filter(|it| it.len() <= PATTERN_BYTES_MAX)?;
     let is_plain = pattern.chars().all(|it| it.is_alphanumeric() || signs.contains(it));
     (is_plain && SEARCHABLE_LIST_COLUMNS.contains(&list.try_as_col()?.name()))
@@ -163,12 +163,12 @@ fn list_search_cost(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
 
 /// Returns true for a dynamic filter of a sort or join whose keys are plain columns. It only
 /// compares them with values, so it is leakproof.
-fn is_column_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> bool {
+fn is_dynamic_filter_on_plain_columns(filter: &Arc<dyn PhysicalExpr>) -> bool {
     filter.is::<DynamicFilterPhysicalExpr>()
         && filter.children().iter().all(|key| key.is::<Column>())
 }
 
-fn is_time(kind: &DataType) -> bool {
+fn is_timestamptz(kind: &DataType) -> bool {
     matches!(kind, DataType::Timestamp(TimeUnit::Microsecond, Some(_)))
 }
 
@@ -220,7 +220,7 @@ impl ExecutionPlan for BarrierExec {
         config: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         let filters = offered.parent_filters.iter().map(|it| Arc::clone(&it.filter));
-        let hints: Vec<_> = filters.filter(is_column_dynamic_filter).collect();
+        let hints: Vec<_> = filters.filter(is_dynamic_filter_on_plain_columns).collect();
         let mut taken = FilterPushdownPropagation::all_unsupported(offered);
         if !hints.is_empty() {
             let input = push_filter_hints_to_scans(Arc::clone(&self.input), hints.clone(), config)?;

@@ -94,7 +94,7 @@ impl std::fmt::Debug for WorkerRoster {
 impl WorkerRoster {
     /// Calls `tell` with the roster now. The returned future calls it again whenever a certificate
     /// is renewed or a node is enrolled or removed (C6).
-    pub fn follow<F: Fn(Self) + Send + 'static>(
+    pub fn watch_updates<F: Fn(Self) + Send + 'static>(
         team: WorkerPoolConfig,
         followed: &FollowerHandle,
         tell: F,
@@ -122,7 +122,10 @@ impl WorkerRoster {
     }
 
     /// C6: opens a channel that accepts only a lake certificate with the key enrolled for its name.
-    fn open_channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
+    fn open_key_pinned_channel(
+        &self,
+        url: &Url,
+    ) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
         let keys = self.keys.clone();
         let enrolled = move |peer: &PeerIdentity, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
         let expected = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::new(enrolled));
@@ -159,7 +162,7 @@ impl WorkerPool {
         *self.0.lock() = WorkerPoolState { roster, ..WorkerPoolState::default() };
     }
 
-    fn share_bytes(&self) -> usize {
+    fn scan_bytes_per_core(&self) -> usize {
         self.0.lock().roster.team.share_bytes.max(1)
     }
 
@@ -172,11 +175,11 @@ impl WorkerPool {
         urls
     }
 
-    fn client(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+    fn client_for_worker(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
         let mut ways = self.0.lock();
         let channel = match ways.channels.get(url) {
             Some(channel) => channel.clone(),
-            None => ways.roster.open_channel(url).map_err(DataFusionError::External)?,
+            None => ways.roster.open_key_pinned_channel(url).map_err(DataFusionError::External)?,
         };
         ways.channels.insert(url.clone(), channel.clone());
         let client = create_worker_client(BoxCloneSyncChannel::new(channel));
@@ -185,7 +188,8 @@ impl WorkerPool {
 
     /// Checks a worker's health. Returns the reason if it cannot take work.
     async fn check_health(&self, url: &Url) -> Option<String> {
-        let asked = async { self.client(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
+        let asked =
+            async { self.client_for_worker(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
         match tokio::time::timeout(HEALTH_CHECK_TIMEOUT, asked).await {
             Ok(Ok(said)) if said.version == VERSION => None,
             Ok(Ok(said)) => Some(format!("it runs version {}, not {VERSION}", said.version)),
@@ -198,7 +202,7 @@ impl WorkerPool {
     }
 
     /// Checks each worker, and returns those that fail. They are skipped for a while.
-    async fn find_unreachable(&self, urls: &[Url]) -> Vec<Url> {
+    async fn probe_and_mark_unreachable(&self, urls: &[Url]) -> Vec<Url> {
         let faults = futures::future::join_all(urls.iter().map(|url| self.check_health(url))).await;
         let mut ways = self.0.lock();
         let lost = urls.iter().zip(faults).filter_map(|(url, why)| Some((url, why?)));
@@ -227,7 +231,7 @@ impl ChannelResolver for WorkerChannelResolver {
         // to fail on.
         let (workers, to) = (Arc::clone(&self.0), url.clone());
         tokio::spawn(async move { workers.check_health(&to).await });
-        self.0.client(url)
+        self.0.client_for_worker(url)
     }
 }
 

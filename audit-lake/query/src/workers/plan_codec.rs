@@ -70,7 +70,7 @@ impl PlanSettings {
         let config = config.with_batch_size(self.rows_at_once.max(1));
         let mut state =
             session.with_config(config).with_distributed_user_codec(PlanNodeCodec).build();
-        for function in self.bounds.wrap_functions(functions.iter().cloned()) {
+        for function in self.bounds.wrap_udfs_with_size_limits(functions.iter().cloned()) {
             state.register_udf(function)?;
         }
         Ok(state)

@@ -68,13 +68,14 @@ impl QueryPlanner for DistributingPlanner {
         let mut state = state.clone();
         let config = state.config_mut();
         *config = std::mem::take(config)
-            .with_batch_size(batch_size::for_plan(plan, session.config().batch_size())?);
+            .with_batch_size(batch_size::choose_for_plan(plan, session.config().batch_size())?);
         let here = plan_locally(plan, &state, session).await?;
-        let own_bytes = self.0.share_bytes().saturating_mul(session.config().target_partitions());
+        let own_bytes =
+            self.0.scan_bytes_per_core().saturating_mul(session.config().target_partitions());
         let is_worth_it = !self.0.reachable_workers().is_empty()
             && !matches!(plan, LogicalPlan::Analyze(_))
-            && !needs_single_row_check(plan)?
-            && bytes_read(&here).is_some_and(|bytes| bytes > own_bytes as u64);
+            && !needs_scalar_subquery_row_check(plan)?
+            && scan_bytes_if_distributable(&here).is_some_and(|bytes| bytes > own_bytes as u64);
         if !is_worth_it {
             return Ok(here);
         }
@@ -116,7 +117,7 @@ async fn plan_locally(
 
 /// Returns true if the plan must fail when a scalar subquery returns several rows. On workers the
 /// subquery becomes a join, which would accept them all.
-fn needs_single_row_check(plan: &LogicalPlan) -> Result<bool> {
+fn needs_scalar_subquery_row_check(plan: &LogicalPlan) -> Result<bool> {
     let may_have_several = |expr: &Expr| {
         let Expr::ScalarSubquery(it) = expr else { return Ok(false) };
         Ok(it.subquery.max_rows().is_none_or(|rows| rows > 1))
@@ -132,12 +133,12 @@ fn needs_single_row_check(plan: &LogicalPlan) -> Result<bool> {
 
 /// Returns the total size of the files that a plan reads, or `None` if it also reads something that
 /// workers lack.
-fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
+fn scan_bytes_if_distributable(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
     if plan.is::<MaterializeExec>() {
         return None;
     }
     if plan.is::<EmptyExec>() || plan.is::<PlaceholderRowExec>() || !plan.children().is_empty() {
-        return plan.children().into_iter().map(bytes_read).sum();
+        return plan.children().into_iter().map(scan_bytes_if_distributable).sum();
     }
     plan.downcast_ref().map(ReadExec::total_file_bytes)
 }
@@ -179,7 +180,9 @@ impl DistributableQuery {
             .with_distributed_planner()
             .with_distributed_worker_resolver(FixedWorkerResolver(urls.to_vec()))
             .with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&self.workers)))
-            .with_distributed_file_scan_config_bytes_per_partition(self.workers.share_bytes())?
+            .with_distributed_file_scan_config_bytes_per_partition(
+                self.workers.scan_bytes_per_core(),
+            )?
             .with_distributed_worker_connection_buffer_budget_bytes(BUFFER_BYTES_MAX)?
             .with_distributed_metrics_collection(false)?
             .build();
@@ -199,14 +202,16 @@ impl DistributableQuery {
     }
 
     /// Explains an error that occurs after the first rows, when the query can no longer be retried.
-    fn explain_late_error(
+    fn diagnose_mid_stream_error(
         &self,
         urls: Vec<Url>,
         error: DataFusionError,
     ) -> BoxFuture<'static, Result<RecordBatch>> {
         let workers = Arc::clone(&self.workers);
         let explained = async move {
-            let Some(lost) = workers.find_unreachable(&urls).await.pop() else { return Err(error) };
+            let Some(lost) = workers.probe_and_mark_unreachable(&urls).await.pop() else {
+                return Err(error);
+            };
             let worker = lost.authority();
             let text = format!(
                 "worker {worker} was lost in the middle of the query, so the result is incomplete; run the query again to use the other workers"
@@ -226,10 +231,10 @@ impl DistributableQuery {
             match self.run_on_workers(&urls).await {
                 Ok(rows) => {
                     return Ok(rows
-                        .or_else(move |error| self.explain_late_error(urls.clone(), error))
+                        .or_else(move |error| self.diagnose_mid_stream_error(urls.clone(), error))
                         .boxed());
                 }
-                Err(error) if self.workers.find_unreachable(&urls).await.is_empty() => {
+                Err(error) if self.workers.probe_and_mark_unreachable(&urls).await.is_empty() => {
                     // Log only after the local run succeeds: an error in the statement itself may
                     // quote records.
                     let rows = self.run_locally().await?;

@@ -239,7 +239,7 @@ async fn long_texts_stay_off_the_build_side_of_the_outcome_join() {
     let long = |id| [intent(id, &text, DecisionKind::Allow), outcome(id, None)];
     let framed = edge.records(["st-a", "st-b", "st-c"].into_iter().flat_map(long));
     append(&lake, "edge-1", framed).await.expect("appended");
-    let session = lake.engine().session().await.expect("a session");
+    let session = lake.engine().unrestricted_session().await.expect("a session");
     let plan = session
         .sql("EXPLAIN SELECT statement_text, ended_at FROM statements")
         .await
