@@ -9,7 +9,7 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use writ_audit::{Record, RecordBody, detachable};
 use writ_lake_query::lake_error::LakeError;
-use writ_lake_store::delta::log::{CommittedFile, sha256};
+use writ_lake_store::delta::log::{CommittedFile, sha256_hex};
 use writ_lake_store::delta::table;
 use writ_lake_store::delta::table::{TableChange, file_error};
 use writ_lake_store::derived;
@@ -134,7 +134,7 @@ impl Eraser {
         for listed in opened.table.visible_files() {
             let before = self.counts.erasable;
             let file = std::slice::from_ref(&listed.file);
-            for part in data_files::read(opened.table.directory(), file) {
+            for part in data_files::read_batches(opened.table.directory(), file) {
                 for row in decode_rows(&part?) {
                     let StoredRecordRow { index, bytes, record, .. } = row?;
                     if let RecordBody::Retention(rule) = &record.body {
@@ -157,7 +157,7 @@ impl Eraser {
                 }
             }
             self.files.extend((self.counts.erasable > before).then(|| listed.clone()));
-            progress(listed.file.end(), opened.position.frontier.size());
+            progress(listed.file.end_index(), opened.position.frontier.size());
         }
         if let Some(hold) = hold {
             return Err(StoreError::NotErased(active_holds_message(&hold)));
@@ -193,20 +193,20 @@ impl Eraser {
             at: now,
         }
         .sign(&key);
-        derived::truncate_from(&directory, first_derived, &key)?;
+        derived::truncate_tables_from_index(&directory, first_derived, &key)?;
         for CommittedFile { file, sha256: committed } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
-            if sha256(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
+            if sha256_hex(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
                 return Err(damaged_lake_error(&format!("{} was altered", file.path)));
             }
-            let parts = data_files::read(table.directory(), std::slice::from_ref(&file));
+            let parts = data_files::read_batches(table.directory(), std::slice::from_ref(&file));
             let parts = parts.map(|part| erase_from_batch(&part?, &erasure.order));
             let added = data_files::write(table.directory(), (file.first, file.count), parts)?;
-            progress(file.end(), records);
+            progress(file.end_index(), records);
             let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
             table.commit(change, checkpoint.as_ref().map_or(0, |last| last.number), now)?;
-            table.remove_replaced();
+            table.remove_all_replaced_files();
         }
         let Some(mirror) = mirror else { return Ok(()) };
         let files = table.visible_files().map(|listed| listed.file.clone()).collect();

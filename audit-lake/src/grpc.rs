@@ -238,7 +238,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let read_back = read_back::control_log_service(Arc::clone(ingest.shared()), config.clone());
+    let read_back = read_back::control_log_service(Arc::clone(ingest.lake_state()), config.clone());
     let service = IngestHandler { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);

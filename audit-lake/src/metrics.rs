@@ -25,7 +25,8 @@ pub(crate) fn router(
         async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
     };
     let ready = move || {
-        let reason = not_ready().or_else(|| lake.is_failing().then_some(COMMIT_FAILURE_MESSAGE));
+        let reason =
+            not_ready().or_else(|| lake.has_last_commit_failed().then_some(COMMIT_FAILURE_MESSAGE));
         let answer = match reason {
             None => (StatusCode::OK, "ok\n".to_owned()),
             Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),

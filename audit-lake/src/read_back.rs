@@ -22,7 +22,7 @@ use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_state::LakeState;
 use writ_lake_store::layout::LOG_HEADS_DIRECTORY;
 use writ_lake_store::records::columns::RECORD_COLUMN;
-use writ_lake_store::records::data_files::read_batch_size;
+use writ_lake_store::records::data_files::records_per_read_batch;
 use writ_model::config::EdgeConfig;
 use writ_node::atomic_file::{self, FileAccess};
 use writ_node::peer::PeerRole;
@@ -182,7 +182,7 @@ fn read_source_records_after(
     };
     let filter = RowFilter::new(vec![Box::new(ArrowPredicateFn::new(looked_at, is_wanted))]);
     let builder = builder.with_projection(given).with_row_filter(filter);
-    Ok(builder.with_batch_size(read_batch_size(file)).build()?)
+    Ok(builder.with_batch_size(records_per_read_batch(file)).build()?)
 }
 
 fn batch_to_framed_records(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
@@ -206,7 +206,7 @@ fn stream_source_records(
     after: u64,
     give: &mut dyn FnMut(Vec<v1::FramedRecord>) -> bool,
 ) -> Result<(), StoreError> {
-    if shared.head(source).seq <= after {
+    if shared.source_chain_head(source).seq <= after {
         return Ok(());
     }
     let directory = shared.directory.join(table::DIRECTORY);

@@ -174,7 +174,9 @@ impl Lake {
             Some(served) => SourceCache::new(served.clone()),
             // Earlier versions did not record the environments in the log, so scan the records
             // once.
-            None => SourceCache::from_unrecorded(engine.scan_source_environments().await?),
+            None => {
+                SourceCache::from_uncommitted_environments(engine.scan_source_environments().await?)
+            }
         };
         let status = shared.status();
         let received = match status.unsealed_records {
@@ -182,7 +184,7 @@ impl Lake {
             _ => engine.last_receive_time(status.records).await?,
         };
         let (now, uptime) = (clock(), config.uptime.clone());
-        let sealed = shared.checkpoint().map(|last| last.at);
+        let sealed = shared.latest_checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = RetentionClock::open(private, uptime.now(), now, sealed);
         let retention = legal_hold::resolve_retention_and_holds(
@@ -294,7 +296,7 @@ async fn open_table(
     let checkpoint = load_and_check_last_checkpoint(directory, &opened.position)?;
     run_blocking(|| {
         mirror.map_or(Ok(()), |mirror| opened.table.attach_mirror(mirror))?;
-        opened.table.remove_leftovers(&opened.files)?;
+        opened.table.remove_redundant_orphan_files(&opened.files)?;
         let Some(upgrade) = opened.upgrade.take() else { return Ok(()) };
         let checkpoint = checkpoint.as_ref().map_or(0, |last| last.number);
         opened.table.commit(upgrade, checkpoint, now).map(drop)

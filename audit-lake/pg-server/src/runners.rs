@@ -26,7 +26,7 @@ use writ_lake_query::memory::resource_ledger::{
 };
 use writ_lake_query::task_tracker::{CANCEL_GRACE_PERIOD, STUCK_CPU_TIME_MIN};
 use writ_lake_query::workers::WorkerRoster;
-use writ_lake_store::disk_space::{LOW_SPACE_BYTES, has_free};
+use writ_lake_store::disk_space::{LOW_SPACE_BYTES, has_free_bytes};
 use writ_node::directory::ensure_private_directory;
 
 use crate::launch::{ProcessLauncher, SqlChild, UnlinkedSocket};
@@ -244,7 +244,7 @@ impl RunnerPool {
     /// Kills runners that have spill files when the disk is nearly full. An idle cursor could
     /// otherwise hold them for hours.
     fn kill_spilling_runners_if_disk_low(&self) {
-        if has_free(&self.spill, LOW_SPACE_BYTES) {
+        if has_free_bytes(&self.spill, LOW_SPACE_BYTES) {
             return;
         }
         for (at, place) in self.slots.lock().iter().enumerate() {

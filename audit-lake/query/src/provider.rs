@@ -91,7 +91,7 @@ impl RowSubset {
         let records = |range| SelectedFiles::from_record_files(&snapshot.files, range, least);
         match self {
             Self::Records => records(0..u64::MAX),
-            Self::Recent => records(snapshot.derived.end()..u64::MAX),
+            Self::Recent => records(snapshot.derived.derived_end_index()..u64::MAX),
             Self::Range(range) => records(range.clone()),
             Self::Derived(table) => {
                 SelectedFiles::from_derived_table(&snapshot.derived, *table, least)
@@ -121,9 +121,10 @@ fn min_lake_index_from_filters(filters: &[Expr]) -> u64 {
 
 impl SelectedFiles {
     fn from_record_files(files: &[DataFile], range: Range<u64>, least: u64) -> Self {
-        let is_wanted = |f: &&DataFile| f.end() > range.start.max(least) && f.first < range.end;
+        let is_wanted =
+            |f: &&DataFile| f.end_index() > range.start.max(least) && f.first < range.end;
         let files: Vec<&DataFile> = files.iter().filter(is_wanted).collect();
-        let is_whole = files.iter().all(|f| f.first >= range.start && f.end() <= range.end);
+        let is_whole = files.iter().all(|f| f.first >= range.start && f.end_index() <= range.end);
         let scanned = |file: &DataFile| ScanFile {
             path: file.path.clone(),
             size_bytes: file.size_bytes,
@@ -136,7 +137,8 @@ impl SelectedFiles {
     }
 
     fn from_derived_table(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
-        let files = derived.files(table, least).into_iter().filter(|file| file.rows > 0);
+        let files =
+            derived.table_files_newest_first(table, least).into_iter().filter(|file| file.rows > 0);
         let scanned = |&DerivedFile { ref path, size_bytes, rows, long, sha256: _ }| ScanFile {
             path: path.clone(),
             size_bytes,

@@ -10,7 +10,7 @@ pub const LOW_SPACE_BYTES: u64 = RESERVE_BYTES / 2;
 
 /// Returns true if the file system of `path` has more than `bytes` free, or if that cannot be
 /// determined.
-pub fn has_free(path: &Path, bytes: u64) -> bool {
+pub fn has_free_bytes(path: &Path, bytes: u64) -> bool {
     rustix::fs::statvfs(path)
         .map_or(true, |disk| disk.f_bavail.saturating_mul(disk.f_frsize) > bytes)
 }

@@ -104,7 +104,7 @@ impl LakeState {
 
     /// The last checkpoint.
     #[must_use]
-    pub fn checkpoint(&self) -> Option<Checkpoint> {
+    pub fn latest_checkpoint(&self) -> Option<Checkpoint> {
         self.checkpoint.read().clone()
     }
 
@@ -114,7 +114,7 @@ impl LakeState {
     }
 
     /// Returns the committed head of a source's chain.
-    pub fn head(&self, source: &str) -> ChainState {
+    pub fn source_chain_head(&self, source: &str) -> ChainState {
         self.position.read().heads.get(source).copied().unwrap_or_default()
     }
 
@@ -149,16 +149,16 @@ impl LakeState {
     }
 
     /// Returns true if the last commit failed.
-    pub fn is_failing(&self) -> bool {
+    pub fn has_last_commit_failed(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)
     }
 
     /// Notes that the derived tables cover the records before lake index `end`.
-    pub(crate) fn set_derived_end(&self, end: u64) {
+    pub(crate) fn set_derived_end_index(&self, end: u64) {
         self.derived_end.store(end, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_failed_commit(&self) {
+    pub(crate) fn record_failed_commit(&self) {
         self.is_failing.store(true, Ordering::Relaxed);
         self.failed_commits.fetch_add(1, Ordering::Relaxed);
     }
@@ -167,11 +167,11 @@ impl LakeState {
         *self.checkpoint.write() = Some(checkpoint);
     }
 
-    pub(crate) fn set_pending(&self, records: usize) {
+    pub(crate) fn set_pending_record_count(&self, records: usize) {
         self.pending.store(records as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_duplicates(&self, records: u64) {
+    pub(crate) fn add_to_duplicate_count(&self, records: u64) {
         self.duplicates.fetch_add(records, Ordering::Relaxed);
     }
 

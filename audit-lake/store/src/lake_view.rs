@@ -46,7 +46,7 @@ pub trait LakeView: Debug + Send + Sync {
         // Read the manifest first, so that the files cover every derived record.
         let (derived, files) =
             (derived::manifest_or_empty(self.directory(), self.key()), self.files()?);
-        let derived = derived.matching_or_empty(files.first().map_or(0, |file| file.first));
+        let derived = derived.reset_if_begins_after(files.first().map_or(0, |file| file.first));
         Ok(LakeSnapshot { files, derived })
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn run(
     let said = ProgressReporter::new();
     let copy = download_if_bucket(dir, &|done, all| said.report("copied file", done, all))?;
     let dir = copy.as_ref().map_or(dir, |(copy, _)| copy.path());
-    let beside = keys::public_path(&dir.join(CHECKPOINT_KEY_FILE));
+    let beside = keys::public_key_path(&dir.join(CHECKPOINT_KEY_FILE));
     let key =
         keys::load_public(key.unwrap_or(&beside)).map_err(|e| Failure::other(e.to_string()))?;
     let tables = dir.join(TABLES_DIRECTORY);

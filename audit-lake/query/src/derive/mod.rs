@@ -27,7 +27,7 @@ use writ_lake_store::derived::{DerivedTable, OPEN_RECORD_BYTES_MAX};
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::LakeSnapshot;
 use writ_lake_store::records::columns;
-use writ_lake_store::records::data_files::{read_batch_size, total_record_bytes};
+use writ_lake_store::records::data_files::{records_per_read_batch, total_record_bytes};
 use writ_lake_store::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 
 use crate::provider::{LakeTableProvider, RowSubset, register_object_stores};
@@ -78,8 +78,8 @@ async fn derive_rows(
     left.push_str(" ORDER BY lake_index");
     let open = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
     // Their texts may be long.
-    let overlaps = |file: &&DataFile| file.first < range.end && file.end() > range.start;
-    let at_once = files.iter().filter(overlaps).map(read_batch_size).min().unwrap_or(1);
+    let overlaps = |file: &&DataFile| file.first < range.end && file.end_index() > range.start;
+    let at_once = files.iter().filter(overlaps).map(records_per_read_batch).min().unwrap_or(1);
     let all = session_with_records_union(&runtime, at_once, vec![new(), open])?;
     let new = session_with_records_union(&runtime, at_once, vec![new()])?;
     let ended = |of| ENDED_ROWS_SQL.replace("{all}", of);

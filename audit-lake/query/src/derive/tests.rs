@@ -17,7 +17,7 @@ use writ_lake_store::delta::table::DataFile;
 use writ_lake_store::derived::{
     DIRECTORY, DerivedFile, DerivedManifest, DerivedTable, MANIFEST_FILE, OPEN_RECORD_BYTES_MAX,
     STEP_BYTES, SignedDerivedManifest, derive_next_part, manifest_or_empty, merging,
-    verified_manifest, write_batch, write_manifest,
+    read_verified_manifest, write_batch, write_manifest,
 };
 use writ_lake_store::error::StoreError;
 use writ_lake_store::lake_view::{LakeSnapshot, LakeView};
@@ -204,7 +204,7 @@ impl FakeLakeView {
         let mut findings = Vec::new();
         let log = DeltaLog { files, ..DeltaLog::default() };
         let keys = [key().public()];
-        let said = verified_manifest(self.directory(), &keys);
+        let said = read_verified_manifest(self.directory(), &keys);
         check_derived(self.directory(), (said, &keys), (&log, 0), derive_tables, &mut findings);
         findings
     }
@@ -291,7 +291,7 @@ fn derived_lake() -> (Arc<FakeLakeView>, DerivedManifest) {
     lake.publish(vec![lake.write_file(&random_records(&mut TestRng(7), 250))]);
     assert!(lake.derive_step(100) && lake.derive_step(100));
     let derived = manifest_or_empty(lake.directory(), key().public());
-    assert_eq!((derived.parts.len(), derived.end()), (2, 200));
+    assert_eq!((derived.parts.len(), derived.derived_end_index()), (2, 200));
     (lake, derived)
 }
 
@@ -391,7 +391,7 @@ async fn damaged_or_forged_manifest_does_not_change_query_results() {
     }
     // It is made again.
     assert!(lake.derive_step(100));
-    assert_eq!(manifest_or_empty(lake.directory(), key().public()).end(), 100);
+    assert_eq!(manifest_or_empty(lake.directory(), key().public()).derived_end_index(), 100);
     assert_matches_records(&lake, &engine, "made again").await;
 }
 
@@ -476,7 +476,10 @@ async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     assert_matches_records(&lake, &engine, "with the ends among the records").await;
     while lake.derive_step(5) {}
     after("with late ends");
-    assert!(manifest_or_empty(lake.directory(), key().public()).end() > count, "the control");
+    assert!(
+        manifest_or_empty(lake.directory(), key().public()).derived_end_index() > count,
+        "the control"
+    );
     assert_matches_records(&lake, &engine, "with late ends").await;
     let count = engine.query("SELECT count(ended_at) FROM statements").await.expect("answered");
     assert_eq!(format_rows(&count), [(ended.len()).to_string()]);

@@ -19,7 +19,7 @@ use datafusion::execution::spill_file::{SpillFile, SpillWriter, TempFileFactory}
 use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use writ_lake_pg_dialect::error::DISK_NEARLY_FULL_MESSAGE;
-use writ_lake_store::disk_space::{RESERVE_BYTES, has_free};
+use writ_lake_store::disk_space::{RESERVE_BYTES, has_free_bytes};
 use writ_lake_store::ingest::run_blocking;
 use writ_lake_store::records::write_throttle::DIRTY_BYTES_MAX;
 
@@ -108,7 +108,7 @@ impl SpillManager {
         bytes: usize,
         write: impl FnOnce(&mut UnsyncedFiles) -> io::Result<T>,
     ) -> io::Result<T> {
-        let is_reserved = || !has_free(path, RESERVE_BYTES + bytes as u64);
+        let is_reserved = || !has_free_bytes(path, RESERVE_BYTES + bytes as u64);
         let is_full = || {
             self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size()
                 || is_reserved()

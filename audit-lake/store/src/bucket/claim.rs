@@ -51,7 +51,7 @@ pub fn claim(
     let key = keys::load_or_create(key_file)?;
     let own = SignedObject::sign(PUBLIC_KEY_OBJECT, format!("{}\n", key.public()).into(), &key);
     // Compare first: a store without conditional writes would overwrite the other lake's key.
-    if there.is_some_and(|there| there != own) || !bucket.create(PUBLIC_KEY_OBJECT, &own)? {
+    if there.is_some_and(|there| there != own) || !bucket.put_immutable(PUBLIC_KEY_OBJECT, &own)? {
         return Err(anothers());
     }
     // Check that the store supports conditional writes. Everything else depends on them.

@@ -35,7 +35,7 @@ pub fn fetch(
     let key = bucket
         .get(PUBLIC_KEY_OBJECT)?
         .ok_or_else(|| bucket.setup_error("there is no lake in it"))?;
-    let public = keys::public_path(Path::new(CHECKPOINT_KEY_FILE));
+    let public = keys::public_key_path(Path::new(CHECKPOINT_KEY_FILE));
     layout::store_download(directory, &public.to_string_lossy(), &key.bytes)?;
     let lake = directory.join(TABLES_DIRECTORY);
     let key: Option<PublicKey> = String::from_utf8_lossy(&key.bytes).parse().ok();
@@ -43,7 +43,7 @@ pub fn fetch(
     let mut copy = |name: &str| {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
-        if layout::data_file_range(name).is_none()
+        if layout::parse_data_file_range(name).is_none()
             && !key.is_some_and(|key| object.is_signed_by(name, key))
         {
             unsigned.insert(name.to_owned());
@@ -82,7 +82,7 @@ pub fn fetch(
     }
     let mut names = bucket.list(RECORDS_FILE)?;
     let is_merged = |name: &str| log.replaced_files.iter().any(|merged| merged == name);
-    names.retain(|name| !layout::file_name_in(RECORDS_FILE, name).is_some_and(is_merged));
+    names.retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_merged));
     for (done, name) in names.iter().enumerate() {
         progress(done as u64, names.len() as u64);
         copy(name)?;

@@ -26,30 +26,31 @@ pub(crate) const METADATA_DIRECTORIES: [&str; 4] =
 pub(super) const PUBLIC_KEY_OBJECT: &str = "checkpoint.pub";
 
 /// Returns the file name if `name` is directly inside `directory`.
-pub(super) fn file_name_in<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
+pub(super) fn direct_child_name<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
     name.strip_prefix(directory)?.strip_prefix('/').filter(|rest| !rest.contains('/'))
 }
 
 /// Returns the version if `name` is a commit.
-pub(super) fn commit_version(name: &str) -> Option<u64> {
-    log::version_from_name(file_name_in(DELTA_LOG_DIRECTORY, name)?)
+pub(super) fn parse_commit_version(name: &str) -> Option<u64> {
+    log::version_from_name(direct_child_name(DELTA_LOG_DIRECTORY, name)?)
 }
 
 /// Returns the first lake index and the record count if `name` is a data file.
-pub(super) fn data_file_range(name: &str) -> Option<(u64, u64)> {
-    data_files::parse_name(file_name_in(RECORDS_FILE, name)?)
+pub(super) fn parse_data_file_range(name: &str) -> Option<(u64, u64)> {
+    data_files::parse_index_range_from_name(direct_child_name(RECORDS_FILE, name)?)
 }
 
 /// Returns true if `name` is a commit, checkpoint or snapshot. These define the lake's contents.
-pub(super) fn is_history(name: &str) -> bool {
-    commit_version(name).is_some()
-        || file_name_in(CHECKPOINTS, name).or(file_name_in(SNAPSHOTS, name)).is_some()
+pub(super) fn is_history_file(name: &str) -> bool {
+    parse_commit_version(name).is_some()
+        || direct_child_name(CHECKPOINTS, name).or(direct_child_name(SNAPSHOTS, name)).is_some()
 }
 
 /// Returns true if the file may be overwritten later.
 pub(super) fn is_mutable(name: &str) -> bool {
-    file_name_in(LOG_HEADS_DIRECTORY, name).is_some()
-        || file_name_in(DELTA_LOG_DIRECTORY, name) == Some(delta_checkpoints::LAST_CHECKPOINT_FILE)
+    direct_child_name(LOG_HEADS_DIRECTORY, name).is_some()
+        || direct_child_name(DELTA_LOG_DIRECTORY, name)
+            == Some(delta_checkpoints::LAST_CHECKPOINT_FILE)
 }
 
 /// Lists the local files of the lake in `lake`, except data files and temporary files.
@@ -67,7 +68,7 @@ pub(super) fn list_local_metadata(lake: &Path) -> Result<BTreeSet<String>, Store
                 log::version_from_name(name).is_some()
                     || delta_checkpoints::is_checkpoint_file(name)
             }
-            _ => !log::is_leftover(name),
+            _ => !log::is_leftover_temp_file(name),
         });
         all.extend(names.iter().map(|name| format!("{directory}/{name}")));
     }
@@ -85,22 +86,26 @@ pub(super) struct SupersedingFiles {
 impl SupersedingFiles {
     /// Collects the snapshots and bundles among `names`.
     pub(super) fn from_names(names: &BTreeSet<String>) -> Self {
-        let within = |directory| names.iter().filter_map(move |name| file_name_in(directory, name));
+        let within =
+            |directory| names.iter().filter_map(move |name| direct_child_name(directory, name));
         Self {
             snapshot: within(SNAPSHOTS).filter_map(log::version_from_name).min().unwrap_or(0),
-            bundles: within(CHECKPOINTS).filter_map(checkpoint_bundles::range_from_name).collect(),
+            bundles: within(CHECKPOINTS)
+                .filter_map(checkpoint_bundles::parse_checkpoint_range)
+                .collect(),
         }
     }
 
     /// Returns true if a snapshot or bundle makes the file `name` redundant.
     pub(super) fn supersedes(&self, name: &str) -> bool {
-        if let Some(old) =
-            file_name_in(CHECKPOINTS, name).and_then(checkpoint_bundles::range_from_name)
+        if let Some(old) = direct_child_name(CHECKPOINTS, name)
+            .and_then(checkpoint_bundles::parse_checkpoint_range)
         {
             let mut bundles = self.bundles.iter();
             return bundles.any(|new| new.contains(old.start()) && new.contains(old.end()));
         }
-        let old = file_name_in(DELTA_LOG_DIRECTORY, name).or_else(|| file_name_in(SNAPSHOTS, name));
+        let old = direct_child_name(DELTA_LOG_DIRECTORY, name)
+            .or_else(|| direct_child_name(SNAPSHOTS, name));
         old.and_then(|old| {
             log::version_from_name(old).or_else(|| delta_checkpoints::version_from_name(old))
         })

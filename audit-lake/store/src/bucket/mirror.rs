@@ -81,22 +81,22 @@ impl BucketMirror {
             last_added_file: Mutex::default(),
             superseded: CancellationToken::new(),
         };
-        mirror.check_history(&here, &there)?;
+        mirror.check_history_not_diverged(&here, &there)?;
         let lacks = there
             .difference(&here)
-            .filter(|name| layout::file_name_in(RECORDS_FILE, name).is_none());
+            .filter(|name| layout::direct_child_name(RECORDS_FILE, name).is_none());
         mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
         Ok(mirror)
     }
 
     /// Checks that one history extends the other. Comparing the last common commit suffices,
     /// because each commit holds the hash of the previous one.
-    fn check_history(
+    fn check_history_not_diverged(
         &self,
         here: &BTreeSet<String>,
         there: &BTreeSet<String>,
     ) -> Result<(), StoreError> {
-        let is_commit = |name: &&String| layout::commit_version(name).is_some();
+        let is_commit = |name: &&String| layout::parse_commit_version(name).is_some();
         if !here.iter().any(|name| is_commit(&name)) || !there.iter().any(|name| is_commit(&name)) {
             return Ok(());
         }
@@ -114,11 +114,12 @@ impl BucketMirror {
 
     /// Copies missing data files in both directions, and uploads all other files that the bucket
     /// lacks.
-    pub(crate) fn copy_missing_files(&self, log: &DeltaLog) -> Result<(), StoreError> {
+    pub(crate) fn copy_missing_files_both_ways(&self, log: &DeltaLog) -> Result<(), StoreError> {
         self.version.store(log.version, Ordering::SeqCst);
         let files: Vec<&CommittedFile> = log.files.values().collect();
         let there = self.remote_objects.lock().clone();
-        let names: Vec<String> = files.iter().map(|listed| object_name(&listed.file)).collect();
+        let names: Vec<String> =
+            files.iter().map(|listed| data_file_object_name(&listed.file)).collect();
         let mut lacks = Vec::new();
         for (name, listed) in names.iter().zip(&files) {
             match (self.lake.join(name).exists(), there.contains(name)) {
@@ -131,7 +132,7 @@ impl BucketMirror {
         // records.
         let committed = log.position.frontier.size();
         let is_newer = |name: &&String| {
-            layout::data_file_range(name)
+            layout::parse_data_file_range(name)
                 .is_some_and(|(first, n)| first.saturating_add(n) > committed)
                 && !self.lake.join(name).exists()
         };
@@ -153,14 +154,14 @@ impl BucketMirror {
             let is_listed = self.remote_objects.lock().contains(name);
             let object = if is_listed { self.bucket.get(name)? } else { None };
             let is_own = |object: &SignedObject| match sha256 {
-                Some(committed) => log::sha256(&object.bytes) == committed,
+                Some(committed) => log::sha256_hex(&object.bytes) == committed,
                 None => object.is_signed_by(name, self.key.public()),
             };
             match object {
                 Some(own) if is_own(&own) => layout::store_download(&self.lake, name, &own.bytes)?,
                 // Old files may have been removed since the listing.
                 None if sha256.is_none() => {}
-                Some(_) if sha256.is_none() && !layout::is_history(name) => {
+                Some(_) if sha256.is_none() && !layout::is_history_file(name) => {
                     tracing::warn!(
                         name,
                         "ignoring an object in the bucket that this lake did not write"
@@ -188,18 +189,21 @@ impl BucketMirror {
     }
 
     fn upload_data_file(&self, file: &DataFile) -> Result<(), StoreError> {
-        let name = object_name(file);
+        let name = data_file_object_name(file);
         if self.remote_objects.lock().contains(&name) {
             return Ok(());
         }
         let path = self.lake.join(&name);
-        self.create_signed_object(name, std::fs::read(&path).map_err(file_error(&path))?.into())
+        self.sign_and_upload_new_object(
+            name,
+            std::fs::read(&path).map_err(file_error(&path))?.into(),
+        )
     }
 
-    fn create_signed_object(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
+    fn sign_and_upload_new_object(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
         let object = SignedObject::sign(&name, bytes, &self.key);
         self.fail_if_superseded(
-            self.superseded.is_cancelled() || !self.bucket.create(&name, &object)?,
+            self.superseded.is_cancelled() || !self.bucket.put_immutable(&name, &object)?,
         )?;
         self.remote_objects.lock().insert(name);
         Ok(())
@@ -213,20 +217,20 @@ impl BucketMirror {
         text: &str,
         added: Option<&DataFile>,
     ) -> Result<(), StoreError> {
-        *self.last_added_file.lock() = added.map(object_name);
+        *self.last_added_file.lock() = added.map(data_file_object_name);
         added.map_or(Ok(()), |file| self.upload_data_file(file))?;
         self.version.store(version, Ordering::SeqCst);
-        self.create_signed_object(commit_name(version), text.to_owned().into())?;
-        self.check_not_overtaken(version)?;
+        self.sign_and_upload_new_object(commit_object_name(version), text.to_owned().into())?;
+        self.check_version_not_pruned(version)?;
         self.has_committed.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Uploads a checkpoint, with the same retry rule as for a commit.
     pub(crate) fn upload_checkpoint(&self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
-        self.check_is_newest()?;
+        self.check_no_newer_commit()?;
         let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(signed.content.number));
-        self.create_signed_object(name, checkpoints::render(signed).into())
+        self.sign_and_upload_new_object(name, checkpoints::render(signed).into())
     }
 
     /// Uploads the files that the bucket lacks, except data files. Returns the files that are then
@@ -250,7 +254,7 @@ impl BucketMirror {
         let lacks: Vec<String> = both.difference(&self.remote_objects.lock()).cloned().collect();
         for name in lacks {
             match self.read_local(&name)? {
-                Some(bytes) => self.create_signed_object(name, bytes)?,
+                Some(bytes) => self.sign_and_upload_new_object(name, bytes)?,
                 None => drop(both.remove(&name)),
             }
         }
@@ -270,24 +274,24 @@ impl BucketMirror {
 
     /// Fails if another lake has committed a later version. An idle lake would not notice
     /// otherwise.
-    fn check_is_newest(&self) -> Result<(), StoreError> {
+    fn check_no_newer_commit(&self) -> Result<(), StoreError> {
         let version = self.version.load(Ordering::SeqCst);
-        let is_passed = self.bucket.get(&commit_name(version + 1))?.is_some()
-            || self.has_snapshot(version + 1)?;
+        let is_passed = self.bucket.get(&commit_object_name(version + 1))?.is_some()
+            || self.has_snapshot_at_or_after(version + 1)?;
         self.fail_if_superseded(is_passed && self.version.load(Ordering::SeqCst) == version)
     }
 
     /// Fails if another lake is so far ahead that it has already removed its commit `version`,
     /// leaving the name free. A lake does that only after uploading a later snapshot, and this
     /// lake's snapshots are all of earlier commits.
-    fn check_not_overtaken(&self, version: u64) -> Result<(), StoreError> {
-        self.fail_if_superseded(self.has_snapshot(version)?)
+    fn check_version_not_pruned(&self, version: u64) -> Result<(), StoreError> {
+        self.fail_if_superseded(self.has_snapshot_at_or_after(version)?)
     }
 
     /// Returns true if the bucket has a snapshot of version `least` or later.
-    fn has_snapshot(&self, least: u64) -> Result<bool, StoreError> {
+    fn has_snapshot_at_or_after(&self, least: u64) -> Result<bool, StoreError> {
         let names = self.bucket.list(SNAPSHOTS)?;
-        let versions = names.iter().filter_map(|name| layout::file_name_in(SNAPSHOTS, name));
+        let versions = names.iter().filter_map(|name| layout::direct_child_name(SNAPSHOTS, name));
         Ok(versions.filter_map(log::version_from_name).any(|version| version >= least))
     }
 
@@ -305,7 +309,7 @@ impl BucketMirror {
     /// file supersedes it, so losing the disk deletes nothing.
     pub fn sync_bucket(&self, shared: &LakeState) -> Result<(), StoreError> {
         let mut changing = self.mutable_files.lock();
-        self.check_is_newest()?;
+        self.check_no_newer_commit()?;
         let newer = SupersedingFiles::from_names(&self.upload_metadata(&mut changing)?);
         if !self.has_committed.load(Ordering::Relaxed) {
             return Ok(());
@@ -314,13 +318,13 @@ impl BucketMirror {
         gone.retain(|name| self.lake.join(name).try_exists().is_ok_and(|is_here| !is_here));
         let committed = shared.position().frontier.size();
         let mut visible: BTreeSet<String> = self.last_added_file.lock().iter().cloned().collect();
-        visible.extend(shared.files().iter().map(object_name));
-        gone.retain(|name| match layout::data_file_range(name) {
+        visible.extend(shared.files().iter().map(data_file_object_name));
+        gone.retain(|name| match layout::parse_data_file_range(name) {
             Some((first, n)) => first.saturating_add(n) <= committed && !visible.contains(name),
             None => newer.supersedes(name),
         });
         // A snapshot must not outlive the commits after it: the verifier would miss them.
-        gone.sort_by_key(|name| layout::file_name_in(SNAPSHOTS, name).is_none());
+        gone.sort_by_key(|name| layout::direct_child_name(SNAPSHOTS, name).is_none());
         for name in gone {
             self.bucket.delete(&name)?;
             self.remote_objects.lock().remove(&name);
@@ -356,10 +360,10 @@ impl BucketMirror {
     }
 }
 
-fn commit_name(version: u64) -> String {
+fn commit_object_name(version: u64) -> String {
     format!("{DELTA_LOG_DIRECTORY}/{}", log::commit_name(version))
 }
 
-fn object_name(file: &DataFile) -> String {
+fn data_file_object_name(file: &DataFile) -> String {
     format!("{RECORDS_FILE}/{}", file.path)
 }

@@ -190,7 +190,7 @@ impl Bucket {
 
     /// Creates an immutable object, and returns true if the bucket now holds exactly this object.
     /// An existing one may come from our own earlier request whose response was lost.
-    fn create(&self, name: &str, object: &SignedObject) -> Result<bool, StoreError> {
+    fn put_immutable(&self, name: &str, object: &SignedObject) -> Result<bool, StoreError> {
         if self.put(name, object, PutMode::Create)? {
             return Ok(true);
         }

@@ -73,7 +73,7 @@ impl BundleLine {
             tree_size: *tree_size,
             root: root.to_string(),
             at_us: at.0,
-            heads: heads.iter().filter(is_new).map(SourceHeadJson::from_head).collect(),
+            heads: heads.iter().filter(is_new).map(SourceHeadJson::from_source_head).collect(),
             key: this.key.to_string(),
             signature: hex::encode(&this.signature),
             lake: before.is_none().then(|| lake.clone()),
@@ -81,10 +81,10 @@ impl BundleLine {
         })
     }
 
-    fn into_checkpoint(self, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
+    fn decode_delta(self, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
         let mut heads = before.map(|before| before.heads.clone()).unwrap_or_default();
         for head in self.heads {
-            let head = head.into_head()?;
+            let head = head.into_source_head()?;
             match heads.binary_search_by(|known| known.source.cmp(&head.source)) {
                 Ok(at) => *heads.get_mut(at)? = head,
                 Err(at) => heads.insert(at, head),
@@ -112,22 +112,22 @@ impl BundleLine {
 /// Parses the line that follows `before`. Accepts only the exact serialization that the lake
 /// writes.
 fn parse_line(line: &str, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
-    let signed = serde_json::from_str::<BundleLine>(line).ok()?.into_checkpoint(before)?;
+    let signed = serde_json::from_str::<BundleLine>(line).ok()?.decode_delta(before)?;
     let again = serde_json::to_string(&BundleLine::encode_delta(before, &signed)?).ok()?;
     (again == line).then_some(signed)
 }
 
 /// Returns the range of checkpoint numbers that a file name denotes.
-pub(crate) fn range_from_name(name: &str) -> Option<RangeInclusive<u64>> {
+pub(crate) fn parse_checkpoint_range(name: &str) -> Option<RangeInclusive<u64>> {
     if let Some(number) = log::version_from_name(name) {
         return Some(number..=number);
     }
     let (first, last) = name.strip_suffix(".jsonl")?.split_once('-')?;
     let (first, last) = (first.parse().ok()?, last.parse().ok()?);
-    (file_name(first, last) == name).then_some(first..=last)
+    (bundle_file_name(first, last) == name).then_some(first..=last)
 }
 
-fn file_name(first: u64, last: u64) -> String {
+fn bundle_file_name(first: u64, last: u64) -> String {
     format!("{first:020}-{last:020}.jsonl")
 }
 
@@ -148,7 +148,7 @@ impl CheckpointFileRange {
         self.path != other.path && from && to
     }
 
-    fn is_single(&self) -> bool {
+    fn is_single_checkpoint(&self) -> bool {
         self.path.extension().is_some_and(|extension| extension == "json")
     }
 }
@@ -161,7 +161,10 @@ fn list_checkpoint_files(lake: &Path) -> Result<Vec<CheckpointFileRange>, StoreE
         names => names.map_err(file_error(&directory))?,
     };
     let part = |name: &String| {
-        Some(CheckpointFileRange { path: directory.join(name), numbers: range_from_name(name)? })
+        Some(CheckpointFileRange {
+            path: directory.join(name),
+            numbers: parse_checkpoint_range(name)?,
+        })
     };
     let mut parts: Vec<CheckpointFileRange> = names.iter().filter_map(part).collect();
     // After a crash, a file may overlap a larger bundle. The larger one sorts first.
@@ -230,7 +233,7 @@ pub fn read_all(lake: &Path) -> Result<CheckpointIter, StoreError> {
 }
 
 impl CheckpointIter {
-    fn open_next(&mut self) -> Result<bool, StoreError> {
+    fn open_next_file(&mut self) -> Result<bool, StoreError> {
         while let Some(part) = self.files.pop_front() {
             if *part.numbers.end() < self.next {
                 continue;
@@ -263,7 +266,7 @@ impl Iterator for CheckpointIter {
                     return Some(Ok(signed));
                 }
                 Some(Err(error)) => return Some(Err(error)),
-                None => match self.open_next() {
+                None => match self.open_next_file() {
                     Ok(true) => {}
                     Ok(false) => return None,
                     Err(error) => return Some(Err(error)),
@@ -305,7 +308,9 @@ pub fn read_latest(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> 
 /// Moves older checkpoints into bundles, once there are enough of them.
 pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
     let (singles, bundles): (Vec<CheckpointFileRange>, Vec<CheckpointFileRange>) =
-        list_checkpoint_files(lake)?.into_iter().partition(CheckpointFileRange::is_single);
+        list_checkpoint_files(lake)?
+            .into_iter()
+            .partition(CheckpointFileRange::is_single_checkpoint);
     if singles.len() < UNBUNDLED_FILES_KEPT + BUNDLE_THRESHOLD_FILES {
         return Ok(());
     }
@@ -322,7 +327,9 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
         old.push(newest.clone());
     }
     let bundled = newest.map_or(0, |newest| *newest.numbers.end());
-    for single in old.iter().filter(|part| part.is_single() && *part.numbers.start() > bundled) {
+    for single in
+        old.iter().filter(|part| part.is_single_checkpoint() && *part.numbers.start() > bundled)
+    {
         packing.append_checkpoint(&checkpoints::read(&single.path)?)?;
     }
     packing.finish_bundle()?;
@@ -384,7 +391,7 @@ impl BundleWriter {
     fn finish_bundle(&mut self) -> Result<(), StoreError> {
         let Some(OpenBundle { file, first, last, .. }) = self.open.take() else { return Ok(()) };
         let last = last.map_or(first, |last| last.number);
-        let path = self.directory.join(file_name(first, last));
+        let path = self.directory.join(bundle_file_name(first, last));
         let file = file.into_inner().map_err(io::Error::from);
         file.and_then(|file| file.replace(&path)).map_err(file_error(&path))?;
         self.written.push(path);
@@ -452,7 +459,7 @@ mod tests {
         }
         let bundles: Vec<_> =
             file_names(lake.path()).into_iter().filter(|name| name.ends_with("jsonl")).collect();
-        assert_eq!(bundles, [file_name(1, 650)]);
+        assert_eq!(bundles, [bundle_file_name(1, 650)]);
 
         let path = lake.path().join(DIRECTORY).join(&bundles[0]);
         let text = std::fs::read_to_string(&path).expect("a bundle");

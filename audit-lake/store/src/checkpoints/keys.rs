@@ -16,14 +16,14 @@ const GROUP_OTHER_MODE_BITS: u32 = 0o077;
 /// file that may be given to any verifier.
 pub fn load_or_create(path: &Path) -> Result<SigningKey, StoreError> {
     let key = if path.exists() { load(path)? } else { create(path)? };
-    let public = public_path(path);
+    let public = public_key_path(path);
     std::fs::write(&public, format!("{}\n", key.public())).map_err(file_error(&public))?;
     Ok(key)
 }
 
 /// Returns the path of the public key for the key at `path`.
 #[must_use]
-pub fn public_path(path: &Path) -> PathBuf {
+pub fn public_key_path(path: &Path) -> PathBuf {
     path.with_extension("pub")
 }
 
@@ -82,7 +82,7 @@ mod tests {
         let path = dir.path().join("checkpoint.key");
         let made = load_or_create(&path).expect("made").public();
         assert_eq!(load_or_create(&path).expect("loaded").public(), made);
-        assert_eq!(load_public(&public_path(&path)).expect("public"), made);
+        assert_eq!(load_public(&public_key_path(&path)).expect("public"), made);
         let mode = std::fs::metadata(&path).expect("file").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("chmod");

@@ -26,12 +26,12 @@ pub(crate) struct SourceHeadJson {
 }
 
 impl SourceHeadJson {
-    pub(crate) fn from_head(head: &SourceHead) -> Self {
+    pub(crate) fn from_source_head(head: &SourceHead) -> Self {
         let SourceHead { source, seq, chain } = head;
         Self { source: source.clone(), seq: *seq, chain: chain.to_string() }
     }
 
-    pub(crate) fn into_head(self) -> Option<SourceHead> {
+    pub(crate) fn into_source_head(self) -> Option<SourceHead> {
         let chain = ChainHash::from_slice(&hex::decode(self.chain).ok()?)?;
         Some(SourceHead { source: self.source, seq: self.seq, chain })
     }
@@ -69,7 +69,7 @@ pub fn render(signed: &SignedCheckpoint) -> String {
         tree_size: checkpoint.tree_size,
         root: checkpoint.root.to_string(),
         at_us: checkpoint.at.0,
-        heads: checkpoint.heads.iter().map(SourceHeadJson::from_head).collect(),
+        heads: checkpoint.heads.iter().map(SourceHeadJson::from_source_head).collect(),
         previous: checkpoint.previous.map(|hash| hash.to_string()),
         hash: checkpoint.hash().to_string(),
         key: signed.key.to_string(),

@@ -35,8 +35,8 @@ impl CheckpointWriter {
         committed: &LakePosition,
         at: Timestamp,
     ) -> Result<(), StoreError> {
-        self.write_pending(shared)?;
-        let (last, size) = (shared.checkpoint(), committed.frontier.size());
+        self.write_pending_checkpoint(shared)?;
+        let (last, size) = (shared.latest_checkpoint(), committed.frontier.size());
         let last = last.as_ref();
         if last.map_or(0, |last| last.tree_size) == size {
             return Ok(());
@@ -51,10 +51,10 @@ impl CheckpointWriter {
             previous: last.map(Checkpoint::hash),
         };
         self.in_doubt = Some(checkpoint.sign(&self.key));
-        self.write_pending(shared)
+        self.write_pending_checkpoint(shared)
     }
 
-    fn write_pending(&mut self, shared: &LakeState) -> Result<(), StoreError> {
+    fn write_pending_checkpoint(&mut self, shared: &LakeState) -> Result<(), StoreError> {
         let Some(signed) = &self.in_doubt else { return Ok(()) };
         self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.upload_checkpoint(signed))?;
         checkpoints::write(&shared.directory, signed)?;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::delta::log::CommittedFile;
 use crate::delta::table::{DataFile, LakePosition};
 use crate::records::columns;
-use crate::records::data_files::parse_name;
+use crate::records::data_files::parse_index_range_from_name;
 
 /// The tag of an add action that holds the file's SHA-256.
 pub(crate) const SHA256_TAG: &str = "writ.sha256";
@@ -19,7 +19,7 @@ pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
 const LONG_VALUE_SIZES_TAG: &str = "writ.long_bytes";
 
 /// Returns the add action that makes a file visible.
-pub(crate) fn add_action(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
+pub(crate) fn build_add_action(listed: &CommittedFile, millis: i64, data_change: bool) -> Value {
     let CommittedFile { file, sha256 } = listed;
     let mut tags = json!({ SHA256_TAG: sha256 });
     if let Some(bytes) = file.record_bytes {
@@ -40,7 +40,7 @@ pub(crate) fn add_action(listed: &CommittedFile, millis: i64, data_change: bool)
 }
 
 /// Returns the remove action for a file. `data_change` is true if its records leave the table too.
-pub(crate) fn remove_action(file: &DataFile, millis: i64, data_change: bool) -> Value {
+pub(crate) fn build_remove_action(file: &DataFile, millis: i64, data_change: bool) -> Value {
     json!({ "remove": {
         "path": file.path,
         "deletionTimestamp": millis,
@@ -58,10 +58,10 @@ pub(crate) fn protocol_action() -> Value {
 
 /// Returns the Delta schema for a column version.
 fn delta_schema(version: u32) -> Result<Value, ArrowError> {
-    struct_type(columns::schema_for_version(version).fields())
+    to_delta_struct_type(columns::schema_for_version(version).fields())
 }
 
-fn struct_type(fields: &Fields) -> Result<Value, ArrowError> {
+fn to_delta_struct_type(fields: &Fields) -> Result<Value, ArrowError> {
     let fields = fields.iter().map(|field| {
         Ok(json!({
             "name": field.name(),
@@ -81,7 +81,7 @@ fn delta_type(data_type: &DataType) -> Result<Value, ArrowError> {
         DataType::Boolean => "boolean".into(),
         DataType::Binary => "binary".into(),
         DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => "timestamp".into(),
-        DataType::Struct(fields) => struct_type(fields)?,
+        DataType::Struct(fields) => to_delta_struct_type(fields)?,
         DataType::List(item) => json!({
             "type": "array",
             "elementType": delta_type(item.data_type())?,
@@ -92,8 +92,8 @@ fn delta_type(data_type: &DataType) -> Result<Value, ArrowError> {
 }
 
 /// Returns the actions of commit 0, which creates an empty table with the current columns.
-pub(crate) fn create_table(id: &str, millis: i64) -> Result<[Value; 3], ArrowError> {
-    let metadata = with_new_columns(&json!({
+pub(crate) fn create_table_actions(id: &str, millis: i64) -> Result<[Value; 3], ArrowError> {
+    let metadata = metadata_with_current_schema(&json!({
         "id": id,
         "name": "records",
         "description": "Audit records of Writ",
@@ -110,7 +110,7 @@ pub(crate) fn create_table(id: &str, millis: i64) -> Result<[Value; 3], ArrowErr
 }
 
 /// Returns the table metadata with the current schema.
-pub(crate) fn with_new_columns(metadata: &Value) -> Result<Value, ArrowError> {
+pub(crate) fn metadata_with_current_schema(metadata: &Value) -> Result<Value, ArrowError> {
     let mut metadata = metadata.clone();
     metadata["schemaString"] = delta_schema(columns::VERSION)?.to_string().into();
     Ok(metadata)
@@ -162,7 +162,7 @@ pub(crate) fn action_timestamp(action: &Value, field: &str) -> i64 {
 }
 
 /// Returns the action of this kind, if there is exactly one.
-fn single_action<'a>(actions: &'a [Value], kind: &str) -> Option<&'a Value> {
+fn only_action_of_kind<'a>(actions: &'a [Value], kind: &str) -> Option<&'a Value> {
     let mut found = actions.iter().filter_map(|action| action.get(kind));
     found.next().filter(|_| found.next().is_none())
 }
@@ -177,10 +177,10 @@ pub(crate) fn check_action_kinds(actions: &[Value], known: &[&str]) -> Result<()
 }
 
 /// Returns the table metadata in the first commit.
-pub(crate) fn initial_metadata(actions: &[Value]) -> Result<&Value, String> {
+pub(crate) fn metadata_in_first_commit(actions: &[Value]) -> Result<&Value, String> {
     check_action_kinds(actions, &["protocol", "metaData", "commitInfo"])?;
     let (Some(protocol), Some(metadata)) =
-        (single_action(actions, "protocol"), single_action(actions, "metaData"))
+        (only_action_of_kind(actions, "protocol"), only_action_of_kind(actions, "metaData"))
     else {
         return Err("it must have exactly one protocol and one metaData action".to_owned());
     };
@@ -189,12 +189,12 @@ pub(crate) fn initial_metadata(actions: &[Value]) -> Result<&Value, String> {
 }
 
 /// Returns the table metadata in a later commit, if any. Such a commit must change nothing else.
-pub(crate) fn changed_metadata(actions: &[Value]) -> Result<Option<&Value>, String> {
+pub(crate) fn metadata_in_later_commit(actions: &[Value]) -> Result<Option<&Value>, String> {
     if !actions.iter().any(|action| action.get("metaData").is_some()) {
         return Ok(None);
     }
     check_action_kinds(actions, &["metaData", "commitInfo"])?;
-    single_action(actions, "metaData")
+    only_action_of_kind(actions, "metaData")
         .map(Some)
         .ok_or_else(|| "it has more than one metaData action".to_owned())
 }
@@ -220,7 +220,10 @@ pub(crate) fn schema_version(metadata: &Value) -> Result<u32, String> {
 
 /// Checks that each source's `txn` version equals its chain's sequence number. This makes appends
 /// idempotent (L1).
-pub(crate) fn check_sequences(position: &LakePosition, actions: &[Value]) -> Result<(), String> {
+pub(crate) fn check_txn_versions_match_heads(
+    position: &LakePosition,
+    actions: &[Value],
+) -> Result<(), String> {
     let mut said: Vec<(&str, u64)> = actions
         .iter()
         .filter_map(|action| action.get("txn"))
@@ -238,8 +241,8 @@ pub(crate) fn check_sequences(position: &LakePosition, actions: &[Value]) -> Res
 /// Returns the file that an add action makes visible. `schema` is its column version.
 pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile, String> {
     let path = add.get("path").and_then(Value::as_str).ok_or("its file has no path")?;
-    let (first, count) =
-        parse_name(path).ok_or_else(|| format!("`{path}` is not a valid data file name"))?;
+    let (first, count) = parse_index_range_from_name(path)
+        .ok_or_else(|| format!("`{path}` is not a valid data file name"))?;
     if add.get("deletionVector").is_some_and(|vector| !vector.is_null()) {
         return Err("a deletion vector hides records of its file".to_owned());
     }

@@ -82,7 +82,7 @@ pub(crate) fn create(table: &Path, log: &DeltaLog, millis: i64) -> Result<(), St
     all.extend(
         heads.map(|(source, head)| json!({ "txn": { "appId": source, "version": head.seq } })),
     );
-    all.extend(log.files.values().map(|listed| actions::add_action(listed, millis, false)));
+    all.extend(log.files.values().map(|listed| actions::build_add_action(listed, millis, false)));
     let schema = Arc::new(schema());
     let mut decoder = arrow::json::ReaderBuilder::new(Arc::clone(&schema)).build_decoder()?;
     let rows = all.chunks(ACTIONS_PER_BATCH).filter_map(|actions| {
@@ -106,7 +106,7 @@ pub(crate) fn exists(table: &Path, version: u64) -> bool {
 }
 
 /// Removes the commits and checkpoints before `version`, whose checkpoint supersedes them.
-pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
+pub(crate) fn prune_log_before(table: &Path, version: u64) -> std::io::Result<()> {
     let directory = table.join(log::DIRECTORY);
     // Remove in order, so that a crash leaves no gap.
     for name in log::sorted_file_names(&directory)? {
@@ -150,16 +150,16 @@ fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
     for (kind, action) in rows.iter().filter_map(Value::as_object).flatten() {
         let text = |field: &str| action[field].as_str().unwrap_or_default();
         let (is_valid, name) = match kind.as_str() {
-            "add" => (is_visible_file(action, log), text("path")),
+            "add" => (is_add_for_visible_file(action, log), text("path")),
             "txn" => {
                 let head = log.position.heads.get(text("appId"));
                 (head.is_some_and(|head| action["version"] == head.seq), text("appId"))
             }
             "protocol" => (*action == actions::protocol_action(), ""),
-            "metaData" => (has_same_fields(action, &log.metadata), ""),
+            "metaData" => (is_json_equal_ignoring_empty(action, &log.metadata), ""),
             // Earlier versions wrote tombstones of replaced files.
             "remove"
-                if data_files::parse_name(text("path")).is_some()
+                if data_files::parse_index_range_from_name(text("path")).is_some()
                     && !visible.contains(text("path")) =>
             {
                 continue;
@@ -175,22 +175,25 @@ fn rows_match_log(rows: &[Value], log: &DeltaLog) -> bool {
 }
 
 /// Returns true if `add` is the action that the lake writes for one of the visible files.
-fn is_visible_file(add: &Value, log: &DeltaLog) -> bool {
+fn is_add_for_visible_file(add: &Value, log: &DeltaLog) -> bool {
     let listed = actions::parse_add_action(add, log.schema).ok();
     listed.and_then(|listed| log.files.get(&listed.file.first)).is_some_and(|known| {
         let millis = actions::action_timestamp(add, "modificationTime");
-        has_same_fields(add, &actions::add_action(known, millis, add["dataChange"] == true)["add"])
+        is_json_equal_ignoring_empty(
+            add,
+            &actions::build_add_action(known, millis, add["dataChange"] == true)["add"],
+        )
     })
 }
 
 /// Compares two JSON values. A missing field equals null and an empty object, as it does in Parquet.
-fn has_same_fields(one: &Value, other: &Value) -> bool {
+fn is_json_equal_ignoring_empty(one: &Value, other: &Value) -> bool {
     let is_empty = |value: &Value| value.is_null() || *value == json!({});
     match (one.as_object(), other.as_object()) {
         (Some(first), Some(second)) => first
             .keys()
             .chain(second.keys())
-            .all(|field| has_same_fields(&one[field], &other[field])),
+            .all(|field| is_json_equal_ignoring_empty(&one[field], &other[field])),
         _ => one == other || is_empty(one) && is_empty(other),
     }
 }

@@ -92,7 +92,7 @@ pub(crate) fn commit_name(version: u64) -> String {
 }
 
 /// The SHA-256 in hexadecimal.
-pub fn sha256(bytes: &[u8]) -> String {
+pub fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn version_from_name(name: &str) -> Option<u64> {
 }
 
 /// Returns true for a file left by an interrupted write. Readers ignore such names.
-pub(crate) fn is_leftover(name: &str) -> bool {
+pub(crate) fn is_leftover_temp_file(name: &str) -> bool {
     name.contains('#') || name.ends_with(".tmp")
 }
 
@@ -122,7 +122,7 @@ type FileError = (PathBuf, std::io::Error);
 /// Loads the current state of the table in `table` from its newest snapshot and the later commits.
 pub(crate) fn open(table: &Path) -> Result<DeltaLog, FileError> {
     let newest = snapshots::read_newest(table).map_err(|error| (table.to_owned(), error))?;
-    let mut log = replay_remaining(table, newest.unwrap_or_default(), |_| ())?;
+    let mut log = replay_remaining_commits(table, newest.unwrap_or_default(), |_| ())?;
     log.steps.clear();
     Ok(log)
 }
@@ -150,10 +150,10 @@ pub(crate) fn replay(
             }
         }
     }
-    replay_remaining(table, begin, check)
+    replay_remaining_commits(table, begin, check)
 }
 
-fn replay_remaining(
+fn replay_remaining_commits(
     table: &Path,
     mut log: DeltaLog,
     mut check: impl FnMut(&mut DeltaLog),
@@ -166,7 +166,7 @@ fn replay_remaining(
     }
     for name in sorted_file_names(&directory).map_err(|error| (directory.clone(), error))? {
         let Some(version) = version_from_name(&name) else {
-            if is_leftover(&name) {
+            if is_leftover_temp_file(&name) {
                 log.leftovers.push(format!("{DIRECTORY}/{name}"));
             } else if delta_checkpoints::is_checkpoint_file(&name) {
                 ahead.push(name);
@@ -196,16 +196,16 @@ fn replay_remaining(
 
 impl DeltaLog {
     /// Applies the next commit, and discards the earlier positions, which only the verifier needs.
-    pub(crate) fn apply_and_prune(&mut self, version: u64, bytes: &[u8]) {
+    pub(crate) fn apply_commit_without_history(&mut self, version: u64, bytes: &[u8]) {
         self.replay_commit(version, bytes);
         self.steps.clear();
     }
 
     fn replay_commit(&mut self, version: u64, bytes: &[u8]) {
-        let previous = self.last_commit_hash.replace(sha256(bytes));
+        let previous = self.last_commit_hash.replace(sha256_hex(bytes));
         self.version = version;
         let taken = actions::parse_commit(bytes).and_then(|actions| match version {
-            0 => self.apply_metadata(actions::initial_metadata(&actions)?),
+            0 => self.apply_metadata(actions::metadata_in_first_commit(&actions)?),
             _ => self.apply_actions(version, &actions, previous.as_deref()),
         });
         if let Err(reason) = taken {
@@ -254,12 +254,12 @@ impl DeltaLog {
         }
         let checkpoint = info.get(CHECKPOINT_FIELD).and_then(Value::as_u64).unwrap_or(0);
         self.checkpoint = self.checkpoint.max(checkpoint);
-        if let Some(metadata) = actions::changed_metadata(actions)? {
+        if let Some(metadata) = actions::metadata_in_later_commit(actions)? {
             return self.apply_metadata(metadata);
         }
         actions::check_action_kinds(actions, &KNOWN_ACTION_KINDS)?;
         if let Some(retired) = info.get(RETENTION_PROOF_FIELD) {
-            return self.apply_retirement(parse_retirement(retired)?, actions);
+            return self.apply_retention_commit(parse_retention_proof(retired)?, actions);
         }
         let mut adds = actions.iter().filter_map(|action| action.get("add"));
         let (Some(add), None) = (adds.next(), adds.next()) else {
@@ -271,25 +271,28 @@ impl DeltaLog {
         let erasure = info.get(ERASURE_ORDER_FIELD).map(SignedErasure::deserialize).transpose();
         let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
         let data_change = removes.is_empty() || erasure.is_some();
-        let written =
-            actions::add_action(&listed, action_timestamp(add, "modificationTime"), data_change);
+        let written = actions::build_add_action(
+            &listed,
+            action_timestamp(add, "modificationTime"),
+            data_change,
+        );
         // Report this last, so that the rest of the commit is still checked.
         let as_written = check_matches_expected(add, &written["add"]);
         if !removes.is_empty() {
             let is_new = |erasure: &SignedErasure| self.erasures.last() != Some(erasure);
             let new = erasure.filter(is_new);
             self.erasures.extend(new);
-            return self.apply_merge(listed, &removes, data_change).and(as_written);
+            return self.apply_merge_or_erasure(listed, &removes, data_change).and(as_written);
         }
         let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
         let position = position.ok_or("it lacks the lake's position")?;
-        actions::check_sequences(&position, actions)?;
-        self.apply_environments(info)?;
+        actions::check_txn_versions_match_heads(&position, actions)?;
+        self.apply_source_environments(info)?;
         self.apply_append(listed, position).and(as_written)
     }
 
     /// Applies the environments that a commit records for the first time for a source.
-    fn apply_environments(&mut self, info: &Value) -> Result<(), String> {
+    fn apply_source_environments(&mut self, info: &Value) -> Result<(), String> {
         let Some(new) = info.get(ENVIRONMENTS_FIELD) else { return Ok(()) };
         let new: SourceEnvironments =
             serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
@@ -303,9 +306,9 @@ impl DeltaLog {
     /// Applies an append. `step` holds the Merkle tree and the heads of the sources that advanced.
     /// Earlier versions list all sources.
     fn apply_append(&mut self, listed: CommittedFile, step: LakePosition) -> Result<(), String> {
-        let (first, after) = (listed.file.first, listed.file.end());
-        let begin = self.start_position().frontier.size();
-        let expected = self.files.last_key_value().map_or(begin, |(_, last)| last.file.end());
+        let (first, after) = (listed.file.first, listed.file.end_index());
+        let begin = self.first_retained_position().frontier.size();
+        let expected = self.files.last_key_value().map_or(begin, |(_, last)| last.file.end_index());
         let size = step.frontier.size();
         self.files.insert(first, listed);
         self.position.advance(&step);
@@ -320,32 +323,35 @@ impl DeltaLog {
     }
 
     /// Returns the lake's position at its first retained record.
-    pub(crate) fn start_position(&self) -> LakePosition {
+    pub(crate) fn first_retained_position(&self) -> LakePosition {
         let retired = self.retirement.as_ref();
         retired
-            .and_then(|signed| LakePosition::from_retirement(&signed.content))
+            .and_then(|signed| LakePosition::from_retention_proof(&signed.content))
             .unwrap_or_default()
     }
 
     /// Applies a retention commit. It must remove all records up to the end of the proof, and none
     /// after it. The verifier checks the signature.
-    fn apply_retirement(
+    fn apply_retention_commit(
         &mut self,
         signed: SignedRetirement,
         actions: &[Value],
     ) -> Result<(), String> {
-        let position = LakePosition::from_retirement(&signed.content)
+        let position = LakePosition::from_retention_proof(&signed.content)
             .ok_or("its retention proof is invalid")?;
         let end = position.frontier.size();
         let gone: Vec<DataFile> =
             self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
-        let cut = gone.last().map_or(end, DataFile::end);
+        let cut = gone.last().map_or(end, DataFile::end_index);
         let mut removes = actions.iter().filter_map(|action| action.get("remove"));
         for file in &gone {
             let remove =
                 removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
-            let written =
-                actions::remove_action(file, action_timestamp(remove, "deletionTimestamp"), true);
+            let written = actions::build_remove_action(
+                file,
+                action_timestamp(remove, "deletionTimestamp"),
+                true,
+            );
             check_matches_expected(remove, &written["remove"])?;
         }
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
@@ -361,8 +367,9 @@ impl DeltaLog {
         self.retirement = Some(signed);
         let Some(add) = adds.first() else { return Ok(()) };
         let left = actions::parse_add_action(add, self.schema)?;
-        let written = actions::add_action(&left, action_timestamp(add, "modificationTime"), true);
-        let (first, last) = (left.file.first, left.file.end());
+        let written =
+            actions::build_add_action(&left, action_timestamp(add, "modificationTime"), true);
+        let (first, last) = (left.file.first, left.file.end_index());
         self.files.insert(first, left);
         if (first, last) != (end, cut) {
             return Err(format!(
@@ -374,7 +381,7 @@ impl DeltaLog {
 
     /// Applies a merge or an erasure. The new file must cover exactly the records of the removed
     /// files. An erasure is a `data_change` for other readers.
-    fn apply_merge(
+    fn apply_merge_or_erasure(
         &mut self,
         listed: CommittedFile,
         removes: &[&Value],
@@ -386,9 +393,9 @@ impl DeltaLog {
             match self.files.get(&next) {
                 Some(old) if old.file.path == path => {
                     let at = action_timestamp(remove, "deletionTimestamp");
-                    let written = actions::remove_action(&old.file, at, data_change);
+                    let written = actions::build_remove_action(&old.file, at, data_change);
                     check_matches_expected(remove, &written["remove"])?;
-                    next = old.file.end();
+                    next = old.file.end_index();
                 }
                 _ => {
                     return Err(format!(
@@ -397,7 +404,7 @@ impl DeltaLog {
                 }
             }
         }
-        if next != listed.file.end() {
+        if next != listed.file.end_index() {
             return Err(
                 "its file does not have exactly the records of the files that it removes".into()
             );
@@ -406,14 +413,14 @@ impl DeltaLog {
         for at in gone {
             self.replaced_files.extend(self.files.remove(&at).map(|old| old.file.path));
         }
-        self.fold_merged_steps(listed.file.first, next);
+        self.collapse_merged_positions(listed.file.first, next);
         self.files.insert(listed.file.first, listed);
         Ok(())
     }
 
     /// Folds the steps inside a merged file into its last step, the only one that is checked
     /// against the file.
-    fn fold_merged_steps(&mut self, first: u64, end: u64) {
+    fn collapse_merged_positions(&mut self, first: u64, end: u64) {
         let inside = self.steps.range(first..end).map(|(at, _)| *at);
         let inside: Vec<u64> = inside.filter(|at| *at > first).collect();
         let mut joined = LakePosition::default();
@@ -428,7 +435,7 @@ impl DeltaLog {
 }
 
 /// Parses a signed retention proof.
-pub(crate) fn parse_retirement(said: &Value) -> Result<SignedRetirement, String> {
+pub(crate) fn parse_retention_proof(said: &Value) -> Result<SignedRetirement, String> {
     let bytes =
         hex::decode(said.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;
     SignedRetirement::decode(&bytes).map_err(|error| format!("its proof: {error}"))

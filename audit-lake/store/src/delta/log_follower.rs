@@ -49,7 +49,7 @@ impl FollowerState {
     fn load(table: &Path) -> Result<Self, StoreError> {
         let log = log::open(table).map_err(|(path, source)| StoreError::File { path, source })?;
         let mut seen = Self { log, files: Arc::default() };
-        seen.publish_files()?;
+        seen.refresh_visible_files()?;
         Ok(seen)
     }
 
@@ -58,11 +58,11 @@ impl FollowerState {
         while let Some(bytes) =
             read_if_exists(&directory.join(log::commit_name(self.log.version + 1)))?
         {
-            self.log.apply_and_prune(self.log.version + 1, &bytes);
+            self.log.apply_commit_without_history(self.log.version + 1, &bytes);
             self.log.replaced_files.clear();
         }
         if self.log.version > before {
-            return self.publish_files();
+            return self.refresh_visible_files();
         }
         // For a follower that is far behind, the next commit may already have been removed.
         let newest = snapshots::list_versions(table).map_err(file_error(table))?.pop();
@@ -72,7 +72,7 @@ impl FollowerState {
         Ok(())
     }
 
-    fn publish_files(&mut self) -> Result<(), StoreError> {
+    fn refresh_visible_files(&mut self) -> Result<(), StoreError> {
         self.log.findings.retain(|finding| !matches!(finding, Finding::LogForeign { .. }));
         if let Some(finding) = self.log.findings.first() {
             return Err(StoreError::State(finding.to_string()));

@@ -25,16 +25,16 @@ fn snapshot_and_prune(table: &Path, log: &DeltaLog, now: Timestamp) -> Result<()
     snapshots::write(table, log)?;
     delta_checkpoints::create(table, log, now.0.div_euclid(1_000))?;
     if let Some(before) = before.filter(|before| delta_checkpoints::exists(table, *before)) {
-        remove_before(table, before).map_err(file_error(table))?;
+        prune_history_before(table, before).map_err(file_error(table))?;
     }
     checkpoint_bundles::bundle_old_checkpoints(table.parent().unwrap_or(table))
 }
 
 /// Removes everything before the second newest snapshot, `version`. A reader may still be replaying
 /// the commits after it.
-fn remove_before(table: &Path, version: u64) -> io::Result<()> {
+fn prune_history_before(table: &Path, version: u64) -> io::Result<()> {
     // The verifier starts from the oldest snapshot, so a crash must not leave one without its later
     // commits.
     snapshots::remove_before(table, version)?;
-    delta_checkpoints::remove_before(table, version)
+    delta_checkpoints::prune_log_before(table, version)
 }

@@ -12,7 +12,7 @@ use crate::delta::log;
 use crate::delta::log::{CommittedFile, DeltaLog};
 use crate::delta::table::{DataFile, LakePosition, file_error};
 use crate::error::StoreError;
-use crate::records::data_files::parse_name;
+use crate::records::data_files::parse_index_range_from_name;
 
 /// The directory of snapshots, next to the table's.
 pub(crate) const DIRECTORY: &str = "snapshots";
@@ -72,7 +72,7 @@ pub(crate) fn render(log: &DeltaLog) -> String {
         said["erased"] = json!(log.erasures);
     }
     let said = said.to_string();
-    let sha256 = log::sha256(said.as_bytes());
+    let sha256 = log::sha256_hex(said.as_bytes());
     format!("{said}\n{sha256}\n")
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
         .map_err(|error| error.to_string())?;
     let mut lines = text.lines();
     let said = lines.next().unwrap_or_default();
-    if lines.next() != Some(&log::sha256(said.as_bytes())) {
+    if lines.next() != Some(&log::sha256_hex(said.as_bytes())) {
         return Err("it is damaged".to_owned());
     }
     let said: Value = serde_json::from_str(said).map_err(|error| error.to_string())?;
@@ -95,8 +95,8 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<DeltaLog, String> {
 }
 
 /// Parses a data file name. It must be valid, because the lake deletes files by these names.
-fn parse_file_name(said: &Value) -> Option<String> {
-    said.as_str().filter(|name| parse_name(name).is_some()).map(str::to_owned)
+fn parse_data_file_name(said: &Value) -> Option<String> {
+    said.as_str().filter(|name| parse_index_range_from_name(name).is_some()).map(str::to_owned)
 }
 
 fn parse(said: &Value) -> Option<DeltaLog> {
@@ -107,7 +107,7 @@ fn parse(said: &Value) -> Option<DeltaLog> {
     log.checkpoint = said.get("checkpoint")?.as_u64()?;
     log.position = LakePosition::from_json(said.get("position")?)?;
     if let Some(retired) = said.get("retired") {
-        log.retirement = Some(log::parse_retirement(retired).ok()?);
+        log.retirement = Some(log::parse_retention_proof(retired).ok()?);
     }
     if let Some(erased) = said.get("erased") {
         log.erasures = serde_json::from_value(erased.clone()).ok()?;
@@ -119,7 +119,7 @@ fn parse(said: &Value) -> Option<DeltaLog> {
         let file = DataFile {
             first: number(0)?,
             count: number(1)?,
-            path: parse_file_name(file.get(2)?)?,
+            path: parse_data_file_name(file.get(2)?)?,
             size_bytes: number(3)?,
             record_bytes: number(4),
             long: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
@@ -128,7 +128,7 @@ fn parse(said: &Value) -> Option<DeltaLog> {
         log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
     }
     for merged in said.get("merged")?.as_array()? {
-        log.replaced_files.push(parse_file_name(merged)?);
+        log.replaced_files.push(parse_data_file_name(merged)?);
     }
     let (size, position) = (log.position.frontier.size(), log.position.clone());
     log.steps.insert(size, position);

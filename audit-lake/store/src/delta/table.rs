@@ -55,7 +55,7 @@ pub struct DataFile {
 impl DataFile {
     /// The lake index after its last record.
     #[must_use]
-    pub fn end(&self) -> u64 {
+    pub fn end_index(&self) -> u64 {
         self.first.saturating_add(self.count)
     }
 
@@ -87,7 +87,7 @@ impl LakePosition {
     }
 
     /// Returns the position after the deleted records, or `None` if the proof is malformed.
-    pub(crate) fn from_retirement(retirement: &Retirement) -> Option<Self> {
+    pub(crate) fn from_retention_proof(retirement: &Retirement) -> Option<Self> {
         let frontier = MerkleFrontier::from_bytes(&retirement.frontier).ok()?;
         let head = |head: &SourceHead| {
             (head.source.clone(), ChainState { seq: head.seq, chain: head.chain })
@@ -243,7 +243,9 @@ impl RecordsTable {
             tracing::warn!(%finding, "another program wrote to the table's log");
         }
         let upgrade = if log.schema < columns::VERSION {
-            Some(TableChange::Columns { metadata: actions::with_new_columns(&log.metadata)? })
+            Some(TableChange::Columns {
+                metadata: actions::metadata_with_current_schema(&log.metadata)?,
+            })
         } else {
             None
         };
@@ -261,7 +263,7 @@ impl RecordsTable {
             log,
         };
         // Nobody reads yet.
-        table.remove_replaced();
+        table.remove_all_replaced_files();
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
         let position = table.log.position.clone();
         Ok(OpenedTable { table, files, position, upgrade })
@@ -270,7 +272,7 @@ impl RecordsTable {
     /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
     /// have all files.
     pub fn attach_mirror(&mut self, mirror: Arc<BucketMirror>) -> Result<(), StoreError> {
-        mirror.copy_missing_files(&self.log)?;
+        mirror.copy_missing_files_both_ways(&self.log)?;
         self.mirror = Some(mirror);
         Ok(())
     }
@@ -297,8 +299,8 @@ impl RecordsTable {
     }
 
     /// Deletes all replaced files now. There must be no concurrent readers.
-    pub fn remove_replaced(&mut self) {
-        self.remove_old_replaced(Duration::ZERO);
+    pub fn remove_all_replaced_files(&mut self) {
+        self.remove_expired_replaced_files(Duration::ZERO);
     }
 
     /// Returns the environments of each source, or `None` if the commits predate that field.
@@ -307,8 +309,8 @@ impl RecordsTable {
     }
 
     /// Returns the lake's position at its first retained record.
-    pub(crate) fn start_position(&self) -> LakePosition {
-        self.log.start_position()
+    pub(crate) fn first_retained_position(&self) -> LakePosition {
+        self.log.first_retained_position()
     }
 
     /// Returns the state to snapshot if a snapshot is due, and marks it as taken.
@@ -328,11 +330,13 @@ impl RecordsTable {
 
     /// Deletes uncommitted files of interrupted writes whose records are now in another file. Files
     /// with newer records are kept, because they may be the only copy.
-    pub fn remove_leftovers(&self, files: &[DataFile]) -> Result<(), StoreError> {
-        let committed = files.last().map_or(0, DataFile::end);
+    pub fn remove_redundant_orphan_files(&self, files: &[DataFile]) -> Result<(), StoreError> {
+        let committed = files.last().map_or(0, DataFile::end_index);
         let visible: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
         for name in log::sorted_file_names(&self.directory).map_err(file_error(&self.directory))? {
-            let Some((first, count)) = data_files::parse_name(&name) else { continue };
+            let Some((first, count)) = data_files::parse_index_range_from_name(&name) else {
+                continue;
+            };
             if first.saturating_add(count) <= committed && !visible.contains(name.as_str()) {
                 let path = self.directory.join(&name);
                 std::fs::remove_file(&path).map_err(file_error(&path))?;
@@ -353,14 +357,14 @@ impl RecordsTable {
     }
 
     /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's
-    /// number. After an error, call [`RecordsTable::resolve_in_doubt`] to learn whether it took effect.
+    /// number. After an error, call [`RecordsTable::resolve_in_doubt_commit`] to learn whether it took effect.
     pub fn commit(
         &mut self,
         change: TableChange,
         checkpoint: u64,
         at: Timestamp,
     ) -> Result<TableChange, StoreError> {
-        let actions = self.commit_actions(&change, checkpoint, at.0.div_euclid(1_000));
+        let actions = self.build_commit_actions(&change, checkpoint, at.0.div_euclid(1_000));
         let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
         if let Err(error) = self.write_commit(&change, &text) {
             self.in_doubt = Some((change, text));
@@ -370,10 +374,15 @@ impl RecordsTable {
         Ok(change)
     }
 
-    fn commit_actions(&self, change: &TableChange, checkpoint: u64, millis: i64) -> Vec<Value> {
+    fn build_commit_actions(
+        &self,
+        change: &TableChange,
+        checkpoint: u64,
+        millis: i64,
+    ) -> Vec<Value> {
         match change {
             TableChange::Append { added, position, sources, served } => {
-                let mut info = self.commit_info("WRITE", checkpoint, millis);
+                let mut info = self.build_commit_info("WRITE", checkpoint, millis);
                 info[log::POSITION_FIELD] = position.to_json(Some(sources));
                 if !served.is_empty() || self.log.environments.is_none() {
                     info[log::ENVIRONMENTS_FIELD] = json!(served);
@@ -386,51 +395,53 @@ impl RecordsTable {
                         json!({ "appId": source, "version": head.seq, "lastUpdated": millis });
                     actions.push(json!({ "txn": txn }));
                 }
-                actions.push(actions::add_action(added, millis, true));
+                actions.push(actions::build_add_action(added, millis, true));
                 actions
             }
             TableChange::Merge { added, replaced } => {
-                let info = self.commit_info("OPTIMIZE", checkpoint, millis);
+                let info = self.build_commit_info("OPTIMIZE", checkpoint, millis);
                 let mut actions = vec![json!({ "commitInfo": info })];
                 actions.extend(
-                    replaced.iter().map(|file| actions::remove_action(file, millis, false)),
+                    replaced.iter().map(|file| actions::build_remove_action(file, millis, false)),
                 );
-                actions.push(actions::add_action(added, millis, false));
+                actions.push(actions::build_add_action(added, millis, false));
                 actions
             }
             TableChange::Retire { retirement, left, replaced } => {
-                let mut info = self.commit_info("DELETE", checkpoint, millis);
+                let mut info = self.build_commit_info("DELETE", checkpoint, millis);
                 info[log::RETENTION_PROOF_FIELD] = hex::encode(retirement.to_bytes()).into();
                 let mut actions = vec![json!({ "commitInfo": info })];
+                actions.extend(
+                    replaced.iter().map(|file| actions::build_remove_action(file, millis, true)),
+                );
                 actions
-                    .extend(replaced.iter().map(|file| actions::remove_action(file, millis, true)));
-                actions.extend(left.iter().map(|left| actions::add_action(left, millis, true)));
+                    .extend(left.iter().map(|left| actions::build_add_action(left, millis, true)));
                 actions
             }
             TableChange::Erase { erasure, added, replaced } => {
-                let mut info = self.commit_info("UPDATE", checkpoint, millis);
+                let mut info = self.build_commit_info("UPDATE", checkpoint, millis);
                 info[log::ERASURE_ORDER_FIELD] = erasure.to_json();
-                let removed = actions::remove_action(replaced, millis, true);
+                let removed = actions::build_remove_action(replaced, millis, true);
                 vec![
                     json!({ "commitInfo": info }),
                     removed,
-                    actions::add_action(added, millis, true),
+                    actions::build_add_action(added, millis, true),
                 ]
             }
             TableChange::Columns { metadata } => vec![
-                json!({ "commitInfo": self.commit_info("ADD COLUMN", checkpoint, millis) }),
+                json!({ "commitInfo": self.build_commit_info("ADD COLUMN", checkpoint, millis) }),
                 json!({ "metaData": metadata }),
             ],
         }
     }
 
     fn apply_own_commit(&mut self, text: &str) {
-        self.log.apply_and_prune(self.next_version(), text.as_bytes());
+        self.log.apply_commit_without_history(self.next_version(), text.as_bytes());
         for finding in self.log.findings.drain(..) {
             tracing::error!(%finding, "the lake cannot replay its own commit");
         }
         if !self.log.replaced_files.is_empty() {
-            self.remove_old_replaced(self.replaced_file_ttl);
+            self.remove_expired_replaced_files(self.replaced_file_ttl);
             let now = Instant::now();
             self.replaced_files.extend(self.log.replaced_files.drain(..).map(|path| (now, path)));
         }
@@ -441,13 +452,13 @@ impl RecordsTable {
     }
 
     /// Returns true if the outcome of the last commit is unknown.
-    pub(crate) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn has_in_doubt_commit(&self) -> bool {
         self.in_doubt.is_some()
     }
 
     /// Determines whether the last failed commit took effect anyway, and returns its change if so.
     /// Nothing else may be committed until this succeeds.
-    pub(crate) fn resolve_in_doubt(&mut self) -> Result<Option<TableChange>, StoreError> {
+    pub(crate) fn resolve_in_doubt_commit(&mut self) -> Result<Option<TableChange>, StoreError> {
         let Some((change, text)) = self.in_doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
         let path = directory.join(log::commit_name(self.next_version()));
@@ -482,7 +493,7 @@ impl RecordsTable {
         }
     }
 
-    fn commit_info(&self, operation: &str, checkpoint: u64, millis: i64) -> Value {
+    fn build_commit_info(&self, operation: &str, checkpoint: u64, millis: i64) -> Value {
         json!({
             "timestamp": millis,
             "operation": operation,
@@ -508,7 +519,7 @@ impl RecordsTable {
     }
 
     /// Deletes the files that were replaced at least `after` ago, by the monotonic clock.
-    fn remove_old_replaced(&mut self, after: Duration) {
+    fn remove_expired_replaced_files(&mut self, after: Duration) {
         let directory = &self.directory;
         self.replaced_files.retain(|(at, path)| {
             let kept = at.elapsed() < after;
@@ -536,7 +547,7 @@ fn has_no_commits(directory: &Path) -> Result<bool, StoreError> {
 fn create_table(directory: &Path) -> Result<(), StoreError> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let millis = i64::try_from(now.as_millis()).unwrap_or_default();
-    let actions = actions::create_table(&uuid::Uuid::new_v4().to_string(), millis)?;
+    let actions = actions::create_table_actions(&uuid::Uuid::new_v4().to_string(), millis)?;
     let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
     let log = directory.join(log::DIRECTORY);
     std::fs::create_dir_all(&log).map_err(file_error(&log))?;

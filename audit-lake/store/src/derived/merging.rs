@@ -41,7 +41,7 @@ fn next_parts_to_merge(parts: &[DerivedPart]) -> Option<Range<usize>> {
 }
 
 /// Merges parts if there are enough of them, and returns the files that this replaces.
-pub(super) fn merge(
+pub(super) fn merge_parts_if_due(
     directory: &Path,
     derived: &mut DerivedManifest,
 ) -> Result<Vec<DerivedFile>, StoreError> {

@@ -127,7 +127,7 @@ pub struct DerivedPart {
 
 impl DerivedPart {
     /// The lake index after its last record.
-    pub(crate) fn end(&self) -> u64 {
+    pub(crate) fn end_index(&self) -> u64 {
         self.steps.last().copied().unwrap_or(0)
     }
 
@@ -167,14 +167,14 @@ impl Default for DerivedManifest {
 
 impl DerivedManifest {
     /// The lake index after the last record that is in the tables.
-    pub fn end(&self) -> u64 {
-        self.parts.last().map_or(self.begin, DerivedPart::end)
+    pub fn derived_end_index(&self) -> u64 {
+        self.parts.last().map_or(self.begin, DerivedPart::end_index)
     }
 
     /// Returns a table's files, newest first, because most queries are about recent rows. Skips
     /// files whose rows all come from records before lake index `least`.
-    pub fn files(&self, table: DerivedTable, least: u64) -> Vec<&DerivedFile> {
-        let parts = self.parts.iter().rev().take_while(|part| part.end() > least);
+    pub fn table_files_newest_first(&self, table: DerivedTable, least: u64) -> Vec<&DerivedFile> {
+        let parts = self.parts.iter().rev().take_while(|part| part.end_index() > least);
         match table {
             DerivedTable::Open => self.open.iter().rev().collect(),
             table => parts.filter_map(|part| part.files.get(&table)).collect(),
@@ -183,8 +183,9 @@ impl DerivedManifest {
 
     fn is_well_formed(&self) -> bool {
         let ends = self.parts.iter().flat_map(|part| part.steps.iter().copied());
-        let is_whole =
-            |part: &DerivedPart| part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end() > 0;
+        let is_whole = |part: &DerivedPart| {
+            part.files.keys().eq(&DerivedTable::OF_PARTS) && part.end_index() > 0
+        };
         std::iter::once(self.begin).chain(ends).is_sorted_by(|one, next| one < next)
             && self.parts.iter().all(is_whole)
             && (self.parts.is_empty() || !self.open.is_empty())
@@ -192,7 +193,7 @@ impl DerivedManifest {
 
     /// Returns this manifest if it fits records that start at lake index `first`, and an empty one
     /// otherwise.
-    pub(crate) fn matching_or_empty(self, first: u64) -> Self {
+    pub(crate) fn reset_if_begins_after(self, first: u64) -> Self {
         // Older records may have been deleted since, but none can have been added before the first.
         if self.begin <= first { self } else { Self { begin: first, ..Self::default() } }
     }
@@ -203,8 +204,9 @@ impl DerivedManifest {
         if first <= self.begin {
             return Vec::new();
         }
-        let gone = self.parts.partition_point(|part| part.end() <= first);
-        let begin = gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(DerivedPart::end);
+        let gone = self.parts.partition_point(|part| part.end_index() <= first);
+        let begin =
+            gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(DerivedPart::end_index);
         if begin != Some(first) {
             // The deleted range does not end at a part boundary, so rebuild everything.
             let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
@@ -252,7 +254,7 @@ impl SignedDerivedManifest {
 
 /// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
 /// trusted. A missing manifest, or one of another version, counts as empty.
-pub fn verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
+pub fn read_verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManifest, String> {
     let path = lake.join(DIRECTORY).join(MANIFEST_FILE);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(DerivedManifest::default()),
@@ -281,7 +283,7 @@ pub fn verified_manifest(lake: &Path, keys: &[PublicKey]) -> Result<DerivedManif
 
 /// Returns the current manifest, or an empty one if it cannot be trusted.
 pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
-    verified_manifest(lake, &[key]).unwrap_or_else(|reason| {
+    read_verified_manifest(lake, &[key]).unwrap_or_else(|reason| {
         tracing::warn!(%reason, "derived/{MANIFEST_FILE} cannot be used; queries will read the records instead");
         DerivedManifest::default()
     })
@@ -289,17 +291,17 @@ pub fn manifest_or_empty(lake: &Path, key: PublicKey) -> DerivedManifest {
 
 /// Returns the end index of the next step, which covers about `bytes` of records. Returns `None` if
 /// there are not enough records yet.
-fn next_step_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
+fn next_step_end_index(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
     let mut wanted = bytes;
-    for file in files.iter().filter(|file| file.end() > from) {
+    for file in files.iter().filter(|file| file.end_index() > from) {
         let all =
             file.record_bytes.unwrap_or(file.size_bytes.saturating_mul(ASSUMED_COMPRESSION_RATIO));
         let each = (all / file.count.max(1)).max(1);
         let first = file.first.max(from);
-        if wanted.div_ceil(each) <= file.end() - first {
+        if wanted.div_ceil(each) <= file.end_index() - first {
             return Some(first + wanted.div_ceil(each));
         }
-        wanted = wanted.saturating_sub(each.saturating_mul(file.end() - first)).max(1);
+        wanted = wanted.saturating_sub(each.saturating_mul(file.end_index() - first)).max(1);
     }
     None
 }
@@ -325,16 +327,16 @@ pub fn derive_next_part(
     derive: Deriver,
 ) -> Result<bool, StoreError> {
     let first = files.first().map_or(0, |file| file.first);
-    let mut derived = manifest_or_empty(lake, key.public()).matching_or_empty(first);
+    let mut derived = manifest_or_empty(lake, key.public()).reset_if_begins_after(first);
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.drop_parts_before(first);
-    let from = derived.end();
+    let from = derived.derived_end_index();
     let is_late = patience.is_some_and(|DeriveTimes { started_at, now }| {
         derived.parts.last().map_or(started_at, |part| part.newest)
             < now.saturating_sub(DERIVE_DELAY_US_MAX)
     });
-    let all = || files.last().map(DataFile::end).filter(|end| is_late && *end > from);
-    let Some(end) = next_step_end(files, from, bytes).or_else(all) else {
+    let all = || files.last().map(DataFile::end_index).filter(|end| is_late && *end > from);
+    let Some(end) = next_step_end_index(files, from, bytes).or_else(all) else {
         if !replaced.is_empty() {
             write_manifest(&directory, &derived, key)?;
             remove_stale_files(&directory, &derived, replaced)?;
@@ -343,7 +345,7 @@ pub fn derive_next_part(
     };
     let before = derived.open.pop();
     let records = match &before {
-        Some(open) => read_open_records(&directory, open)?,
+        Some(open) => read_open_records_or_reset(&directory, open)?,
         None => Vec::new(),
     };
     let open = OpenRecords { records, has_set_aside: derived.aside > 0 };
@@ -367,7 +369,7 @@ pub fn derive_next_part(
         derived.aside += 1;
         derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
-    replaced.extend(merging::merge(&directory, &mut derived)?);
+    replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
     write_manifest(&directory, &derived, key)?;
     remove_stale_files(&directory, &derived, replaced)?;
     Ok(true)
@@ -375,14 +377,14 @@ pub fn derive_next_part(
 
 /// Reads a file of open records. If it is damaged, deletes the manifest so that all tables are
 /// rebuilt, because later parts depend on this file.
-fn read_open_records(
+fn read_open_records_or_reset(
     directory: &Path,
     stored: &DerivedFile,
 ) -> Result<Vec<RecordBatch>, StoreError> {
     let (path, list) = (directory.join(&stored.path), directory.join(MANIFEST_FILE));
     let bytes = std::fs::read(&path).map_err(file_error(&path));
     let bytes = match bytes {
-        Ok(bytes) if crate::delta::log::sha256(&bytes) == stored.sha256 => Bytes::from(bytes),
+        Ok(bytes) if crate::delta::log::sha256_hex(&bytes) == stored.sha256 => Bytes::from(bytes),
         damaged => {
             std::fs::remove_file(&list).map_err(file_error(&list))?;
             let altered = || StoreError::State(format!("derived/{} was altered", stored.path));
@@ -488,14 +490,20 @@ fn unreferenced_files(
 pub fn initial_open_records(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
     let derived = manifest_or_empty(lake, key);
     let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
-    before.map_or(Ok(Vec::new()), |before| read_open_records(&lake.join(DIRECTORY), before))
+    before
+        .map_or(Ok(Vec::new()), |before| read_open_records_or_reset(&lake.join(DIRECTORY), before))
 }
 
 /// Deletes everything derived from the records at lake index `from` and later, including the files.
 /// There must be no concurrent readers.
-pub fn truncate_from(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
+pub fn truncate_tables_from_index(
+    lake: &Path,
+    from: u64,
+    key: &SigningKey,
+) -> Result<(), StoreError> {
     let (directory, mut derived) = (lake.join(DIRECTORY), manifest_or_empty(lake, key.public()));
-    let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
+    let gone =
+        derived.parts.split_off(derived.parts.partition_point(|part| part.end_index() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
         (None, _) => {
             derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() }
@@ -547,7 +555,9 @@ pub async fn derive_continuously(
                 &key,
                 derive,
             );
-            lake.set_derived_end(manifest_or_empty(&lake.directory, key.public()).end());
+            lake.set_derived_end_index(
+                manifest_or_empty(&lake.directory, key.public()).derived_end_index(),
+            );
             is_more
         };
         let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {

@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::DerivedTable;
-use crate::delta::log::sha256;
+use crate::delta::log::sha256_hex;
 use crate::delta::table::DataFile;
 use crate::error::StoreError;
 use crate::records::columns;
@@ -69,7 +69,7 @@ pub(super) fn definition_hash() -> String {
         OPEN_START_RECORDS_SQL,
         LATE_END_RECORDS_SQL,
     ];
-    sha256(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
+    sha256_hex(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
 }
 
 /// The records of statements and sessions that were open at some lake index.

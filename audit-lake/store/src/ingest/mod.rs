@@ -111,7 +111,7 @@ impl PendingCommit {
 
 impl IngestHandle {
     /// Returns the lake's shared state.
-    pub fn shared(&self) -> &Arc<LakeState> {
+    pub fn lake_state(&self) -> &Arc<LakeState> {
         &self.shared
     }
 
@@ -165,7 +165,7 @@ impl IngestPort for IngestHandle {
     }
 
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError> {
-        Ok(self.shared.head(source))
+        Ok(self.shared.source_chain_head(source))
     }
 }
 
@@ -275,18 +275,18 @@ impl IngestWriter {
         loop {
             tokio::select! {
                 biased;
-                () = wait_for_deadline(self.commit_at) => run_blocking(|| self.commit()),
-                () = wait_for_deadline(self.checkpoint_at) => run_blocking(|| self.checkpoint_or_log()),
+                () = wait_for_deadline(self.commit_at) => run_blocking(|| self.commit_staged_and_reply()),
+                () = wait_for_deadline(self.checkpoint_at) => run_blocking(|| self.write_checkpoint_or_reschedule()),
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => self.start_retention_if_due(),
-                merged = self.rewrite.next_change() => run_blocking(|| self.on_rewrite_finished(merged)),
+                merged = self.rewrite.wait_for_table_change() => run_blocking(|| self.on_rewrite_finished(merged)),
                 append = queue.recv() => match append {
                     Some(append) => self.handle_append(append),
                     None => break,
                 },
             }
         }
-        run_blocking(|| self.commit());
-        let merged = self.rewrite.finish().await;
+        run_blocking(|| self.commit_staged_and_reply());
+        let merged = self.rewrite.wait_if_running().await;
         if let Some(upkeep) = self.maintenance.take() {
             // The task logs its own errors.
             let _ended = upkeep.await;
@@ -311,12 +311,12 @@ impl IngestWriter {
             // Nothing new: all of it is committed already.
             self.reply_to_waiters(&Ok(()));
         } else if self.rows.len() >= COMMIT_RECORDS_MAX || self.rows_bytes.has_reached_limit() {
-            run_blocking(|| self.commit());
+            run_blocking(|| self.commit_staged_and_reply());
         } else {
             let due = Instant::now() + self.intervals.commit.min(max_delay);
             self.commit_at = Some(self.commit_at.map_or(due, |at| at.min(due)));
         }
-        self.shared.set_pending(self.rows.len());
+        self.shared.set_pending_record_count(self.rows.len());
     }
 
     /// Validates a whole batch, then stages all of it (L1).
@@ -326,15 +326,15 @@ impl IngestWriter {
         serves: Option<EnvironmentName>,
         framed: Vec<ChainedRecord>,
     ) -> Result<AckedSeq, IngestError> {
-        if self.table.is_in_doubt() {
-            let settled = run_blocking(|| self.resolve_in_doubt());
+        if self.table.has_in_doubt_commit() {
+            let settled = run_blocking(|| self.resolve_in_doubt_commit());
             settled.inspect_err(|error| tracing::error!(%error, "commit failed again"))?;
         }
         record_validation::check_stream_limit(&self.staged.heads, source)?;
         self.check_duplicates_match(source, &framed)?;
         let batch = self.validate_new_records(source, framed)?;
         if let Some(serves) = serves {
-            self.check_environment(source, &serves, &batch.records)?;
+            self.check_may_write_environment(source, &serves, &batch.records)?;
         }
         Ok(self.stage_batch(source, batch))
     }
@@ -342,7 +342,7 @@ impl IngestWriter {
     /// C6: checks that an edge writes only for the environment that it serves. Environments that it
     /// has written for before are allowed too, because a moved edge still ships the rest of its
     /// spool.
-    fn check_environment(
+    fn check_may_write_environment(
         &self,
         source: &str,
         serves: &EnvironmentName,
@@ -350,7 +350,7 @@ impl IngestWriter {
     ) -> Result<(), IngestError> {
         let foreign = |record: &&Record| {
             let said = record.body.environment().filter(|said| *said != serves.as_str());
-            said.is_some_and(|said| !self.sources.has_served(source, said))
+            said.is_some_and(|said| !self.sources.has_written_for_environment(source, said))
         };
         match records.iter().find(foreign) {
             None => Ok(()),
@@ -376,7 +376,7 @@ impl IngestWriter {
             return Ok(());
         };
         let there = Some(head).filter(|head| head.seq == last.seq).map(|head| head.chain);
-        match there.or_else(|| self.sources.chain_at(source, last.seq)) {
+        match there.or_else(|| self.sources.chain_hash_at(source, last.seq)) {
             Some(there) if there == last.chain => Ok(()),
             Some(there) => Err(IngestError::Forked {
                 source_name: source.to_owned(),
@@ -402,7 +402,7 @@ impl IngestWriter {
         let known = head.seq;
         let before = framed.len();
         let fresh: Vec<ChainedRecord> = framed.into_iter().filter(|f| f.seq > known).collect();
-        self.shared.count_duplicates((before - fresh.len()) as u64);
+        self.shared.add_to_duplicate_count((before - fresh.len()) as u64);
         let mut records = Vec::with_capacity(fresh.len());
         for frame in &fresh {
             head.accept(frame.as_ref())
@@ -433,13 +433,13 @@ impl IngestWriter {
         head.seq
     }
 
-    fn commit(&mut self) {
+    fn commit_staged_and_reply(&mut self) {
         self.commit_at = None;
         if self.rows.is_empty() {
             return;
         }
         let result = self.write_staged_rows();
-        self.shared.set_pending(0);
+        self.shared.set_pending_record_count(0);
         if let Err(error) = &result {
             tracing::error!(%error, "commit failed");
             self.staged = self.committed.clone();
@@ -452,7 +452,7 @@ impl IngestWriter {
     fn write_staged_rows(&mut self) -> Result<(), StoreError> {
         self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
-        let now = self.retention.clock_mut().receive_time((self.clock)());
+        let now = self.retention.clock_mut().corrected_receive_time((self.clock)());
         if now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US {
             // A checkpoint's time is the receive time of its last records, and must be valid for
             // all that it seals.
@@ -465,32 +465,33 @@ impl IngestWriter {
         let moved =
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
         let sources = moved.map(|(name, _)| name.clone()).collect();
-        let (position, served) = (self.staged.clone(), self.sources.unrecorded().clone());
+        let (position, served) =
+            (self.staged.clone(), self.sources.uncommitted_environments().clone());
         self.commit_change(TableChange::Append { added, position, sources, served })?;
-        self.sources.mark_recorded();
+        self.sources.mark_environments_committed();
         Ok(())
     }
 
     /// Commits a change and publishes it. A failed commit may still have taken effect, so the table
     /// is checked.
     fn commit_change(&mut self, change: TableChange) -> Result<(), StoreError> {
-        self.resolve_in_doubt()?;
+        self.resolve_in_doubt_commit()?;
         match self.table.commit(change, self.shared.checkpoint_number(), (self.clock)()) {
             Ok(change) => {
                 self.publish_change(&change);
                 Ok(())
             }
             Err(error) => {
-                self.shared.count_failed_commit();
-                if self.resolve_in_doubt()? { Ok(()) } else { Err(error) }
+                self.shared.record_failed_commit();
+                if self.resolve_in_doubt_commit()? { Ok(()) } else { Err(error) }
             }
         }
     }
 
     /// Resolves a commit whose outcome is unknown, and returns true if it took effect. Ingest is
     /// blocked until this succeeds.
-    fn resolve_in_doubt(&mut self) -> Result<bool, StoreError> {
-        let happened = self.table.resolve_in_doubt()?;
+    fn resolve_in_doubt_commit(&mut self) -> Result<bool, StoreError> {
+        let happened = self.table.resolve_in_doubt_commit()?;
         if let Some(change) = &happened {
             self.publish_change(change);
             if matches!(change, TableChange::Append { .. }) {
@@ -532,7 +533,7 @@ impl IngestWriter {
             self.rewrite.start_retention(RetentionJob {
                 table: self.table.directory().to_owned(),
                 files: self.shared.files(),
-                start_position: self.table.start_position(),
+                start_position: self.table.first_retained_position(),
                 cutoff,
                 rule,
                 lake: self.checkpoints.lake.clone(),
@@ -563,7 +564,7 @@ impl IngestWriter {
         }
     }
 
-    fn checkpoint_or_log(&mut self) {
+    fn write_checkpoint_or_reschedule(&mut self) {
         if let Err(error) = self.write_checkpoint() {
             tracing::error!(%error, "checkpoint failed");
             self.checkpoint_at = Some(Instant::now() + self.intervals.checkpoint);

@@ -15,13 +15,13 @@ pub const LAKE_PREFIX: &str = "lake:";
 /// may not ship records.
 pub fn source_name(peer: &PeerIdentity) -> Option<String> {
     match peer.role {
-        PeerRole::Edge if !is_reserved(&peer.name) => Some(peer.name.clone()),
+        PeerRole::Edge if !has_reserved_source_prefix(&peer.name) => Some(peer.name.clone()),
         PeerRole::ControlPlane => Some(format!("{CONTROL_PLANE_PREFIX}{}", peer.name)),
         PeerRole::Edge | PeerRole::Lake => None,
     }
 }
 
-fn is_reserved(name: &str) -> bool {
+fn has_reserved_source_prefix(name: &str) -> bool {
     [CONTROL_PLANE_PREFIX, LAKE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use tokio::task::JoinHandle;
 
 use crate::delta::table::{DataFile, TableChange};
-use crate::disk_space::has_free;
+use crate::disk_space::has_free_bytes;
 use crate::error::StoreError;
-use crate::records::compaction::next_merge;
+use crate::records::compaction::next_files_to_merge;
 use crate::records::data_files;
 use crate::retention::RetentionJob;
 
@@ -43,9 +43,9 @@ impl RewriteTask {
             return;
         }
         let from = files.partition_point(|file| file.first < self.mergeable_from);
-        let Some(run) = files.get(from..).and_then(next_merge) else { return };
+        let Some(run) = files.get(from..).and_then(next_files_to_merge) else { return };
         if has_disk_space(directory, run) {
-            self.end = run.last().map_or(0, DataFile::end);
+            self.end = run.last().map_or(0, DataFile::end_index);
             let (directory, run) = (directory.to_owned(), run.to_vec());
             let merge = move || merge_files(&directory, run).map(Some);
             self.task = Some(tokio::task::spawn_blocking(merge));
@@ -54,15 +54,15 @@ impl RewriteTask {
 
     /// Waits for the running task, or forever if there is none. Returns the change to commit, or
     /// `None` if the task failed or had nothing to do.
-    pub(crate) async fn next_change(&mut self) -> Option<TableChange> {
+    pub(crate) async fn wait_for_table_change(&mut self) -> Option<TableChange> {
         if self.task.is_none() {
             std::future::pending::<()>().await;
         }
-        self.finish().await
+        self.wait_if_running().await
     }
 
     /// Waits for the running task, if any, and returns the change to commit.
-    pub(crate) async fn finish(&mut self) -> Option<TableChange> {
+    pub(crate) async fn wait_if_running(&mut self) -> Option<TableChange> {
         let done = self.task.as_mut()?.await;
         self.task = None;
         let error = match done {
@@ -87,5 +87,5 @@ fn merge_files(directory: &Path, run: Vec<DataFile>) -> Result<TableChange, Stor
 
 fn has_disk_space(directory: &Path, run: &[DataFile]) -> bool {
     let needed: u64 = run.iter().map(|file| file.size_bytes).sum();
-    has_free(directory, needed * MERGE_FREE_SPACE_FACTOR)
+    has_free_bytes(directory, needed * MERGE_FREE_SPACE_FACTOR)
 }

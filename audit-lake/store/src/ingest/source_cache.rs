@@ -39,17 +39,17 @@ impl SourceCache {
     }
 
     /// Creates a cache from environments that no commit has recorded yet.
-    pub fn from_unrecorded(served: SourceEnvironments) -> Self {
+    pub fn from_uncommitted_environments(served: SourceEnvironments) -> Self {
         Self { unrecorded: served.clone(), ..Self::new(served) }
     }
 
     /// Returns the environments that the next commit must record.
-    pub(crate) fn unrecorded(&self) -> &SourceEnvironments {
+    pub(crate) fn uncommitted_environments(&self) -> &SourceEnvironments {
         &self.unrecorded
     }
 
     /// Notes that a commit has recorded the pending environments.
-    pub(crate) fn mark_recorded(&mut self) {
+    pub(crate) fn mark_environments_committed(&mut self) {
         self.unrecorded.clear();
     }
 
@@ -78,14 +78,14 @@ impl SourceCache {
     }
 
     /// Returns the chain hash of a recent record.
-    pub(crate) fn chain_at(&self, source: &str, seq: u64) -> Option<ChainHash> {
+    pub(crate) fn chain_hash_at(&self, source: &str, seq: u64) -> Option<ChainHash> {
         let recent = &self.sources.get(source)?.recent;
         let at = recent.binary_search_by_key(&seq, |record| record.seq).ok()?;
         recent.get(at).map(|record| record.chain)
     }
 
     /// Returns true if the source has written records for this environment.
-    pub(crate) fn has_served(&self, source: &str, environment: &str) -> bool {
+    pub(crate) fn has_written_for_environment(&self, source: &str, environment: &str) -> bool {
         self.sources.get(source).is_some_and(|known| known.environments.contains(environment))
     }
 
@@ -115,12 +115,22 @@ mod tests {
         for seq in 1..=5_000 {
             known.add_record("edge-1", chain_state(seq), Some("dev"));
         }
-        let chain = |known: &SourceCache, seq| known.chain_at("edge-1", seq);
+        let chain = |known: &SourceCache, seq| known.chain_hash_at("edge-1", seq);
         assert_eq!(chain(&known, 5_000), Some(chain_state(5_000).chain));
         assert_eq!((chain(&known, 2), chain(&known, 5_001)), (None, None));
-        assert!(["prod", "dev"].iter().all(|served| known.has_served("edge-1", served)));
-        assert!(!known.has_served("edge-1", "test") && !known.has_served("edge-2", "prod"));
-        assert_eq!(known.unrecorded(), &[("edge-1".to_owned(), ["dev".to_owned()].into())].into());
+        assert!(
+            ["prod", "dev"]
+                .iter()
+                .all(|served| known.has_written_for_environment("edge-1", served))
+        );
+        assert!(
+            !known.has_written_for_environment("edge-1", "test")
+                && !known.has_written_for_environment("edge-2", "prod")
+        );
+        assert_eq!(
+            known.uncommitted_environments(),
+            &[("edge-1".to_owned(), ["dev".to_owned()].into())].into()
+        );
         known.roll_back_to(&[("edge-1".to_owned(), chain_state(4_990))].into());
         assert_eq!(
             (chain(&known, 4_991), chain(&known, 4_990)),

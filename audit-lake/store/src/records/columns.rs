@@ -92,7 +92,9 @@ const ADDED_COLUMNS: &[(u32, &str, ColumnAccessor)] = &[
     (4, "purpose", ColumnAccessor::Text(|r| r.purpose.as_deref())),
 ];
 
-fn added_columns(version: u32) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
+fn columns_added_up_to_version(
+    version: u32,
+) -> impl Iterator<Item = (&'static str, &'static ColumnAccessor)> {
     let is_there = move |(since, ..): &&(u32, &str, ColumnAccessor)| *since <= version;
     ADDED_COLUMNS.iter().filter(is_there).map(|(_, name, column)| (*name, column))
 }
@@ -100,10 +102,10 @@ fn added_columns(version: u32) -> impl Iterator<Item = (&'static str, &'static C
 /// Returns the number of columns in files of this version.
 pub fn column_count(version: u32) -> usize {
     // The nested column is in neither list.
-    COLUMNS.len() + 1 + added_columns(version).count()
+    COLUMNS.len() + 1 + columns_added_up_to_version(version).count()
 }
 
-fn access_fields() -> Fields {
+fn access_struct_fields() -> Fields {
     let text = |name| Field::new(name, DataType::Utf8, true);
     Fields::from(vec![
         text("schema_name"),
@@ -115,8 +117,8 @@ fn access_fields() -> Fields {
     ])
 }
 
-fn access_item() -> Field {
-    Field::new("element", DataType::Struct(access_fields()), true)
+fn access_list_element_field() -> Field {
+    Field::new("element", DataType::Struct(access_struct_fields()), true)
 }
 
 impl ColumnAccessor {
@@ -155,8 +157,12 @@ pub fn schema() -> SchemaRef {
 pub fn schema_for_version(version: u32) -> SchemaRef {
     let field = |name: &str, column: &ColumnAccessor| Field::new(name, column.data_type(), true);
     let mut fields: Vec<Field> = COLUMNS.iter().map(|(name, column)| field(name, column)).collect();
-    fields.push(Field::new(ACCESS_COLUMN, DataType::List(Arc::new(access_item())), true));
-    fields.extend(added_columns(version).map(|(name, column)| field(name, column)));
+    fields.push(Field::new(
+        ACCESS_COLUMN,
+        DataType::List(Arc::new(access_list_element_field())),
+        true,
+    ));
+    fields.extend(columns_added_up_to_version(version).map(|(name, column)| field(name, column)));
     Arc::new(Schema::new(fields))
 }
 
@@ -169,24 +175,24 @@ pub fn to_batch(rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
 pub fn to_batch_for_version(version: u32, rows: &[RecordRow]) -> Result<RecordBatch, ArrowError> {
     let mut arrays: Vec<ArrayRef> =
         COLUMNS.iter().map(|(_, column)| column.build_array(rows)).collect();
-    arrays.push(access_array(rows));
-    arrays.extend(added_columns(version).map(|(_, column)| column.build_array(rows)));
+    arrays.push(build_column_access_array(rows));
+    arrays.extend(columns_added_up_to_version(version).map(|(_, column)| column.build_array(rows)));
     RecordBatch::try_new(schema_for_version(version), arrays)
 }
 
-fn access_array(rows: &[RecordRow]) -> ArrayRef {
-    let structs = StructBuilder::from_fields(access_fields(), rows.len());
-    let mut lists = ListBuilder::new(structs).with_field(access_item());
+fn build_column_access_array(rows: &[RecordRow]) -> ArrayRef {
+    let structs = StructBuilder::from_fields(access_struct_fields(), rows.len());
+    let mut lists = ListBuilder::new(structs).with_field(access_list_element_field());
     for row in rows {
         for access in row.access.iter().flatten() {
-            append_access(lists.values(), access);
+            append_column_access(lists.values(), access);
         }
         lists.append(row.access.is_some());
     }
     Arc::new(lists.finish())
 }
 
-fn append_access(builder: &mut StructBuilder, access: &ColumnAccessRow) {
+fn append_column_access(builder: &mut StructBuilder, access: &ColumnAccessRow) {
     let texts = [
         Some(access.schema_name.as_str()),
         Some(access.relation_name.as_str()),

@@ -53,7 +53,7 @@ impl AddAssign for FileSizes {
 }
 
 /// Returns the trailing `files` to merge next, or `None` if no merge is worthwhile yet.
-pub(crate) fn next_merge(files: &[DataFile]) -> Option<&[DataFile]> {
+pub(crate) fn next_files_to_merge(files: &[DataFile]) -> Option<&[DataFile]> {
     let open = files
         .iter()
         .rev()
@@ -114,7 +114,7 @@ mod tests {
             next += count;
             taken += count * each;
             written += count * each;
-            while let Some(run) = next_merge(&files) {
+            while let Some(run) = next_files_to_merge(&files) {
                 assert!(run.len() > 1, "{run:?}");
                 let all = run.iter().map(bytes).sum();
                 let merged = file(run[0].first, run.iter().map(|file| file.count).sum(), all);
@@ -180,8 +180,8 @@ mod tests {
             };
             (0..40).map(file).collect::<Vec<_>>()
         };
-        assert_eq!(next_merge(&files(None, columns::VERSION)), None);
-        assert_eq!(next_merge(&files(Some(1), columns::VERSION - 1)), None);
-        assert!(next_merge(&files(Some(1), columns::VERSION)).is_some(), "the control");
+        assert_eq!(next_files_to_merge(&files(None, columns::VERSION)), None);
+        assert_eq!(next_files_to_merge(&files(Some(1), columns::VERSION - 1)), None);
+        assert!(next_files_to_merge(&files(Some(1), columns::VERSION)).is_some(), "the control");
     }
 }

@@ -80,8 +80,8 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
     let records =
         (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
     let paths: Vec<PathBuf> = run.iter().map(|file| directory.join(&file.path)).collect();
-    let Some(groups) = CopyableRowGroups::from_files(&paths)? else {
-        return write(directory, records, read(directory, run));
+    let Some(groups) = CopyableRowGroups::open_if_worth_copying(&paths)? else {
+        return write(directory, records, read_batches(directory, run));
     };
     let long_values =
         run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::combine);
@@ -96,7 +96,7 @@ fn create_data_file(
     (first, count): (u64, u64),
     write: impl FnOnce(&Path) -> Result<WrittenFile, StoreError>,
 ) -> Result<CommittedFile, StoreError> {
-    let name = file_name(first, count);
+    let name = generate_file_name(first, count);
     let path = directory.join(&name);
     let written = write(&path).and_then(|written| {
         sync_to_disk(directory)?;
@@ -200,7 +200,7 @@ pub(crate) fn write_batches(
 struct CopyableRowGroups(Vec<(File, ArrowReaderMetadata)>);
 
 impl CopyableRowGroups {
-    fn from_files(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
+    fn open_if_worth_copying(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
         let (mut files, mut groups, mut bytes) = (Vec::new(), 0, 0);
         for path in paths {
             let file = File::open(path).map_err(file_error(path))?;
@@ -258,7 +258,7 @@ pub fn total_record_bytes(batch: &RecordBatch) -> u64 {
 }
 
 /// Reads `files` in the table's `directory` in order, in batches.
-pub fn read<'a>(
+pub fn read_batches<'a>(
     directory: &'a Path,
     files: &'a [DataFile],
 ) -> impl Iterator<Item = Result<RecordBatch, StoreError>> + 'a {
@@ -266,7 +266,7 @@ pub fn read<'a>(
         let path = directory.join(&file.path);
         let parts = File::open(&path).map_err(file_error(&path)).and_then(|opened| {
             let reader = ParquetRecordBatchReaderBuilder::try_new(opened)?;
-            Ok(reader.with_batch_size(read_batch_size(file)).build()?)
+            Ok(reader.with_batch_size(records_per_read_batch(file)).build()?)
         });
         let (parts, error) = match parts {
             Ok(parts) => (Some(parts), None),
@@ -277,7 +277,7 @@ pub fn read<'a>(
 }
 
 /// Returns the batch size for reading a file, in records.
-pub fn read_batch_size(file: &DataFile) -> usize {
+pub fn records_per_read_batch(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
     let records = (READ_BATCH_BYTES / each.max(1)).clamp(1, READ_BATCH_RECORDS_MAX);
     usize::try_from(records).unwrap_or(1).min(file.long.max_batch_rows())
@@ -285,13 +285,13 @@ pub fn read_batch_size(file: &DataFile) -> usize {
 
 /// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
 /// interrupted commit.
-fn file_name(first: u64, count: u64) -> String {
+fn generate_file_name(first: u64, count: u64) -> String {
     format!("records-{first:020}-{count}-{}.parquet", ulid::Ulid::new())
 }
 
 /// Returns the first lake index and the record count in a file name. Returns `None` for a name that
 /// the lake never generates, including any that could escape the table's directory.
-pub(crate) fn parse_name(path: &str) -> Option<(u64, u64)> {
+pub(crate) fn parse_index_range_from_name(path: &str) -> Option<(u64, u64)> {
     let path = Some(path).filter(|path| !path.contains(['/', '\\', '%']))?;
     let mut parts = path.strip_prefix("records-")?.strip_suffix(".parquet")?.split('-');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
@@ -314,9 +314,9 @@ mod tests {
         let listed = write(directory.path(), (0, 2), [part(), part()]).expect("written");
         assert_eq!((files(), listed.file.record_bytes), (1, Some(200)));
         let bytes = std::fs::read(directory.path().join(&listed.file.path)).expect("the file");
-        assert_eq!(crate::delta::log::sha256(&bytes), listed.sha256);
+        assert_eq!(crate::delta::log::sha256_hex(&bytes), listed.sha256);
         assert_eq!(bytes.len() as u64, listed.file.size_bytes);
-        let read: Result<Vec<_>, _> = read(directory.path(), &[listed.file]).collect();
+        let read: Result<Vec<_>, _> = read_batches(directory.path(), &[listed.file]).collect();
         assert_eq!(read.expect("read").iter().map(RecordBatch::num_rows).sum::<usize>(), 2);
     }
 
@@ -342,7 +342,7 @@ mod tests {
             );
             let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
             assert_eq!(
-                (crate::delta::log::sha256(&bytes), bytes.len() as u64),
+                (crate::delta::log::sha256_hex(&bytes), bytes.len() as u64),
                 (sha256, file.size_bytes)
             );
             let reader = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(bytes));

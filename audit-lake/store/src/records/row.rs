@@ -166,7 +166,7 @@ pub fn to_bigint(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-fn describe_start(body: &SourceStarted, is_first: bool) -> String {
+fn describe_source_started(body: &SourceStarted, is_first: bool) -> String {
     let how = match (is_first, body.clean) {
         (true, _) => "for the first time",
         (false, true) => "after an orderly stop",
@@ -198,7 +198,7 @@ impl RecordRow {
         match &record.body {
             RecordBody::SourceStarted(body) => {
                 row.environment = Some(body.environment.clone());
-                row.reason = Some(describe_start(body, record.seq == 1));
+                row.reason = Some(describe_source_started(body, record.seq == 1));
             }
             RecordBody::Gap(body) => row.reason = Some(body.to_string()),
             RecordBody::SessionOpened(body) => row.fill_session_opened(body),
@@ -210,8 +210,8 @@ impl RecordRow {
             RecordBody::Question(body) => row.fill_lake_query(body),
             RecordBody::Retention(body) => row.reason = Some(body.to_string()),
             RecordBody::Facts(body) => row.fill_facts(body),
-            RecordBody::ServerSessions(body) => row.fill_server_event(&body.place, body),
-            RecordBody::ServerRoles(body) => row.fill_server_event(&body.target, body),
+            RecordBody::ServerSessions(body) => row.fill_database_and_reason(&body.place, body),
+            RecordBody::ServerRoles(body) => row.fill_database_and_reason(&body.target, body),
         }
         row
     }
@@ -223,7 +223,9 @@ impl RecordRow {
         let Ok(record) = Record::decode(&self.record) else { return row };
         row.at = record.at.0;
         match record.body {
-            RecordBody::SourceStarted(body) => row.reason = Some(describe_start(&body, false)),
+            RecordBody::SourceStarted(body) => {
+                row.reason = Some(describe_source_started(&body, false))
+            }
             RecordBody::SessionClosed(body) => {
                 row.statements = Some(to_bigint(body.statements));
                 row.duration_us = Some(to_bigint(body.duration_us));
@@ -238,7 +240,7 @@ impl RecordRow {
         row
     }
 
-    fn fill_server_event(&mut self, place: &ServerDatabase, said: &impl ToString) {
+    fn fill_database_and_reason(&mut self, place: &ServerDatabase, said: &impl ToString) {
         self.database_name = Some(place.database.to_string());
         self.environment = Some(place.environment.to_string());
         self.reason = Some(said.to_string());
@@ -338,8 +340,8 @@ impl RecordRow {
         } = profile;
         self.statement_text = Some(text_or_placeholder(text));
         self.statement_kinds = comma_separated(kinds.iter().map(|kind| kind.as_str()));
-        self.relations_read = relation_list(reads);
-        self.relations_written = relation_list(writes);
+        self.relations_read = join_relation_names(reads);
+        self.relations_written = join_relation_names(writes);
         self.functions = comma_separated(functions);
         let opaque = opaque.iter().map(|part| format!("{}({})", part.reason, part.detail));
         self.opaque = comma_separated(opaque);
@@ -428,7 +430,7 @@ impl RecordRow {
 /// The prefix of all approval event kinds.
 const APPROVAL_EVENT_PREFIX: &str = "approval_";
 
-fn relation_list(relations: &[RelationUse]) -> Option<String> {
+fn join_relation_names(relations: &[RelationUse]) -> Option<String> {
     comma_separated(
         relations.iter().map(|relation| format!("{}.{}", relation.schema, relation.relation)),
     )

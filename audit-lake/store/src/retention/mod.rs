@@ -48,7 +48,7 @@ impl RetentionConfig {
 
     /// Returns the cutoff time and a description of the rule, given a time `past` that has
     /// certainly passed. Returns `None` if nothing may be deleted.
-    fn cutoff(&self, past: Timestamp) -> Option<(Timestamp, String)> {
+    fn deletion_cutoff(&self, past: Timestamp) -> Option<(Timestamp, String)> {
         let days = self.days.filter(|_| self.legal_hold.is_none())?;
         let kept_us = i64::from(days).saturating_mul(DAY_US);
         Some((Timestamp(past.0.saturating_sub(kept_us)), format!("records stay for {days} days")))
@@ -86,7 +86,7 @@ impl RetentionScheduler {
             return None;
         }
         self.last_check = Some(uptime);
-        self.rule.cutoff(self.clock.advance(uptime, now))
+        self.rule.deletion_cutoff(self.clock.advance(uptime, now))
     }
 }
 
@@ -111,10 +111,12 @@ impl RetentionJob {
     pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
         let lake = self.table.parent().unwrap_or(&self.table);
         let parts = derived::manifest_or_empty(lake, self.key.public()).parts;
-        let ends =
-            parts.iter().take_while(|part| part.newest < self.cutoff.0).map(|part| part.end());
+        let ends = parts
+            .iter()
+            .take_while(|part| part.newest < self.cutoff.0)
+            .map(|part| part.end_index());
         let is_whole = |end: &u64| {
-            let file = self.files.iter().find(|file| file.first < *end && *end < file.end());
+            let file = self.files.iter().find(|file| file.first < *end && *end < file.end_index());
             // The remainder of a split file is rewritten with the current columns, so older files
             // are not split.
             file.is_none_or(|file| file.schema == columns::VERSION)
@@ -135,11 +137,12 @@ impl RetentionJob {
         let replaced: Vec<DataFile> =
             self.files.iter().take_while(|file| file.first < end).cloned().collect();
         let left = match replaced.last() {
-            Some(cut) if cut.end() > end => {
-                let parts = data_files::read(&self.table, std::slice::from_ref(cut));
-                let rest = parts
-                    .filter_map(|part| part.map(|part| rows_from_index(&part, end)).transpose());
-                Some(data_files::write(&self.table, (end, cut.end() - end), rest)?)
+            Some(cut) if cut.end_index() > end => {
+                let parts = data_files::read_batches(&self.table, std::slice::from_ref(cut));
+                let rest = parts.filter_map(|part| {
+                    part.map(|part| rows_at_or_after_index(&part, end)).transpose()
+                });
+                Some(data_files::write(&self.table, (end, cut.end_index() - end), rest)?)
             }
             _ => None,
         };
@@ -171,7 +174,7 @@ impl RetentionJob {
 }
 
 /// Returns the rows of a batch at lake index `end` and later, if there are any.
-fn rows_from_index(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
+fn rows_at_or_after_index(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
     let indexes = part.column_by_name("lake_index")?.as_any().downcast_ref::<Int64Array>()?;
     let is_before = |index: &i64| u64::try_from(*index).is_ok_and(|index| index < end);
     let before = indexes.values().partition_point(is_before);
@@ -186,7 +189,7 @@ fn advance_position(
     end: u64,
 ) -> Result<LakePosition, StoreError> {
     let gone = files.partition_point(|file| file.first < end);
-    for part in data_files::read(table, files.get(..gone).unwrap_or_default()) {
+    for part in data_files::read_batches(table, files.get(..gone).unwrap_or_default()) {
         let part = part?;
         let missing = || StoreError::State("a file has no records".to_owned());
         let (sources, seqs) =

@@ -89,7 +89,7 @@ impl RetentionClock {
 
     /// Returns the receive time for records that arrive at `now`. Corrects for machines without a
     /// hardware clock, which boot with a time far in the past.
-    pub(crate) fn receive_time(&self, now: Timestamp) -> Timestamp {
+    pub(crate) fn corrected_receive_time(&self, now: Timestamp) -> Timestamp {
         match self.source_time {
             Some(heard) if heard >= self.reached => now.max(self.reached),
             _ => now,
@@ -172,9 +172,13 @@ mod tests {
         let before = calendar.reached;
         assert_eq!(calendar.advance(HOUR, Timestamp(0)).0, -SAFETY_MARGIN_US);
         assert_eq!(calendar.reached.0, before.0 - 2 * HOUR_US, "it is hardly believed");
-        assert_eq!(calendar.receive_time(Timestamp(0)), Timestamp(0), "nobody says another time");
+        assert_eq!(
+            calendar.corrected_receive_time(Timestamp(0)),
+            Timestamp(0),
+            "nobody says another time"
+        );
         calendar.observe_source_time(days_later(3));
-        assert_eq!(calendar.receive_time(Timestamp(0)), calendar.reached);
+        assert_eq!(calendar.corrected_receive_time(Timestamp(0)), calendar.reached);
     }
 
     #[test]

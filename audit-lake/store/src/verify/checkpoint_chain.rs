@@ -28,7 +28,7 @@ pub(super) struct TrustedCheckpoints {
     pub(super) findings: Vec<Finding>,
 }
 
-/// Reads the checkpoints of `lake`. Call [`TrustedCheckpoints::finish_loading`] before using them.
+/// Reads the checkpoints of `lake`. Call [`TrustedCheckpoints::load_rest_and_check_links`] before using them.
 pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<TrustedCheckpoints, VerifyError> {
     let mut seals = TrustedCheckpoints::default();
     seals.load_files(lake, keys, |_| true)?;
@@ -38,7 +38,7 @@ pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<TrustedCheckpoints
 impl TrustedCheckpoints {
     /// Adds the checkpoints that a running lake has written since, up to number `known`, and those
     /// `kept` elsewhere. Then checks the links.
-    pub(super) fn finish_loading(
+    pub(super) fn load_rest_and_check_links(
         &mut self,
         (lake, known): (&Path, u64),
         keys: &[PublicKey],
@@ -46,13 +46,14 @@ impl TrustedCheckpoints {
     ) -> Result<(), VerifyError> {
         let new = self.highest_listed.saturating_add(1)..=known;
         let is_new = |name: &str| {
-            checkpoint_bundles::range_from_name(name).is_some_and(|its| new.contains(its.end()))
+            checkpoint_bundles::parse_checkpoint_range(name)
+                .is_some_and(|its| new.contains(its.end()))
         };
         self.load_files(lake, keys, is_new)?;
         for signed in kept {
             self.add_external_checkpoint(signed, keys);
         }
-        self.check_links();
+        self.check_chain_links();
         for checkpoint in self.trusted.values() {
             self.by_size.entry(checkpoint.tree_size).or_default().push(checkpoint.number);
         }
@@ -68,9 +69,9 @@ impl TrustedCheckpoints {
         let directory = lake.join(checkpoints::DIRECTORY);
         for name in list_file_names(&directory)? {
             if !name.ends_with(".tmp") && is_wanted(&name) {
-                self.highest_listed = self
-                    .highest_listed
-                    .max(checkpoint_bundles::range_from_name(&name).map_or(0, |its| *its.end()));
+                self.highest_listed = self.highest_listed.max(
+                    checkpoint_bundles::parse_checkpoint_range(&name).map_or(0, |its| *its.end()),
+                );
                 self.load_file(&directory.join(&name), name, keys)?;
             }
         }
@@ -84,7 +85,7 @@ impl TrustedCheckpoints {
         keys: &[PublicKey],
     ) -> Result<(), VerifyError> {
         let file_error = |source| VerifyError::File { path: path.to_owned(), source };
-        let mut expected = checkpoint_bundles::range_from_name(&name);
+        let mut expected = checkpoint_bundles::parse_checkpoint_range(&name);
         for signed in checkpoint_bundles::read_file(path).map_err(file_error)? {
             let signed = match signed {
                 Ok(signed) => signed,
@@ -125,7 +126,7 @@ impl TrustedCheckpoints {
             Some(_) => {
                 let reason = "the lake's checkpoint differs from the one you kept: \
                               its history was replaced";
-                self.report_misplaced(number, reason);
+                self.report_inconsistent_checkpoint(number, reason);
             }
             // Missing from the lake: report it, and still check the records that it sealed.
             None => {
@@ -135,22 +136,28 @@ impl TrustedCheckpoints {
         }
     }
 
-    fn report_misplaced(&mut self, number: u64, reason: &str) {
+    fn report_inconsistent_checkpoint(&mut self, number: u64, reason: &str) {
         let reason = reason.to_owned();
         self.findings.push(Finding::CheckpointMisplaced { number, reason });
     }
 
-    fn check_links(&mut self) {
+    fn check_chain_links(&mut self) {
         let mut before: Option<Checkpoint> = None;
         for (number, checkpoint) in self.trusted.clone() {
             let expected = before.as_ref().map_or(1, |before| before.number + 1);
-            self.report_missing(expected, number);
+            self.report_missing_checkpoints(expected, number);
             let size = before.as_ref().map_or(0, |before| before.tree_size);
             if number == expected && checkpoint.previous != before.as_ref().map(Checkpoint::hash) {
-                self.report_misplaced(number, "it does not follow from the one before it");
+                self.report_inconsistent_checkpoint(
+                    number,
+                    "it does not follow from the one before it",
+                );
             }
             if checkpoint.tree_size < size {
-                self.report_misplaced(number, "it seals fewer records than the one before it");
+                self.report_inconsistent_checkpoint(
+                    number,
+                    "it seals fewer records than the one before it",
+                );
             }
             before = Some(checkpoint);
         }
@@ -158,13 +165,13 @@ impl TrustedCheckpoints {
 
     /// Reports the checkpoints `from..to` as missing, except those that another finding already
     /// covers.
-    fn report_missing(&mut self, from: u64, to: u64) {
+    fn report_missing_checkpoints(&mut self, from: u64, to: u64) {
         for number in (from..to).take(MISSING_COMMITS_LISTED_MAX) {
             let named = self.findings.iter().any(|finding| match finding {
                 Finding::CheckpointForged { number: n, .. }
                 | Finding::CheckpointMissing { number: n } => *n == number,
                 Finding::CheckpointDamaged { name, .. } => {
-                    checkpoint_bundles::range_from_name(name)
+                    checkpoint_bundles::parse_checkpoint_range(name)
                         .is_some_and(|numbers| numbers.contains(&number))
                 }
                 _ => false,
@@ -190,16 +197,16 @@ impl TrustedCheckpoints {
     ) {
         std::mem::swap(&mut self.findings, findings);
         let last = self.trusted.keys().last().copied().unwrap_or(0);
-        self.report_missing(last.saturating_add(1), known.saturating_add(1));
+        self.report_missing_checkpoints(last.saturating_add(1), known.saturating_add(1));
         let foreign = self.trusted.values().filter(|checkpoint| checkpoint.lake != lake);
         for number in foreign.map(|checkpoint| checkpoint.number).collect::<Vec<_>>() {
-            self.report_misplaced(number, "it belongs to another lake");
+            self.report_inconsistent_checkpoint(number, "it belongs to another lake");
         }
         std::mem::swap(&mut self.findings, findings);
     }
 
     /// Checks the position `at` against the checkpoints of exactly that tree size.
-    pub(super) fn check_position(
+    pub(super) fn check_checkpoints_at_position(
         &self,
         at: &LakePosition,
         sealed: &mut u64,
@@ -230,7 +237,7 @@ impl TrustedCheckpoints {
     }
 
     /// Returns true if a checkpoint matches the position `at`.
-    pub(super) fn matches_position(&self, at: &LakePosition) -> bool {
+    pub(super) fn has_checkpoint_for_position(&self, at: &LakePosition) -> bool {
         let numbers = self.by_size.get(&at.frontier.size()).into_iter().flatten();
         let mut sealed = numbers.filter_map(|number| self.trusted.get(number));
         sealed.any(|seal| seal.root == at.frontier.root() && seal.heads == at.source_heads())
@@ -260,7 +267,7 @@ impl TrustedCheckpoints {
     }
 
     /// Checks the table's final record count against the checkpoints.
-    pub(super) fn check_final_count(&self, found: u64, findings: &mut Vec<Finding>) {
+    pub(super) fn check_final_record_count(&self, found: u64, findings: &mut Vec<Finding>) {
         if self.trusted.is_empty() && found > 0 {
             findings.push(Finding::Unsealed { records: found });
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use writ_audit::keys::PublicKey;
 
 use super::{Finding, records};
-use crate::delta::log::{DeltaLog, sha256};
+use crate::delta::log::{DeltaLog, sha256_hex};
 use crate::delta::table::DataFile;
 use crate::derived::{
     self, DIRECTORY, DerivedFile, DerivedManifest, DerivedPart, DerivedRows, DerivedTable, Deriver,
@@ -38,10 +38,10 @@ pub fn check(
         Err(reason) => return altered(MANIFEST_FILE, reason),
     };
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
-    if said.end() > files.last().map_or(0, DataFile::end) {
+    if said.derived_end_index() > files.last().map_or(0, DataFile::end_index) {
         return altered(
             MANIFEST_FILE,
-            format!("it covers {} records, more than the lake has", said.end()),
+            format!("it covers {} records, more than the lake has", said.derived_end_index()),
         );
     }
     let first = files.first().map_or(0, |file| file.first);
@@ -53,7 +53,8 @@ pub fn check(
     }
     // Retention deletes the records first, and their derived parts later.
     said.drop_parts_before(first);
-    let older = said.parts.iter().map(DerivedPart::end).take_while(|end| *end <= begun).last();
+    let older =
+        said.parts.iter().map(DerivedPart::end_index).take_while(|end| *end <= begun).last();
     said.drop_parts_before(older.unwrap_or(0));
     let mut again = match DerivedVerifier::from_manifest(lake, Arc::new(files), &said) {
         Ok(again) => again,
@@ -73,9 +74,9 @@ pub fn check(
         return altered(MANIFEST_FILE, text);
     }
     for (stored, expected) in said.open.iter().zip(&again.open) {
-        if let Err(reason) = compare_file(lake, stored, expected)
+        if let Err(reason) = compare_file_with_expected_rows(lake, stored, expected)
             // A running lake may have replaced and removed the file in the meantime.
-            && derived::verified_manifest(lake, keys).is_ok_and(|now| now.open.contains(stored))
+            && derived::read_verified_manifest(lake, keys).is_ok_and(|now| now.open.contains(stored))
         {
             altered(&stored.path, reason);
         }
@@ -125,7 +126,7 @@ impl<'a> DerivedVerifier<'a> {
     ) -> Result<(), crate::error::StoreError> {
         // A later verification starts from this file, once the earlier records are deleted.
         if let (Some(before), Some(expected)) = (&part.before, self.open.last())
-            && let Err(reason) = compare_file(self.lake, before, expected)
+            && let Err(reason) = compare_file_with_expected_rows(self.lake, before, expected)
         {
             altered(&before.path, reason);
         }
@@ -188,7 +189,11 @@ impl FileComparison {
 }
 
 /// Compares a file with the expected rows. The error describes the difference.
-fn compare_file(lake: &Path, stored: &DerivedFile, expected: &RecordBatch) -> Result<(), String> {
+fn compare_file_with_expected_rows(
+    lake: &Path,
+    stored: &DerivedFile,
+    expected: &RecordBatch,
+) -> Result<(), String> {
     let mut found =
         FileComparison { rows: read_verified_file(lake, stored, &expected.schema()), checked: 0 };
     found.compare_next_rows(expected);
@@ -210,7 +215,7 @@ fn read_verified_file(
             stored.size_bytes
         ));
     }
-    if sha256(&bytes) != stored.sha256 {
+    if sha256_hex(&bytes) != stored.sha256 {
         return Err(format!("its SHA-256 is not the one that {MANIFEST_FILE} says"));
     }
     let (batches, claims) = records::decode_file(&bytes, schema)?;

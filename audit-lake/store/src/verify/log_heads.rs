@@ -58,7 +58,7 @@ impl LogHeadVerifier {
     }
 
     /// Checks the next event of a log against its head.
-    pub(super) fn check_event(&mut self, source: &str, event: &ControlEvent) {
+    pub(super) fn check_event_against_head(&mut self, source: &str, event: &ControlEvent) {
         let Some(head) = self.by_source.get_mut(source) else { return };
         head.last_read = Some(event.event_seq);
         if event.event_seq != head.event {

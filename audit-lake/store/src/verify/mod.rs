@@ -168,7 +168,7 @@ pub fn verify_lake(
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
     let mut seals = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
-    let said = crate::derived::verified_manifest(lake, keys);
+    let said = crate::derived::read_verified_manifest(lake, keys);
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
     let snapshots = snapshots::list_versions(&table).unwrap_or_default();
     let mut log = retry_if_files_vanish(|| {
@@ -180,7 +180,7 @@ pub fn verify_lake(
             "the log has no such commit, but a lake would start from this snapshot".to_owned();
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
-    seals.finish_loading((lake, log.checkpoint), keys, external)?;
+    seals.load_rest_and_check_links((lake, log.checkpoint), keys, external)?;
     let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),
@@ -195,7 +195,7 @@ pub fn verify_lake(
     check_erasure_orders(&mut log, keys, &mut report);
     let from = since.map_or(0, |since| seals.records_sealed_at(since));
     let begun = records::verify_files(&table, &log, (&seals, heads), (from, progress), &mut report);
-    report.skipped = begun - log.start_position().frontier.size();
+    report.skipped = begun - log.first_retained_position().frontier.size();
     derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
     report.leftovers.extend(unreferenced_files(&table, &log)?);
     // Commits are sequential, so a file that is being written is newer than the last commit.
@@ -209,7 +209,7 @@ pub fn verify_lake(
 /// Checks that deleted records have a retention proof signed by this lake.
 fn check_retention_proof(log: &log::DeltaLog, keys: &[PublicKey], report: &mut VerifyReport) {
     let Some(signed) = &log.retirement else { return };
-    let records = log.start_position().frontier.size();
+    let records = log.first_retained_position().frontier.size();
     match signed.verify(keys) {
         Ok(retirement) if retirement.lake == report.lake => {
             let last = records.saturating_sub(1);

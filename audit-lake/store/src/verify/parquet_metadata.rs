@@ -127,7 +127,7 @@ struct RangeStatistics {
 }
 
 impl RangeStatistics {
-    fn claim_for_range(&self, index: usize, rows: Range<usize>) -> ClaimedStatistics {
+    fn statistics_for_row_range(&self, index: usize, rows: Range<usize>) -> ClaimedStatistics {
         let nulls = self.nulls.is_valid(index).then(|| self.nulls.value(index));
         ClaimedStatistics {
             rows,
@@ -158,7 +158,7 @@ fn column_statistics(
     for (index, group) in groups.iter().enumerate() {
         let rows =
             usize::try_from(group.num_rows()).map_err(|e| ParquetError::External(e.into()))?;
-        all.push(by_group.claim_for_range(index, first..first + rows));
+        all.push(by_group.statistics_for_row_range(index, first..first + rows));
         if let (Some(columns), Some(offsets)) = (metadata.column_index(), metadata.offset_index()) {
             let this = [index];
             let by_page = RangeStatistics {
@@ -179,7 +179,7 @@ fn column_statistics(
             }
             let mut at = first;
             for (page, rows) in said.into_iter().enumerate() {
-                all.push(by_page.claim_for_range(page, at..at + rows));
+                all.push(by_page.statistics_for_row_range(page, at..at + rows));
                 at += rows;
             }
         }

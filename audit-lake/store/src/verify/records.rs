@@ -71,18 +71,18 @@ pub(super) fn verify_files(
         heads,
         report,
     };
-    walk.check_checkpoints();
+    walk.check_checkpoints_at_position();
     let files = files.get(skipped..).unwrap_or_default();
     parallel_map_ordered(
         files,
         |listed| read_and_check_file(table, listed),
         |listed, read| {
             walk.verify_file(listed, read);
-            progress(listed.file.end(), log.position.frontier.size());
+            progress(listed.file.end_index(), log.position.frontier.size());
         },
     );
     let RecordVerifier { position, sealed, diverged, heads, report, .. } = walk;
-    checkpoints.check_final_count(position.frontier.size(), &mut report.findings);
+    checkpoints.check_final_record_count(position.frontier.size(), &mut report.findings);
     report.findings.extend(diverged);
     report.findings.extend(heads.finish(begun == 0));
     report.sealed = sealed;
@@ -98,16 +98,16 @@ fn find_start_position(
     files: &[&CommittedFile],
     from: u64,
 ) -> (usize, LakePosition) {
-    let mut said = log.start_position();
+    let mut said = log.first_retained_position();
     let mut begin = (0, said.clone());
     for (place, listed) in files.iter().enumerate() {
-        let (first, end) = (listed.file.first, listed.file.end());
+        let (first, end) = (listed.file.first, listed.file.end_index());
         if end > from {
             break;
         }
         let steps = log.steps.range((Bound::Excluded(first), Bound::Included(end)));
         steps.for_each(|(_, step)| said.advance(step));
-        if said.frontier.size() == end && seals.matches_position(&said) {
+        if said.frontier.size() == end && seals.has_checkpoint_for_position(&said) {
             begin = (place + 1, said.clone());
         }
     }
@@ -205,9 +205,9 @@ impl RecordVerifier<'_> {
             self.verify_file_records(file, &batches);
         }
         let steps =
-            self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end())));
+            self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end_index())));
         steps.for_each(|(_, step)| self.committed.advance(step));
-        if self.log.steps.contains_key(&file.end()) && self.position != self.committed {
+        if self.log.steps.contains_key(&file.end_index()) && self.position != self.committed {
             // Skip this if a record, a column or the file itself was already reported.
             if self.report.findings.len() == before {
                 self.report.findings.push(Finding::Commit {
@@ -218,11 +218,11 @@ impl RecordVerifier<'_> {
             }
             self.position.clone_from(&self.committed);
         }
-        self.check_checkpoints();
+        self.check_checkpoints_at_position();
     }
 
-    fn check_checkpoints(&mut self) {
-        self.checkpoints.check_position(
+    fn check_checkpoints_at_position(&mut self) {
+        self.checkpoints.check_checkpoints_at_position(
             &self.position,
             &mut self.sealed,
             &mut self.report.findings,
@@ -276,7 +276,7 @@ impl RecordVerifier<'_> {
             let index = self.position.frontier.size();
             // A merged file has checkpoints inside; the one at its end is checked after it.
             if index > file.first {
-                self.check_checkpoints();
+                self.check_checkpoints_at_position();
             }
             let place = RecordLocation { file, index };
             let (bytes, chain) = (records.value(row), chains.value(row));
@@ -303,7 +303,7 @@ impl RecordVerifier<'_> {
                     self.check_chain_link(&place, &record, bytes, chain);
                     let mut new = RecordRow::new(place.index, &record, bytes.to_vec(), &chain.0);
                     new.received_at =
-                        received.map(|times| self.plausible_receive_time(index, times, row));
+                        received.map(|times| self.receive_time_if_plausible(index, times, row));
                     rows.push(new);
                 }
                 Err(error) => {
@@ -312,13 +312,13 @@ impl RecordVerifier<'_> {
             }
         }
         if rows.len() == batch.num_rows() {
-            self.check_columns(file, batch, &rows);
+            self.check_columns_match_records(file, batch, &rows);
         }
     }
 
     /// Returns a record's receive time if the checkpoints make it plausible, and `i64::MIN`
     /// otherwise. It is the only column that the record's bytes do not determine.
-    fn plausible_receive_time(
+    fn receive_time_if_plausible(
         &self,
         index: u64,
         times: &TimestampMicrosecondArray,
@@ -368,13 +368,18 @@ impl RecordVerifier<'_> {
             && source.starts_with(CONTROL_PLANE_PREFIX)
         {
             self.diverged.extend(divergence_finding(event));
-            self.heads.check_event(source, event);
+            self.heads.check_event_against_head(source, event);
             self.report.oversized_events.extend(describe_oversized_event(source, event));
         }
     }
 
     /// Checks that every column agrees with the canonical bytes.
-    fn check_columns(&mut self, file: &DataFile, batch: &RecordBatch, rows: &[RecordRow]) {
+    fn check_columns_match_records(
+        &mut self,
+        file: &DataFile,
+        batch: &RecordBatch,
+        rows: &[RecordRow],
+    ) {
         let expected = match columns::to_batch_for_version(file.schema, rows) {
             Ok(expected) => expected,
             Err(error) => return self.report_altered_file(file, error.to_string()),
@@ -450,7 +455,7 @@ struct RecordLocation<'a> {
 }
 
 fn last_record_index(file: &DataFile) -> u64 {
-    file.end().saturating_sub(1)
+    file.end_index().saturating_sub(1)
 }
 
 fn describe_chain_error(error: &ChainError) -> String {

@@ -42,7 +42,7 @@ impl Files {
     }
 
     pub fn public_key(&self) -> PublicKey {
-        let path = writ_lake_store::checkpoints::keys::public_path(&self.key_path());
+        let path = writ_lake_store::checkpoints::keys::public_key_path(&self.key_path());
         writ_lake_store::checkpoints::keys::load_public(&path).expect("public key")
     }
 
