@@ -53,7 +53,7 @@ impl BearerInterceptor {
             let mut pause = RENEWAL_CHECK_INTERVAL;
             while tokio::time::timeout(pause, current.closed()).await.is_err() {
                 pause = RENEWAL_CHECK_INTERVAL;
-                if decode_claims(&token).is_some_and(|it| !it.is_fresh()) {
+                if decode_claims(&token).is_some_and(|it| !it.is_before_half_lifetime()) {
                     let is_exiting = settings.renewal.lock().await;
                     if *is_exiting {
                         return;
@@ -99,7 +99,7 @@ pub(crate) async fn connect_anonymous(
 }
 
 async fn open_channel(settings: &ClientSettings) -> Result<RetryingChannel> {
-    let list = known_nodes::urls(settings)?;
+    let list = known_nodes::configured_and_saved_urls(settings)?;
     let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
     for url in endpoints::split_urls(&list) {
         reached = connect_endpoint(url, &build_endpoint(settings, url, &list)?).await;
@@ -122,7 +122,7 @@ async fn open_channel(settings: &ClientSettings) -> Result<RetryingChannel> {
 
 /// Builds the endpoint for one URL of `list`. Any control plane node may answer at that URL.
 fn build_endpoint(settings: &ClientSettings, url: &str, list: &str) -> Result<Endpoint> {
-    let ca_path = settings.ca()?;
+    let ca_path = settings.ca_path()?;
     let ca = std::fs::read(ca_path).map_err(|error| file_error(ca_path, error))?;
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
@@ -157,7 +157,7 @@ pub(crate) async fn connect_cluster(settings: &ClientSettings) -> Result<Cluster
 }
 
 /// Connects to the cluster membership service without a token, in order to join the cluster.
-pub(crate) async fn connect_to_join(
+pub(crate) async fn connect_cluster_anonymous(
     settings: &ClientSettings,
 ) -> Result<ClusterServiceClient<RetryingChannel>> {
     Ok(ClusterServiceClient::new(open_channel(settings).await?))
@@ -183,7 +183,7 @@ pub(crate) async fn submit(
 
 /// Returns the id of the request that a call has made for a second administrator. The id is empty if the
 /// call must be repeated with a plan.
-pub(crate) fn pending_request_id(status: &tonic::Status) -> Option<&str> {
+pub(crate) fn pending_approval_id(status: &tonic::Status) -> Option<&str> {
     status.metadata().get(APPROVAL_METADATA_KEY)?.to_str().ok()
 }
 
@@ -230,7 +230,7 @@ pub(crate) async fn wait_for_approval(
     wait: bool,
     status: tonic::Status,
 ) -> Result<v1::Approval> {
-    let Some(id) = pending_request_id(&status).filter(|_| wait || std::io::stderr().is_terminal())
+    let Some(id) = pending_approval_id(&status).filter(|_| wait || std::io::stderr().is_terminal())
     else {
         return Err(status.into());
     };

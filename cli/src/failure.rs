@@ -104,7 +104,7 @@ pub(crate) fn closest_spelling<'a>(
 }
 
 /// Rewrites serde's message about an unknown field, so that it suggests one key instead of listing all.
-pub(crate) fn with_suggestion(message: &str) -> String {
+pub(crate) fn suggest_for_unknown_field(message: &str) -> String {
     let Some((before, rest)) = message.split_once("unknown field ") else {
         return message.to_owned();
     };

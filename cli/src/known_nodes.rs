@@ -10,7 +10,7 @@ use writ_proto::v1;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::failure::Result;
-use crate::settings::{ClientSettings, private_path, write_private};
+use crate::settings::{ClientSettings, path_beside_saved_login, write_private};
 
 /// The file beside the saved login. Its first line is the login's URLs, and its second the nodes' URLs.
 const NODES_FILE: &str = "nodes";
@@ -18,15 +18,15 @@ const NODES_FILE: &str = "nodes";
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn read_saved_urls() -> String {
-    private_path(NODES_FILE)
+    path_beside_saved_login(NODES_FILE)
         .ok()
         .and_then(|path| std::fs::read_to_string(path).ok())
         .unwrap_or_default()
 }
 
 /// Returns the configured URLs followed by the remembered ones, separated by commas.
-pub(crate) fn urls(settings: &ClientSettings) -> Result<String> {
-    let (configured, known) = (settings.control_plane()?, KnownEndpoints::default());
+pub(crate) fn configured_and_saved_urls(settings: &ClientSettings) -> Result<String> {
+    let (configured, known) = (settings.control_plane_url()?, KnownEndpoints::default());
     if settings.is_saved_cluster()
         && let Some((_, nodes)) =
             read_saved_urls().split_once('\n').filter(|(key, _)| *key == configured)
@@ -38,7 +38,8 @@ pub(crate) fn urls(settings: &ClientSettings) -> Result<String> {
 
 /// Asks the verified server on `channel` for the current nodes. A failure keeps the earlier list.
 pub(crate) async fn refresh(settings: &ClientSettings, channel: &Channel) {
-    let Some(configured) = settings.control_plane().ok().filter(|_| settings.is_saved_cluster())
+    let Some(configured) =
+        settings.control_plane_url().ok().filter(|_| settings.is_saved_cluster())
     else {
         return;
     };
@@ -48,7 +49,8 @@ pub(crate) async fn refresh(settings: &ClientSettings, channel: &Channel) {
     {
         let text = format!("{configured}\n{}", reply.into_inner().urls.join(","));
         if text != read_saved_urls() {
-            let _ = private_path(NODES_FILE).and_then(|path| write_private(&path, &text));
+            let _ =
+                path_beside_saved_login(NODES_FILE).and_then(|path| write_private(&path, &text));
         }
     }
 }

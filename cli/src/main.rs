@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         return ExitCode::from(failure.exit_code());
     }
     #[cfg(feature = "server")]
-    prepare_server(&cli.command);
+    set_server_limits_and_umask(&cli.command);
     // An error means that another library has already installed the provider, which is fine.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let outcome = match runtime_builder(&cli.command).build() {
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
 
 /// Sets the limits and the umask of a server's process.
 #[cfg(feature = "server")]
-fn prepare_server(command: &Command) {
+fn set_server_limits_and_umask(command: &Command) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
     if command.is_server() {
         // Each connection needs a file descriptor, and a service starts with only 1,024. On failure, that limit stays.
@@ -146,6 +146,6 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
         Command::Completions { shell } => Ok(commands::completions::run(shell)),
     };
-    settings.stop_renewing().await;
+    settings.stop_token_renewal().await;
     outcome
 }

@@ -88,7 +88,7 @@ pub(crate) fn print_rows_wrapped(
 ) {
     match format {
         OutputFormat::Table if !all.is_empty() => {
-            say!("{}", render_table_with(columns, all, format_inline))
+            say!("{}", render_table_with_formatter(columns, all, format_inline))
         }
         _ => print_rows(format, columns, all, none),
     }
@@ -143,7 +143,7 @@ pub(crate) fn render_grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
         .set_content_arrangement(ContentArrangement::Dynamic)
         .set_header(titles);
     for row in cells {
-        table.add_row(row.iter().map(|cell| one_line(cell)));
+        table.add_row(row.iter().map(|cell| collapse_to_one_line(cell)));
     }
     // The first column is enough to tell rows apart, so omit the lines between them.
     table.remove_style(comfy_table::TableComponent::HorizontalLines);
@@ -152,10 +152,10 @@ pub(crate) fn render_grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
 }
 
 fn render_table(columns: &[(&str, &str)], rows: &[Value]) -> String {
-    render_table_with(columns, rows, truncated_cell)
+    render_table_with_formatter(columns, rows, truncated_cell)
 }
 
-fn render_table_with(
+fn render_table_with_formatter(
     columns: &[(&str, &str)],
     rows: &[Value],
     cell: fn(Option<&Value>) -> String,
@@ -171,7 +171,7 @@ fn render_table_with(
 fn render_fields(fields: &[(&str, &str)], value: &Value) -> String {
     let shown: Vec<(&str, String)> = fields
         .iter()
-        .map(|(title, key)| (*title, format_value(value.get(*key))))
+        .map(|(title, key)| (*title, format_json_for_display(value.get(*key))))
         .filter(|(_, text)| !text.is_empty())
         .collect();
     let width = shown.iter().map(|(title, _)| title.len()).max().unwrap_or(0);
@@ -192,15 +192,17 @@ fn truncated_cell(value: Option<&Value>) -> String {
 }
 
 /// Formats a JSON value for people.
-pub(crate) fn format_value(value: Option<&Value>) -> String {
+pub(crate) fn format_json_for_display(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => escape_unprintable(text),
         Some(Value::Bool(true)) => "yes".to_owned(),
         Some(Value::Bool(false)) => "no".to_owned(),
-        Some(Value::Array(items)) => {
-            items.iter().map(|item| format_value(Some(item))).collect::<Vec<_>>().join(", ")
-        }
+        Some(Value::Array(items)) => items
+            .iter()
+            .map(|item| format_json_for_display(Some(item)))
+            .collect::<Vec<_>>()
+            .join(", "),
         // Print an estimate of 4001 rows as `4001`, not `4001.0`.
         Some(Value::Number(number)) => match number.as_f64() {
             Some(float) if number.is_f64() => float.to_string(),
@@ -213,10 +215,10 @@ pub(crate) fn format_value(value: Option<&Value>) -> String {
 /// Formats a JSON value on one line. Runs of whitespace are collapsed, so that padding cannot
 /// imitate a new line.
 pub(crate) fn format_inline(value: Option<&Value>) -> String {
-    one_line(&format_value(value))
+    collapse_to_one_line(&format_json_for_display(value))
 }
 
-fn one_line(text: &str) -> String {
+fn collapse_to_one_line(text: &str) -> String {
     escape_unprintable(text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -401,7 +403,7 @@ mod tests {
     #[test]
     fn whole_numbers_have_no_fraction() {
         for (value, shown) in [(json!(4001.0), "4001"), (json!(0.5), "0.5"), (json!(7), "7")] {
-            assert_eq!(format_value(Some(&value)), shown);
+            assert_eq!(format_json_for_display(Some(&value)), shown);
         }
     }
 }

@@ -43,7 +43,7 @@ impl SavedLogin {
 
     /// Returns the login without its credentials if the options name both another control plane and
     /// another CA. A token goes only to the cluster that issued it.
-    fn for_cluster(self, control_plane: Option<&str>, ca: Option<&Path>) -> Self {
+    fn drop_secrets_if_other_cluster(self, control_plane: Option<&str>, ca: Option<&Path>) -> Self {
         let read = |path: Option<&Path>| std::fs::read(path?).ok();
         let is_other_address =
             control_plane.is_some() && control_plane != self.control_plane.as_deref();
@@ -55,20 +55,20 @@ impl SavedLogin {
 
     /// Copies the saved login if `new` would replace its key, of which there is no other copy.
     /// Returns the path of the copy.
-    pub(crate) fn back_up_key_replaced_by(new: &Self) -> Result<Option<PathBuf>> {
+    pub(crate) fn back_up_if_key_replaced(new: &Self) -> Result<Option<PathBuf>> {
         let old = Self::load()?;
         let is_same_user =
             (&old.control_plane, &old.principal) == (&new.control_plane, &new.principal);
         if old.key.is_none() || old.key == new.key || is_same_user {
             return Ok(None);
         }
-        let path = private_path(PREVIOUS_LOGIN_FILE)?;
+        let path = path_beside_saved_login(PREVIOUS_LOGIN_FILE)?;
         old.write(&path).map(|()| Some(path))
     }
 
     /// Saves the login atomically, because another `writ` process may be reading it.
     pub(crate) fn save(&self) -> Result<()> {
-        self.write(&private_path("login.toml")?)
+        self.write(&path_beside_saved_login("login.toml")?)
     }
 
     fn write(&self, path: &Path) -> Result<()> {
@@ -111,7 +111,7 @@ pub(crate) fn saved_login_path() -> Option<PathBuf> {
 }
 
 /// Returns the path of a file beside the saved login.
-pub(crate) fn private_path(name: &str) -> Result<PathBuf> {
+pub(crate) fn path_beside_saved_login(name: &str) -> Result<PathBuf> {
     let login =
         saved_login_path().ok_or_else(|| Failure::usage("could not save the login; set HOME"))?;
     Ok(login.with_file_name(name))
@@ -137,9 +137,11 @@ pub(crate) fn read_or_create_secret(path: &Path) -> Result<String> {
 impl ClientSettings {
     /// Resolves the settings from flags, variables (which clap reads) and the saved login.
     pub(crate) fn resolve(connection: &GlobalOptions) -> Result<Self> {
-        let saved_login = SavedLogin::load()?
-            .for_cluster(connection.control_plane.as_deref(), connection.ca.as_deref());
-        let given = given_token(connection);
+        let saved_login = SavedLogin::load()?.drop_secrets_if_other_cluster(
+            connection.control_plane.as_deref(),
+            connection.ca.as_deref(),
+        );
+        let given = token_from_flag_or_env(connection);
         let token_file = connection.token_file.clone().filter(|_| given.is_none());
         Ok(Self {
             control_plane: connection.control_plane.clone().or(saved_login.control_plane.clone()),
@@ -196,7 +198,7 @@ impl ClientSettings {
     }
 
     /// URL of the control plane.
-    pub(crate) fn control_plane(&self) -> Result<&str> {
+    pub(crate) fn control_plane_url(&self) -> Result<&str> {
         self.control_plane.as_deref().ok_or_else(|| {
             missing_setting_error("control plane URL", "WRIT_CONTROL_PLANE", "--control-plane")
         })
@@ -208,12 +210,12 @@ impl ClientSettings {
     }
 
     /// The CA file.
-    pub(crate) fn ca(&self) -> Result<&Path> {
+    pub(crate) fn ca_path(&self) -> Result<&Path> {
         self.ca.as_deref().ok_or_else(|| missing_setting_error("CA certificate", "WRIT_CA", "--ca"))
     }
 
     /// Returns the token from a variable, a flag or a token file, if there is one.
-    pub(crate) fn given_token(&self) -> Option<&str> {
+    pub(crate) fn explicit_token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
@@ -232,7 +234,7 @@ impl ClientSettings {
     }
 
     /// Waits for a renewal in progress, and prevents others. An exit during a renewal would lose the refresh token.
-    pub(crate) async fn stop_renewing(&self) {
+    pub(crate) async fn stop_token_renewal(&self) {
         *self.renewal.lock().await = true;
     }
 
@@ -252,13 +254,15 @@ impl ClientSettings {
         if let Some(workload) = &self.workload {
             let mut session = self.workload_session.lock().await;
             let known = session.clone().and_then(|token| Some((decode_claims(&token)?, token)));
-            if let Some((_, token)) = known.as_ref().filter(|(claims, _)| claims.is_fresh()) {
+            if let Some((_, token)) =
+                known.as_ref().filter(|(claims, _)| claims.is_before_half_lifetime())
+            {
                 return Ok(token.clone());
             }
             return match workload.log_in(self).await {
                 Ok(token) => Ok(session.insert(token).clone()),
                 Err(failure) => known
-                    .filter(|(claims, _)| claims.is_valid())
+                    .filter(|(claims, _)| claims.is_unexpired())
                     .map(|(_, token)| token)
                     .ok_or(failure),
             };
@@ -286,7 +290,7 @@ impl ClientSettings {
 
 /// Returns the token from `--token` or `WRIT_TOKEN`. Warns about the flag, which is visible in the
 /// process list.
-fn given_token(connection: &GlobalOptions) -> Option<String> {
+fn token_from_flag_or_env(connection: &GlobalOptions) -> Option<String> {
     if let Some(token) = &connection.token {
         eprintln!(
             "writ: everyone on this machine can read --token in the process list; use WRIT_TOKEN or --token-file"
@@ -339,12 +343,12 @@ pub(crate) struct UnverifiedClaims {
 
 impl UnverifiedClaims {
     /// Returns true if the token is in the first half of its lifetime.
-    pub(crate) fn is_fresh(&self) -> bool {
+    pub(crate) fn is_before_half_lifetime(&self) -> bool {
         now_micros() / 1_000_000 < self.iat.midpoint(self.exp)
     }
 
     /// Returns true if the token stays valid for at least another second.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub(crate) fn is_unexpired(&self) -> bool {
         now_micros() / 1_000_000 + 1 < self.exp
     }
 }
@@ -430,7 +434,9 @@ mod tests {
             refresh_token: Some("secret".into()),
             ..SavedLogin::default()
         };
-        let is_sent = |url, ca| saved.clone().for_cluster(Some(url), ca).refresh_token.is_some();
+        let is_sent = |url, ca| {
+            saved.clone().drop_secrets_if_other_cluster(Some(url), ca).refresh_token.is_some()
+        };
         assert!(!is_sent("https://theirs", Some(&other)));
         assert!(
             is_sent("https://second-node", None) && is_sent("https://second-node", Some(&copy))

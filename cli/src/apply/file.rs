@@ -14,7 +14,7 @@ use writ_proto::v1::add_channel_request::Target;
 use crate::args::{
     AddDatabase, LimitedLogins, PoolingMode, ProviderPreset, StaleBehavior, TlsFiles, TlsMode,
 };
-use crate::failure::{Failure, Result, file_error, with_suggestion};
+use crate::failure::{Failure, Result, file_error, suggest_for_unknown_field};
 
 /// The start of the name of every environment variable that the file may read.
 const SECRET_PREFIX: &str = "WRIT_SECRET_";
@@ -192,7 +192,7 @@ pub(crate) fn parse_yaml<T: serde::de::DeserializeOwned>(
         // This part is advice for programmers.
         let message = message.split(", set DuplicateKeyPolicy").next().unwrap_or(message);
         let line = error.location().map(|at| format!("line {}: ", at.line())).unwrap_or_default();
-        format!("{line}{}", with_suggestion(message))
+        format!("{line}{}", suggest_for_unknown_field(message))
     })
 }
 
@@ -234,7 +234,7 @@ impl SecretReader {
         Self { is_dry_run, missing_variable: None }
     }
 
-    fn read(&mut self, variable: &str, placeholder: &str) -> Result<String> {
+    fn read_from_env(&mut self, variable: &str, placeholder: &str) -> Result<String> {
         // C6: the file also says where a secret is sent, so it must not be able to name WRIT_TOKEN.
         if !variable.starts_with(SECRET_PREFIX) {
             return Err(Failure::usage(format!(
@@ -262,7 +262,7 @@ fn parse_optional<T: FromStr<Err: ToString>>(
     value.map_err(|error: T::Err| Failure::usage(format!("invalid {key}: {}", error.to_string())))
 }
 
-fn check_one_source(sources: [&Option<String>; 3]) -> Result<()> {
+fn check_single_password_source(sources: [&Option<String>; 3]) -> Result<()> {
     match sources.into_iter().flatten().count() {
         0 | 1 => Ok(()),
         _ => Err(Failure::usage(
@@ -272,12 +272,12 @@ fn check_one_source(sources: [&Option<String>; 3]) -> Result<()> {
 }
 
 impl DatabaseSpec {
-    fn limited_logins(&self) -> Result<LimitedLogins> {
+    fn restricted_and_writer_logins(&self) -> Result<LimitedLogins> {
         let no_role = LoginSpec::default();
         let [restricted, writer] =
             [&self.restricted, &self.writer].map(|it| it.as_ref().unwrap_or(&no_role));
         for login in [restricted, writer] {
-            check_one_source([
+            check_single_password_source([
                 &login.password_file,
                 &login.password_variable,
                 &login.password_from,
@@ -299,7 +299,11 @@ impl DatabaseSpec {
     }
 
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
-        check_one_source([&self.password_file, &self.password_variable, &self.password_from])?;
+        check_single_password_source([
+            &self.password_file,
+            &self.password_variable,
+            &self.password_from,
+        ])?;
         let roles =
             self.roles.iter().filter_map(|rule| parse_optional("role", Some(rule)).transpose());
         let options = AddDatabase {
@@ -318,7 +322,7 @@ impl DatabaseSpec {
             password_file: self.password_file.clone(),
             password_variable: self.password_variable.clone(),
             password_from: parse_optional("password_from", self.password_from.as_ref())?,
-            login: self.limited_logins()?,
+            login: self.restricted_and_writer_logins()?,
             files: TlsFiles {
                 tls_ca_file: self.tls_ca_file.clone(),
                 client_certificate_file: self.client_certificate.as_ref().map(|it| it.file.clone()),
@@ -338,7 +342,7 @@ impl DatabaseSpec {
 
 impl ProviderSpec {
     /// Converts the provider. `directory` is the base of a relative file name.
-    pub(super) fn to_message(
+    pub(super) fn to_proto(
         &self,
         name: &str,
         directory: &Path,
@@ -355,7 +359,7 @@ impl ProviderSpec {
             client_secret: self
                 .client_secret_env
                 .as_deref()
-                .map(|it| secrets.read(it, "unset"))
+                .map(|it| secrets.read_from_env(it, "unset"))
                 .transpose()?
                 .unwrap_or_default(),
             scopes: self.scopes.clone(),
@@ -369,7 +373,7 @@ impl ProviderSpec {
             omitted_scopes: self.omitted_scopes.clone(),
             authorization_parameters: self.authorization_parameters.clone(),
         };
-        Ok(crate::commands::identity_providers::with_preset(provider, self.preset))
+        Ok(crate::commands::identity_providers::apply_preset_defaults(provider, self.preset))
     }
 }
 
@@ -385,7 +389,7 @@ impl ChannelSpec {
         webhook.chain(slack).chain(email).collect()
     }
 
-    pub(super) fn to_message(
+    pub(super) fn to_add_channel_request(
         &self,
         name: &str,
         secrets: &mut SecretReader,
@@ -394,7 +398,7 @@ impl ChannelSpec {
             (Some(WebhookSpec { url, secret_env }), None, None) => {
                 let key = STANDARD.decode(
                     secrets
-                        .read(secret_env, &STANDARD.encode([0; 32]))?
+                        .read_from_env(secret_env, &STANDARD.encode([0; 32]))?
                         .trim_start_matches("whsec_"),
                 );
                 let invalid = |_| {
@@ -407,15 +411,15 @@ impl ChannelSpec {
                     secret: key.map_err(invalid)?,
                 })
             }
-            (None, Some(SlackSpec { url_env }), None) => {
-                Target::Slack(v1::SlackTarget { url: secrets.read(url_env, "https://127.0.0.1/")? })
-            }
+            (None, Some(SlackSpec { url_env }), None) => Target::Slack(v1::SlackTarget {
+                url: secrets.read_from_env(url_env, "https://127.0.0.1/")?,
+            }),
             (None, None, Some(email)) => Target::Email(v1::EmailTarget {
                 smtp_url: email.smtp.clone(),
                 password: email
                     .password_env
                     .as_deref()
-                    .map(|it| secrets.read(it, "unset"))
+                    .map(|it| secrets.read_from_env(it, "unset"))
                     .transpose()?
                     .unwrap_or_default(),
                 plaintext: email.no_tls,

@@ -83,7 +83,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
         return Err(Failure::other("nothing was applied"));
     }
     propose_templates_early(settings, &planned, args).await;
-    let more = execute((settings, &mut admin), planned, args, &mut value).await?;
+    let more = execute_plan((settings, &mut admin), planned, args, &mut value).await?;
     let epoch = &value["epoch"];
     let text = format!(
         "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{more}"
@@ -119,7 +119,7 @@ async fn propose_templates_early(
 }
 
 /// Makes the changes, and adds the results to `value`. Returns the user's next steps as text.
-async fn execute(
+async fn execute_plan(
     (settings, admin): (&ClientSettings, &mut AdminClient),
     ApplyPlan { mut steps, templates }: ApplyPlan,
     args: &ApplyArgs,
@@ -170,7 +170,7 @@ async fn execute(
                         status.message()
                     ))
                 };
-                let id = client::pending_request_id(&status).ok_or_else(failed)?;
+                let id = client::pending_approval_id(&status).ok_or_else(failed)?;
                 text += &format!(
                     "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
                 );
@@ -205,13 +205,17 @@ async fn build_plan(
     }
     let mut more = rules::column_tag_steps(admin, manifest).await?;
     if let Some(spec) = &manifest.two_administrators {
-        more.push(rules::rule_options_step(admin, spec).await?);
+        more.push(rules::two_admin_options_step(admin, spec).await?);
     }
     if let Some(path) = &manifest.policies {
         let declared = rules::declared_names(manifest);
-        let files =
-            policy::read_checked(settings, &[directory.join(path)], &declared, args.allow_unknown)
-                .await?;
+        let files = policy::read_and_validate_policies(
+            settings,
+            &[directory.join(path)],
+            &declared,
+            args.allow_unknown,
+        )
+        .await?;
         more.push(rules::policy_step(admin, &files).await?);
     }
     let (templates, mut steps) = match &manifest.templates {

@@ -50,17 +50,22 @@ pub(super) struct Step<C = Change> {
     pub(super) change: C,
 }
 
-pub(super) fn command_change(command: Command) -> Change {
+pub(super) fn change_from_command(command: Command) -> Change {
     Change::Command(v1::Command { command: Some(command) })
 }
 
-fn trust_change(change: TrustChange) -> Change {
+fn change_from_trust(change: TrustChange) -> Change {
     Change::Federation(v1::FederationChange { change: Some(change) })
 }
 
 impl<C> Step<C> {
     /// Creates the step that sets an object. `old` and `new` are its settings, as JSON objects.
-    pub(super) fn set(label: String, old: Option<&Value>, new: &Value, change: C) -> Self {
+    pub(super) fn create_or_update(
+        label: String,
+        old: Option<&Value>,
+        new: &Value,
+        change: C,
+    ) -> Self {
         let keys: BTreeSet<&String> = old
             .into_iter()
             .chain([new])
@@ -119,12 +124,12 @@ pub(super) fn plan_steps(
             let name = qualified_name(database.environment.as_str(), database.name.as_str());
             steps.push(Step::remove(
                 format!("database {name}"),
-                command_change(Command::RemoveDatabase(v1::RemoveDatabase { name })),
+                change_from_command(Command::RemoveDatabase(v1::RemoveDatabase { name })),
             ));
         }
     }
     steps.extend(more);
-    let (additions, reductions) = membership_steps(manifest, current)?;
+    let (additions, reductions) = principal_and_membership_steps(manifest, current)?;
     steps.extend(additions);
     if let Some(specs) = &manifest.identity_providers {
         steps.extend(provider_steps(specs, current, directory, manifest.is_dry_run)?);
@@ -168,10 +173,15 @@ fn environment_steps(
     };
     let mut steps = Vec::new();
     if old != Some(&new) {
-        let change = command_change(Command::AddEnvironment(v1::AddEnvironment {
+        let change = change_from_command(Command::AddEnvironment(v1::AddEnvironment {
             environment: Some(new.clone()),
         }));
-        steps.push(Step::set(label, old.map(settings).as_ref(), &settings(&new), change));
+        steps.push(Step::create_or_update(
+            label,
+            old.map(settings).as_ref(),
+            &settings(&new),
+            change,
+        ));
     }
     for (database, spec) in &spec.databases {
         let label = format!("database {}", qualified_name(name, database));
@@ -181,10 +191,15 @@ fn environment_steps(
             .iter()
             .find(|it| it.environment == new.environment && it.name == new.name);
         if old != Some(&new) {
-            let change = command_change(Command::AddDatabase(v1::AddDatabase {
+            let change = change_from_command(Command::AddDatabase(v1::AddDatabase {
                 database: Some((&new).into()),
             }));
-            steps.push(Step::set(label, old.map(|old| json!(old)).as_ref(), &json!(new), change));
+            steps.push(Step::create_or_update(
+                label,
+                old.map(|old| json!(old)).as_ref(),
+                &json!(new),
+                change,
+            ));
         }
     }
     Ok(steps)
@@ -248,17 +263,17 @@ pub(super) fn declared_principals(manifest: &Manifest) -> BTreeMap<String, BTree
 }
 
 /// Returns the principal for which a declared agent acts. It is empty if there is none.
-fn agent_sponsor(manifest: &Manifest, id: &str) -> Option<String> {
+fn agent_delegator_id(manifest: &Manifest, id: &str) -> Option<String> {
     let (_, spec) =
         manifest.agents.iter().flatten().find(|it| principal_id("agent", it.0) == id)?;
     Some(spec.iter().flat_map(|it| &it.on_behalf_of).map(|it| principal_id("user", it)).collect())
 }
 
 /// Returns the steps that disable the services and agents that their section lacks.
-fn disable_unlisted_steps(manifest: &Manifest, current: &CurrentState) -> Result<Vec<Step>> {
+fn steps_to_disable_unlisted(manifest: &Manifest, current: &CurrentState) -> Result<Vec<Step>> {
     let (wanted, mut steps) = (declared_principals(manifest), Vec::new());
     for v1::Principal { id, on_behalf_of, disabled, .. } in &current.principals {
-        if agent_sponsor(manifest, id).is_some_and(|it| it != *on_behalf_of) {
+        if agent_delegator_id(manifest, id).is_some_and(|it| it != *on_behalf_of) {
             return Err(Failure::usage(format!(
                 "{id} has on_behalf_of {on_behalf_of:?}, which cannot change; give the new agent another name"
             )));
@@ -268,7 +283,9 @@ fn disable_unlisted_steps(manifest: &Manifest, current: &CurrentState) -> Result
         if has_section && !disabled && !wanted.contains_key(id) {
             steps.push(Step::remove(
                 id.clone(),
-                command_change(Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() })),
+                change_from_command(Command::DisablePrincipal(v1::DisablePrincipal {
+                    id: id.clone(),
+                })),
             ));
         }
     }
@@ -276,7 +293,10 @@ fn disable_unlisted_steps(manifest: &Manifest, current: &CurrentState) -> Result
 }
 
 /// Returns the steps that add principals and memberships, and those that end them.
-fn membership_steps(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<Step>, Vec<Step>)> {
+fn principal_and_membership_steps(
+    manifest: &Manifest,
+    current: &CurrentState,
+) -> Result<(Vec<Step>, Vec<Step>)> {
     let mut wanted = declared_principals(manifest);
     // A provider decides who is in a group that it grants.
     let is_managed = |group: &String| {
@@ -285,9 +305,10 @@ fn membership_steps(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<
     };
     let list = |groups: &[String]| groups.join(", ");
     let set = |id: &String, groups: Vec<String>| {
-        command_change(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
+        change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };
-    let (mut additions, mut reductions) = (Vec::new(), disable_unlisted_steps(manifest, current)?);
+    let (mut additions, mut reductions) =
+        (Vec::new(), steps_to_disable_unlisted(manifest, current)?);
     for v1::Principal { id, groups: old, .. } in &current.principals {
         let listed = wanted.remove(id).unwrap_or_default();
         let gained: Vec<String> = listed.iter().filter(|it| !old.contains(it)).cloned().collect();
@@ -312,7 +333,7 @@ fn membership_steps(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<
         wanted.into_iter().partition(|it| it.0.starts_with("agent:"));
     for (id, groups) in others.into_iter().chain(agents) {
         let on_behalf_of =
-            agent_sponsor(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
+            agent_delegator_id(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
         let on_behalf_of = on_behalf_of
             .ok_or_else(|| Failure::usage(format!("{id} does not exist; add it to `agents`")))?;
         let groups: Vec<String> = groups.into_iter().collect();
@@ -327,8 +348,9 @@ fn membership_steps(manifest: &Manifest, current: &CurrentState) -> Result<(Vec<
             on_behalf_of,
             ..Default::default()
         };
-        let change =
-            command_change(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }));
+        let change = change_from_command(Command::AddPrincipal(v1::AddPrincipal {
+            principal: Some(principal),
+        }));
         additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
     }
     Ok((additions, reductions))
@@ -359,20 +381,22 @@ fn provider_steps(
     {
         steps.push(Step::remove(
             format!("identity provider {name}"),
-            trust_change(TrustChange::RemoveProvider(name.clone())),
+            change_from_trust(TrustChange::RemoveProvider(name.clone())),
         ));
     }
     for (name, spec) in specs {
         let label = format!("identity provider {name}");
         let mut secrets = SecretReader::new(is_dry_run);
         let new =
-            spec.to_message(name, directory, &mut secrets).map_err(prefix_error_with(&label))?;
+            spec.to_proto(name, directory, &mut secrets).map_err(prefix_error_with(&label))?;
         let old = current.providers.iter().find(|it| it.name == *name).map(settings);
         let (new, change) = (
             settings(&new),
-            trust_change(identity_providers::add_trust_change(Kind::Provider(new))),
+            change_from_trust(identity_providers::build_add_trust_change(Kind::Provider(new))),
         );
-        steps.push(Step::set(label, old.as_ref(), &new, change).note_missing_secret(secrets));
+        steps.push(
+            Step::create_or_update(label, old.as_ref(), &new, change).note_missing_secret(secrets),
+        );
         let pairs = spec
             .groups
             .iter()
@@ -385,11 +409,13 @@ fn provider_steps(
             })
             .collect();
         for mapping in wanted.iter().filter(|it| !current.mappings.contains(it)) {
-            steps.push(Step::set(
+            steps.push(Step::create_or_update(
                 describe(mapping),
                 None,
                 &Value::Null,
-                trust_change(identity_providers::add_trust_change(Kind::Mapping(mapping.clone()))),
+                change_from_trust(identity_providers::build_add_trust_change(Kind::Mapping(
+                    mapping.clone(),
+                ))),
             ));
         }
         for mapping in
@@ -397,7 +423,7 @@ fn provider_steps(
         {
             steps.push(Step::remove(
                 describe(mapping),
-                trust_change(TrustChange::RemoveMapping(mapping.clone())),
+                change_from_trust(TrustChange::RemoveMapping(mapping.clone())),
             ));
         }
     }
@@ -419,12 +445,17 @@ fn channel_steps(
     for (name, spec) in specs {
         let label = format!("channel {name}");
         let mut secrets = SecretReader::new(is_dry_run);
-        let new = spec.to_message(name, &mut secrets).map_err(prefix_error_with(&label))?;
+        let new =
+            spec.to_add_channel_request(name, &mut secrets).map_err(prefix_error_with(&label))?;
         let old =
             current.channels.iter().find(|it| it.name == *name).map(|it| settings(&it.filter));
-        let mut step =
-            Step::set(label, old.as_ref(), &settings(&new.filter), Change::AddChannel(new))
-                .note_missing_secret(secrets);
+        let mut step = Step::create_or_update(
+            label,
+            old.as_ref(),
+            &settings(&new.filter),
+            Change::AddChannel(new),
+        )
+        .note_missing_secret(secrets);
         step.details.push(format!("sends to {}", spec.describe_destination()));
         steps.push(step);
     }

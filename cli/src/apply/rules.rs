@@ -11,7 +11,7 @@ use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::file::{DatabaseSpec, Manifest};
-use super::plan::{Action, Step, command_change, declared_principals};
+use super::plan::{Action, Step, change_from_command, declared_principals};
 use crate::client::AdminClient;
 use crate::commands::approvals::templates;
 use crate::commands::databases::split_column_path;
@@ -104,7 +104,7 @@ pub(super) async fn column_tag_steps(
                 action: Action::Change,
                 label,
                 details,
-                change: command_change(Command::OverrideClassification(set)),
+                change: change_from_command(Command::OverrideClassification(set)),
             });
         }
         for old in known
@@ -115,7 +115,10 @@ pub(super) async fn column_tag_steps(
             let v1::ColumnClassification { schema, relation, column, .. } = old;
             let reset =
                 v1::ResetClassification { database: database.clone(), schema, relation, column };
-            steps.push(Step::remove(label, command_change(Command::ResetClassification(reset))));
+            steps.push(Step::remove(
+                label,
+                change_from_command(Command::ResetClassification(reset)),
+            ));
         }
     }
     Ok(steps)
@@ -139,12 +142,12 @@ pub(super) async fn policy_step(admin: &mut AdminClient, proposed: &[PolicyFile]
         action: Action::Change,
         label: "policy".to_owned(),
         details,
-        change: command_change(Command::ApplyPolicies(apply)),
+        change: change_from_command(Command::ApplyPolicies(apply)),
     })
 }
 
 /// Returns the step that sets the options of the two-administrator rule. An absent option keeps its value.
-pub(super) async fn rule_options_step(
+pub(super) async fn two_admin_options_step(
     admin: &mut AdminClient,
     spec: &super::file::RuleSpec,
 ) -> Result<Step> {
@@ -159,12 +162,12 @@ pub(super) async fn rule_options_step(
             .or_else(|| old.open_groups.clone()),
         step_up: spec.step_up.or(old.step_up),
     };
-    let [before, after] = [&old, &new].map(crate::commands::cluster::options_json);
-    Ok(Step::set(
+    let [before, after] = [&old, &new].map(crate::commands::cluster::two_admin_options_json);
+    Ok(Step::create_or_update(
         "two-administrator rule".to_owned(),
         Some(&before),
         &after,
-        command_change(Command::SetRuleOptions(new)),
+        change_from_command(Command::SetRuleOptions(new)),
     ))
 }
 
@@ -206,7 +209,7 @@ pub(super) async fn template_steps(
         let versions: Vec<_> =
             versions.map(|(_, template, it)| settings(&template, &it.statement_text)).collect();
         if !versions.contains(&new) {
-            proposals.push(Step::set(
+            proposals.push(Step::create_or_update(
                 format!("template {name} in {database}"),
                 versions.last(),
                 &new,
@@ -218,7 +221,7 @@ pub(super) async fn template_steps(
         let revoke = v1::RevokeApproval { id, reason: "it is not in writ.yaml".to_owned() };
         Step::remove(
             format!("template {} in {}", template.name, request.database),
-            command_change(Command::RevokeApproval(revoke)),
+            change_from_command(Command::RevokeApproval(revoke)),
         )
     });
     Ok((proposals, revoked.collect()))

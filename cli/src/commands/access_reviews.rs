@@ -8,7 +8,7 @@ use std::path::Path;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{print_note, say};
@@ -166,7 +166,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     }
     match last {
         Some(reply) => {
-            print_submitted(settings, &format!("you signed off on {count} accounts"), reply)
+            print_submit_result(settings, &format!("you signed off on {count} accounts"), reply)
         }
         None => Err(Failure::usage(
             "the file contains no answers; write keep or disable after each principal",

@@ -50,7 +50,7 @@ pub(crate) async fn run(
             Ok(CommandOutcome::Done)
         }
         AuditCommand::Ask { question: Some(name), values, lake } => {
-            run_question(settings, &name, &values, &lake).await
+            run_predefined_question(settings, &name, &values, &lake).await
         }
         AuditCommand::Tail { lake } => tail(settings, &lake).await,
         AuditCommand::Stream(stream) => super::stream::run(settings, &stream).await,
@@ -101,7 +101,7 @@ async fn resolve_lake_target(settings: &ClientSettings, lake: &LakeAddress) -> R
         user: password.principal,
         password: password.token,
         dbname: LAKE_DATABASE.to_owned(),
-        ca: Some(settings.ca()?.to_owned()),
+        ca: Some(settings.ca_path()?.to_owned()),
     })
 }
 
@@ -169,14 +169,14 @@ pub(super) async fn connect(
 
 /// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
 /// it may read all of them.
-pub(super) async fn readable_scope(client: &tokio_postgres::Client) -> Option<String> {
+pub(super) async fn query_read_restriction(client: &tokio_postgres::Client) -> Option<String> {
     // Older lakes do not have this function.
     run_query(client, "SELECT session_scope()").await.ok()?.rows.pop()?.pop()?
 }
 
 /// Connects like [`connect`], and prints a note if the session sees only some records, so that an
 /// empty result is not mistaken for proof.
-pub(super) async fn connect_and_note_scope(
+pub(super) async fn connect_and_warn_if_restricted(
     settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
@@ -184,14 +184,14 @@ pub(super) async fn connect_and_note_scope(
     let client = pg_client::connect(&target, PeerRole::Lake).await?;
     let whose = |token: &str| decode_claims(token).map(|claimed| claimed.sub);
     if let (Some(given), Some(asks)) =
-        (settings.given_token().and_then(whose), whose(&target.password))
+        (settings.explicit_token().and_then(whose), whose(&target.password))
         && given != asks
     {
         print_note(&format!(
             "note: querying as {asks}, whose credentials are in WRIT_LAKE_URL; unset it to query as {given}"
         ));
     }
-    if let Some(scope) = readable_scope(&client).await {
+    if let Some(scope) = query_read_restriction(&client).await {
         print_note(&format!(
             "note: you can read only the records {scope}, and not all tables; members of `auditors` can read everything"
         ));
@@ -204,7 +204,7 @@ async fn run_sql(
     query: &str,
     lake: &LakeAddress,
 ) -> Result<CommandOutcome> {
-    let rows = run_query(&connect_and_note_scope(settings, lake).await?, query).await?;
+    let rows = run_query(&connect_and_warn_if_restricted(settings, lake).await?, query).await?;
     match settings.format {
         OutputFormat::Json => crate::output::print_json(&Value::Array(rows.into_json_objects())),
         OutputFormat::Table => rows.print_table(false),
@@ -213,7 +213,7 @@ async fn run_sql(
 }
 
 /// Answers a predefined question, and prints the SQL that it ran.
-async fn run_question(
+async fn run_predefined_question(
     settings: &ClientSettings,
     name: &str,
     values: &[String],
@@ -222,7 +222,8 @@ async fn run_question(
     let PreparedQuestion { question, query, query_with_extra_row, limit } =
         questions::prepare_question(name, values)?;
     let mut rows =
-        run_query(&connect_and_note_scope(settings, lake).await?, &query_with_extra_row).await?;
+        run_query(&connect_and_warn_if_restricted(settings, lake).await?, &query_with_extra_row)
+            .await?;
     let more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
     match settings.format {
@@ -310,7 +311,7 @@ impl LakeCursor {
             );
             let found = run_query(client, &newer).await?;
             self.is_caught_up = found.rows.len() < TAIL_ROWS_MAX;
-            if let Some(index) = found.rows.last().and_then(|row| first_number(row)) {
+            if let Some(index) = found.rows.last().and_then(|row| first_column_as_i64(row)) {
                 self.last = LakePosition {
                     index,
                     ingested_by_us: query_number(client, NOW_US_QUERY).await?,
@@ -323,7 +324,7 @@ impl LakeCursor {
 
 /// Prints statements as they are recorded.
 async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
-    let client = connect_and_note_scope(settings, lake).await?;
+    let client = connect_and_warn_if_restricted(settings, lake).await?;
     let mut place = LakePosition { index: i64::MAX, ingested_by_us: None };
     let (mut first, mut pauses) = (Some(client), ReconnectBackoff::default());
     loop {
@@ -331,7 +332,7 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
         let follow = async {
             let client = match first.take() {
                 Some(client) => client,
-                None => connect_and_note_scope(settings, lake).await?,
+                None => connect_and_warn_if_restricted(settings, lake).await?,
             };
             let mut cursor = LakeCursor::new(TAIL_QUERY.to_owned(), place, &client).await?;
             loop {
@@ -344,7 +345,7 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
             }
         };
         let Err(failure): Result<Infallible> = follow.await;
-        pauses.wait(&failure, place.index != before).await;
+        pauses.print_failure_and_sleep(&failure, place.index != before).await;
     }
 }
 
@@ -365,7 +366,7 @@ impl Default for ReconnectBackoff {
 
 impl ReconnectBackoff {
     /// Prints the failure and sleeps. The delay grows with each attempt that made no progress.
-    pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
+    pub(super) async fn print_failure_and_sleep(&mut self, failure: &Failure, got_further: bool) {
         let pause = self.next_delay(got_further, Instant::now());
         print_note(&format!(
             "{failure}; no records are lost, retrying in {:.0} s",
@@ -397,10 +398,10 @@ pub(super) async fn newest_lake_index(client: &tokio_postgres::Client) -> Result
 
 /// Runs a query that returns a single number or NULL.
 async fn query_number(client: &tokio_postgres::Client, query: &str) -> Result<Option<i64>> {
-    Ok(run_query(client, query).await?.rows.first().and_then(|row| first_number(row)))
+    Ok(run_query(client, query).await?.rows.first().and_then(|row| first_column_as_i64(row)))
 }
 
-fn first_number(row: &[Option<String>]) -> Option<i64> {
+fn first_column_as_i64(row: &[Option<String>]) -> Option<i64> {
     row.first()?.as_deref()?.parse().ok()
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use crate::args::{LoginArgs, TokenCommand};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::login_key::LoginKey;
@@ -32,35 +32,35 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         Some(text) => ClusterToken::parse(text)?.settings_for_user(settings).await?,
         None => settings.clone(),
     };
-    let ca = settings.ca()?;
+    let ca = settings.ca_path()?;
     let ca = std::path::absolute(ca).map_err(|error| file_error(ca, error))?;
-    let control_plane = settings.control_plane()?.to_owned();
+    let control_plane = settings.control_plane_url()?.to_owned();
     let place =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
     let is_default = !federated_login::has_sso_option(login);
     let (stored, name, ends) = if let Some(invitation) = invitation {
         let key = LoginKey::generate()?;
         let reply = login_key::redeem_invitation(settings, &invitation, &key).await?;
-        login_from_key(place, key.to_hex(), reply)
-    } else if is_default && let Some(token) = settings.given_token() {
-        login_from_token(settings, place, token.to_owned()).await?
+        saved_login_from_key(place, key.to_hex(), reply)
+    } else if is_default && let Some(token) = settings.explicit_token() {
+        saved_login_from_token(settings, place, token.to_owned()).await?
     } else if is_default && let Some((principal, key)) = settings.principal_and_key() {
         match login_key::log_in(settings, principal, &LoginKey::from_hex(key)?).await {
-            Ok(reply) => login_from_key(place, key.to_owned(), reply),
+            Ok(reply) => saved_login_from_key(place, key.to_owned(), reply),
             // The user may have been moved to single sign-on.
-            Err(refused) => login_from_provider(
+            Err(refused) => saved_login_from_sso_reply(
                 place,
                 federated_login::log_in(settings, login).await?.ok_or(refused)?,
             ),
         }
     } else if let Some(reply) = federated_login::log_in(settings, login).await? {
-        login_from_provider(place, reply)
+        saved_login_from_sso_reply(place, reply)
     } else {
         print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
-        login_from_token(settings, place, read_secret_from_stdin("token")?).await?
+        saved_login_from_token(settings, place, read_secret_from_stdin("token")?).await?
     };
     let _lock = federated_login::lock_saved_login().await?;
-    if let Some(path) = SavedLogin::back_up_key_replaced_by(&stored)? {
+    if let Some(path) = SavedLogin::back_up_if_key_replaced(&stored)? {
         let path = path.display();
         print_note(&format!("Your previous login and its key are in {path} until you log out."));
     }
@@ -79,7 +79,7 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     Ok(CommandOutcome::Done)
 }
 
-async fn login_from_token(
+async fn saved_login_from_token(
     settings: &ClientSettings,
     place: SavedLogin,
     token: String,
@@ -90,7 +90,7 @@ async fn login_from_token(
     Ok((SavedLogin { token: Some(token), ..place }, name, me.token_expires_at_micros))
 }
 
-fn login_from_provider(
+fn saved_login_from_sso_reply(
     place: SavedLogin,
     reply: v1::FederatedLoginReply,
 ) -> (SavedLogin, String, i64) {
@@ -109,7 +109,7 @@ fn login_from_provider(
     (stored, principal, expires_at_micros)
 }
 
-fn login_from_key(
+fn saved_login_from_key(
     place: SavedLogin,
     key: String,
     reply: v1::LogInReply,
@@ -222,7 +222,8 @@ pub(crate) async fn whoami(
         ("Token expires", "token_expires_at"),
     ];
     if let Some(database) = database {
-        let (role, barrier) = super::harden::session_protection(settings, &database).await?;
+        let (role, barrier) =
+            super::harden::query_session_role_and_masking(settings, &database).await?;
         (value["database_role"], value["barrier"]) = (json!(role), json!(barrier));
         fields.extend([("Database role", "database_role"), ("Barrier", "barrier")]);
     }
@@ -244,7 +245,7 @@ pub(crate) async fn connect_to_edge(
         user: name_without_kind(&password.principal).to_owned(),
         password: password.token.clone(),
         dbname: password.database,
-        ca: Some(settings.ca()?.into()),
+        ca: Some(settings.ca_path()?.into()),
     };
     crate::pg_client::connect(&target, writ_node::peer::PeerRole::Edge).await
 }
@@ -331,7 +332,7 @@ async fn revoke_tokens(settings: &ClientSettings, id: String, all: bool) -> Resu
         ),
     };
     let mut admin = client::connect(settings).await?;
-    print_submitted(settings, &what, client::submit(&mut admin, command).await?)
+    print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
 }
 
 /// Issues a token and prints it alone on its line, so that it can be captured.

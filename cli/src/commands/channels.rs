@@ -23,7 +23,7 @@ pub(crate) async fn run(
         ChannelsCommand::List => list(settings, &mut admin).await?,
         ChannelsCommand::Add(channel) => add(settings, &mut admin, *channel).await?,
         ChannelsCommand::Secret { name } => {
-            let secret = signing_secret(&mut admin, &name).await?;
+            let secret = fetch_webhook_secret(&mut admin, &name).await?;
             print_result(settings.format, &secret, &json!({ "name": name, "secret": secret }));
         }
         ChannelsCommand::Test { name } => {
@@ -73,14 +73,14 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         replace: args.replace,
     };
     if let Err(status) = admin.add_channel(request).await {
-        if is_webhook && client::pending_request_id(&status).is_some() {
+        if is_webhook && client::pending_approval_id(&status).is_some() {
             print_note(&format!(
                 "After the approval, `writ channels secret {name}` shows you the signing secret."
             ));
         }
         client::wait_for_approval(admin, false, status).await?;
     }
-    let secret = if is_webhook { Some(signing_secret(admin, &name).await?) } else { None };
+    let secret = if is_webhook { Some(fetch_webhook_secret(admin, &name).await?) } else { None };
     let shown = secret
         .as_ref()
         .map(|it| format!("\nGive this signing secret to the receiver:\n\n    {it}\n"))
@@ -91,7 +91,7 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
 }
 
 /// Returns a webhook's secret in the format of Standard Webhooks.
-async fn signing_secret(admin: &mut AdminClient, name: &str) -> Result<String> {
+async fn fetch_webhook_secret(admin: &mut AdminClient, name: &str) -> Result<String> {
     let reply = admin.show_channel_secret(v1::ChannelRequest { name: name.to_owned() }).await?;
     Ok(format!("whsec_{}", STANDARD.encode(reply.into_inner().secret)))
 }

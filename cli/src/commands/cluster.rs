@@ -23,10 +23,10 @@ pub(crate) async fn run(
     match command {
         ClusterCommand::Status => print_status(settings).await,
         ClusterCommand::Invite { config } => {
-            members::invite(settings, &planes::load_or_standard(config.as_deref())?).await
+            members::invite(settings, &planes::load_given_or_default_path(config.as_deref())?).await
         }
         ClusterCommand::Join { config } => {
-            members::join(settings, &planes::load_or_standard(config.as_deref())?).await
+            members::join(settings, &planes::load_given_or_default_path(config.as_deref())?).await
         }
         ClusterCommand::Promote { node: id } => {
             client::connect_cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
@@ -50,7 +50,7 @@ pub(crate) async fn run(
         ClusterCommand::Finalize => finalize_upgrade(settings).await,
         ClusterCommand::TwoAdministrators { state: None, open_groups, step_up } => {
             let open_groups = open_groups.map(|names| v1::GroupList { names });
-            set_rule_options(settings, v1::RuleOptions { open_groups, step_up }).await
+            set_two_admin_options(settings, v1::RuleOptions { open_groups, step_up }).await
         }
         ClusterCommand::TwoAdministrators { state: Some(state), .. } => {
             set_two_admin_rule(settings.format, settings, state == "on").await
@@ -67,11 +67,11 @@ pub(crate) async fn run(
             invite_for_recovery(settings, config.as_deref(), id).await
         }
         ClusterCommand::Backup { file, config, new_recovery_key } => {
-            let config = planes::load_or_standard(config.as_deref())?;
+            let config = planes::load_given_or_default_path(config.as_deref())?;
             backups::create(settings, &config, &file, new_recovery_key).await
         }
         ClusterCommand::Restore { file, config, without_lake } => {
-            let config = planes::load_or_standard(config.as_deref())?;
+            let config = planes::load_given_or_default_path(config.as_deref())?;
             backups::restore(settings, &config, &file, without_lake).await
         }
         ClusterCommand::DeclareRestore { config } => {
@@ -95,7 +95,7 @@ async fn finalize_upgrade(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-pub(crate) fn describe_rule(enabled: bool) -> &'static str {
+pub(crate) fn describe_two_admin_rule(enabled: bool) -> &'static str {
     match enabled {
         true => "the two-administrator rule is on",
         false => {
@@ -105,12 +105,12 @@ pub(crate) fn describe_rule(enabled: bool) -> &'static str {
 }
 
 /// Returns the options of the two-administrator rule under their names in `writ.yaml`.
-pub(crate) fn options_json(options: &v1::RuleOptions) -> serde_json::Value {
+pub(crate) fn two_admin_options_json(options: &v1::RuleOptions) -> serde_json::Value {
     json!({ "open_groups": options.open_groups.as_ref().map(|it| &it.names), "step_up": options.step_up })
 }
 
 /// Sets the options that `changed` has, and shows the rule.
-async fn set_rule_options(
+async fn set_two_admin_options(
     settings: &ClientSettings,
     changed: v1::RuleOptions,
 ) -> Result<CommandOutcome> {
@@ -119,7 +119,7 @@ async fn set_rule_options(
         client::submit(&mut admin, v1::command::Command::SetRuleOptions(changed)).await?;
     }
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
-    let mut value = options_json(&status.rule_options.unwrap_or_default());
+    let mut value = two_admin_options_json(&status.rule_options.unwrap_or_default());
     value["two_administrators"] = json!(status.two_administrators);
     let fields = [
         ("Rule is on", "two_administrators"),
@@ -145,7 +145,7 @@ async fn set_two_admin_rule(
     .await?;
     crate::output::print_result(
         format,
-        describe_rule(enabled),
+        describe_two_admin_rule(enabled),
         &json!({ "two_administrators": enabled }),
     );
     Ok(CommandOutcome::Done)
@@ -165,26 +165,26 @@ async fn invite_for_recovery(
     config: Option<&Path>,
     id: Option<String>,
 ) -> Result<CommandOutcome> {
-    let config: ControlPlaneFile = planes::load_or_standard(config)?;
+    let config: ControlPlaneFile = planes::load_given_or_default_path(config)?;
     let id = &id.unwrap_or_else(|| {
         format!(
             "user:{}",
             config.bootstrap.first_admin.as_deref().unwrap_or("admin").to_lowercase()
         )
     });
-    let machine = planes::machine_proof_settings(&config, id)?;
+    let machine = planes::key_access_client_settings(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
     // `--control-plane` adds a URL to the invitation, for a user who cannot reach the nodes' own names.
     identities::print_invitation(
         settings.format,
-        if settings.control_plane().is_ok() { settings } else { &machine },
+        if settings.control_plane_url().is_ok() { settings } else { &machine },
         reply,
     );
     Ok(CommandOutcome::Done)
 }
 
-fn member_row(member: &v1::Member, is_led: bool) -> Value {
+fn member_status_row(member: &v1::Member, is_led: bool) -> Value {
     let v1::Member {
         id,
         address,
@@ -232,14 +232,14 @@ async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
         "no changes are possible until a quorum of {needed} voters is connected; start the missing nodes"
     );
     let upgrade = if is_led { describe_upgrade(&reply) } else { "" };
-    let members: Vec<Value> = reply.members.iter().map(|m| member_row(m, is_led)).collect();
+    let members: Vec<Value> = reply.members.iter().map(|m| member_status_row(m, is_led)).collect();
     let value = json!({
         "node": reply.node, "leader": reply.leader, "unled": if is_led { "" } else { &unled }, "term": reply.term, "epoch": reply.epoch,
         "last_applied": reply.last_applied, "last_event": reply.last_event,
         "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
         "recorded": reply.last_event_in_lake, "unrecorded": reply.lake_problem, "diverged": reply.diverged,
-        "level": reply.level, "upgrade": upgrade, "address": setup::token::cluster_address(settings, reply.cluster.clone()),
-        "two_administrators": reply.two_administrators, "rule_summary": describe_rule(reply.two_administrators),
+        "level": reply.level, "upgrade": upgrade, "address": setup::token::encode_cluster_address(settings, reply.cluster.clone()),
+        "two_administrators": reply.two_administrators, "rule_summary": describe_two_admin_rule(reply.two_administrators),
         "keys": reply.keys.as_ref().map(key_rotation::to_json),
         "keys_summary": reply.keys.as_ref().map(key_rotation::describe_keys).unwrap_or_default(),
     });

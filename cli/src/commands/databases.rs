@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Prints the result of a submitted command, the epoch in which it takes effect, and any follow-up
 /// steps.
-pub(crate) fn print_submitted(
+pub(crate) fn print_submit_result(
     settings: &ClientSettings,
     what: &str,
     reply: v1::SubmitReply,
@@ -57,7 +57,7 @@ pub(crate) async fn run(
             let what = format!("{name} is removed");
             let mut admin = client::connect(settings).await?;
             let command = Command::RemoveDatabase(v1::RemoveDatabase { name });
-            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
+            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
         }
         DatabasesCommand::Classify { name, column: None, all, .. } => {
             show_classifications(settings, name, None, all).await
@@ -69,7 +69,7 @@ pub(crate) async fn run(
             let what = format!("{column} is classified automatically again");
             let mut admin = client::connect(settings).await?;
             let command = Command::ResetClassification(reset);
-            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
+            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
         }
         DatabasesCommand::Classify {
             name,
@@ -84,9 +84,9 @@ pub(crate) async fn run(
                 "" => format!("{column} is harmless"),
                 tag => format!("{column} holds {tag}"),
             };
-            let command = classify_command((name, &column), tag, reason, ahead)?;
+            let command = build_classification_override((name, &column), tag, reason, ahead)?;
             let mut admin = client::connect(settings).await?;
-            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
+            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
         }
     }
 }
@@ -106,11 +106,11 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
     }
     let value = json!({
         "first_event": reply.first_event, "last_event": reply.last_event,
-        "epoch": reply.epoch, "reached_by": reach.reaching_edge(),
+        "epoch": reply.epoch, "reached_by": reach.edge_that_connected(),
     });
     let text = format!("{name} is added (epoch {}); {}", reply.epoch, reach.describe(&environment));
     print_result(settings.format, &text, &value);
-    if let Some(other) = find_duplicate_entry(&mut admin, &environment, &name).await? {
+    if let Some(other) = find_entry_with_same_target(&mut admin, &environment, &name).await? {
         crate::output::print_note(&format!(
             "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
         ));
@@ -120,7 +120,7 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
 
 /// Waits until an edge serves the entry of `epoch`, and fails if edges are connected but none does.
 #[cfg(feature = "edge")]
-pub(super) async fn await_edge(
+pub(super) async fn wait_until_edge_serves(
     admin: &mut AdminClient,
     entry: &v1::Database,
     epoch: u64,
@@ -132,7 +132,7 @@ pub(super) async fn await_edge(
 }
 
 /// Returns the name of another entry with the same host, port and database name.
-async fn find_duplicate_entry(
+async fn find_entry_with_same_target(
     admin: &mut AdminClient,
     environment: &str,
     name: &str,
@@ -161,7 +161,7 @@ enum DatabaseReachability {
 
 impl DatabaseReachability {
     /// Returns the edge that reached the database.
-    fn reaching_edge(&self) -> Option<&str> {
+    fn edge_that_connected(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
             Self::Not(_) | Self::Failed(..) | Self::Pooler | Self::NoEdge => None,
@@ -306,7 +306,7 @@ fn database_row(database: v1::Database) -> Value {
     })
 }
 
-fn credential_ref(
+fn credential_ref_from_options(
     file: Option<String>,
     variable: Option<String>,
     source: Option<CredentialRef>,
@@ -334,7 +334,10 @@ impl LoginOptions {
                   variable: Option<String>,
                   source: Option<CredentialRef>| {
             let is_given = file.is_some() || variable.is_some() || source.is_some();
-            Self { username, credential: is_given.then(|| credential_ref(file, variable, source)) }
+            Self {
+                username,
+                credential: is_given.then(|| credential_ref_from_options(file, variable, source)),
+            }
         };
         [
             of(
@@ -358,7 +361,8 @@ impl LoginOptions {
                 "the {prefix} role's password needs --{prefix}-username"
             ))),
             (username, given) => {
-                let credential = given.or_else(|| Some(credential_ref(None, None, None)));
+                let credential =
+                    given.or_else(|| Some(credential_ref_from_options(None, None, None)));
                 Ok(username.map(|username| v1::LimitedLogin { username, credential }))
             }
         }
@@ -387,7 +391,7 @@ pub(crate) fn database_from_args(add: AddDatabase) -> Result<v1::Database> {
         host: add.host,
         port: add.port.into(),
         username: add.username,
-        credential: Some(credential_ref(
+        credential: Some(credential_ref_from_options(
             add.password_file,
             add.password_variable,
             add.password_from,
@@ -432,7 +436,8 @@ async fn show_classifications(
         Some(column) => value["column"] == json!(column),
         None => all || value["holds"] != json!("harmless") || value["untrusted"] == json!(true),
     };
-    let list: Vec<Value> = reply.columns.into_iter().map(column_row).filter(wanted).collect();
+    let list: Vec<Value> =
+        reply.columns.into_iter().map(classification_row).filter(wanted).collect();
     let columns = [
         ("COLUMN", "column"),
         ("HOLDS", "holds"),
@@ -452,7 +457,7 @@ async fn show_classifications(
     Ok(if found { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-fn column_row(column: v1::ColumnClassification) -> Value {
+fn classification_row(column: v1::ColumnClassification) -> Value {
     let source = match column.source() {
         v1::ClassificationSource::Override => "a person",
         _ => "detection",
@@ -487,7 +492,7 @@ pub(crate) fn split_column_path(column: &str) -> Result<[String; 3]> {
     Ok([schema, relation, column].map(str::to_owned))
 }
 
-fn classify_command(
+fn build_classification_override(
     (database, column): (String, &str),
     tag: String,
     reason: String,

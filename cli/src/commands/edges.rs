@@ -20,7 +20,7 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     match command {
         EdgesCommand::List => list(settings).await,
-        EdgesCommand::Top { edge } => sessions::top(settings, edge).await,
+        EdgesCommand::Top { edge } => sessions::print_live_sessions(settings, edge).await,
         EdgesCommand::Drain { edge, deadline, reason, wait } => {
             drain(settings, edge, deadline, reason, wait).await
         }
@@ -131,7 +131,7 @@ const EPOCH_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the name and state of each node that has not applied `epoch` within [`EPOCH_APPLY_TIMEOUT`].
 /// Revoked access may still work on those nodes.
-pub(crate) async fn lagging_nodes(
+pub(crate) async fn poll_for_lagging_nodes(
     admin: &mut client::AdminClient,
     epoch: u64,
 ) -> Result<Vec<String>> {
@@ -160,7 +160,7 @@ fn has_applied_epoch(edge: &v1::EdgeStatus, epoch: u64) -> bool {
 }
 
 /// Describes the progress of a drain.
-fn drain_state(edge: &v1::EdgeStatus) -> String {
+fn describe_drain_progress(edge: &v1::EdgeStatus) -> String {
     let left = edge.sessions;
     match (edge.drained_by.as_str(), edge.draining, left) {
         ("", _, _) => format!("shutting down, {left} sessions left"),
@@ -181,7 +181,7 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     } else if !edge.diverged.is_empty() {
         format!("cannot ship records to the lake: {}", edge.diverged)
     } else if edge.draining || !edge.drained_by.is_empty() {
-        drain_state(edge)
+        describe_drain_progress(edge)
     } else if edge.epoch_rejected > 0 {
         format!("rejected epoch {}: {}", edge.epoch_rejected, edge.reject_reason)
     } else if edge.epoch_acknowledged < epoch {

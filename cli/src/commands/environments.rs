@@ -8,7 +8,7 @@ use writ_model::config::is_protected;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use crate::args::{AddEnvironment, ClientNames, EnvironmentsCommand, StaleBehavior};
 use crate::client;
 use crate::failure::{CommandOutcome, Result, file_error};
@@ -22,7 +22,7 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     match command {
         EnvironmentsCommand::List => list(settings).await,
-        EnvironmentsCommand::Add(add) => set(settings, add).await,
+        EnvironmentsCommand::Add(add) => add_or_replace_environment(settings, add).await,
     }
 }
 
@@ -52,7 +52,7 @@ fn environment_row(environment: v1::Environment) -> Value {
     };
     let v1::Environment { name, staleness_max_ms, when_stale: _, logins, protected } = environment;
     let v1::Logins { certificates, oauth } = logins.unwrap_or_default();
-    let names = certificates.as_ref().map(cert_names_label);
+    let names = certificates.as_ref().map(cert_identity_field_label);
     json!({
         "protected": is_protected(&name, protected),
         "name": name, "staleness_max_ms": staleness_max_ms, "age_max": format_duration(staleness_max_ms),
@@ -61,7 +61,7 @@ fn environment_row(environment: v1::Environment) -> Value {
     })
 }
 
-fn cert_names_label(certificates: &v1::ClientCertificates) -> &'static str {
+fn cert_identity_field_label(certificates: &v1::ClientCertificates) -> &'static str {
     match certificates.names() {
         v1::CertificateNames::Uri => "uri",
         v1::CertificateNames::UriOrCommonName => "uri-or-common-name",
@@ -69,7 +69,10 @@ fn cert_names_label(certificates: &v1::ClientCertificates) -> &'static str {
     }
 }
 
-async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOutcome> {
+async fn add_or_replace_environment(
+    settings: &ClientSettings,
+    add: AddEnvironment,
+) -> Result<CommandOutcome> {
     let AddEnvironment {
         name,
         protected,
@@ -85,10 +88,10 @@ async fn set(settings: &ClientSettings, add: AddEnvironment) -> Result<CommandOu
         certificates: client_ca.map(|path| read_client_ca(&path, client_names)).transpose()?,
         oauth: oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope }),
     };
-    let environment = environment_command((name, protected), staleness_max, when_stale, logins);
+    let environment = set_environment_command((name, protected), staleness_max, when_stale, logins);
     let mut admin = client::connect(settings).await?;
     let reply = client::submit(&mut admin, environment).await?;
-    print_submitted(settings, &what, reply)
+    print_submit_result(settings, &what, reply)
 }
 
 fn read_client_ca(path: &Path, names: ClientNames) -> Result<v1::ClientCertificates> {
@@ -114,8 +117,8 @@ impl From<StaleBehavior> for v1::WhenStale {
 pub(crate) const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
 
 /// Builds the command that adds an environment with the default settings.
-pub(crate) fn default_environment(name: &str) -> Command {
-    environment_command(
+pub(crate) fn default_environment_command(name: &str) -> Command {
+    set_environment_command(
         (name.to_owned(), None),
         STALENESS_MAX_MS,
         StaleBehavior::ReadOnly,
@@ -124,7 +127,7 @@ pub(crate) fn default_environment(name: &str) -> Command {
 }
 
 /// Builds the command that adds or replaces an environment.
-fn environment_command(
+fn set_environment_command(
     (name, protected): (String, Option<bool>),
     staleness_max_ms: u64,
     when_stale: StaleBehavior,

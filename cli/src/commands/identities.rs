@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use super::{edges, passwords};
 use crate::args::IdentitiesCommand;
 use crate::client;
@@ -90,7 +90,7 @@ pub(crate) async fn run(
         }
         IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };
-    print_submitted(settings, &what, client::submit(&mut admin, command).await?)
+    print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
 }
 
 /// Disables a principal, and reports the nodes that have not applied the change, because disabling
@@ -103,11 +103,11 @@ async fn disable(
     let what = format!("{id} is disabled; its sessions and those of its agents are ended");
     let command = Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() });
     let mut reply = client::submit(admin, command).await?;
-    let late = edges::lagging_nodes(admin, reply.epoch).await?.into_iter();
+    let late = edges::poll_for_lagging_nodes(admin, reply.epoch).await?.into_iter();
     reply.next_steps.extend(late.map(|late| {
         format!("{id} may still have access on a node that has not applied the change ({late}): stop that node, or repair it and check `writ edges list`")
     }));
-    print_submitted(settings, &what, reply)
+    print_submit_result(settings, &what, reply)
 }
 
 fn principal_row(principal: v1::Principal) -> Value {

@@ -8,7 +8,7 @@ use writ_proto::v1::federation_change::Change;
 use writ_proto::v1::federation_setting::Kind;
 
 use super::auth::read_secret_from_stdin;
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use crate::args::{
     AddProvider, AddWorkload, IdentityProvidersCommand, IssuerArgs, MapGroup, ProviderPreset,
 };
@@ -25,9 +25,10 @@ pub(crate) async fn run(
     use IdentityProvidersCommand as Subcommand;
     let (what, change) = match command {
         Subcommand::List => return list(settings).await,
-        Subcommand::Add(provider) => {
-            (format!("identity provider {} is added", provider.name), add_provider(provider)?)
-        }
+        Subcommand::Add(provider) => (
+            format!("identity provider {} is added", provider.name),
+            build_add_provider_change(provider)?,
+        ),
         Subcommand::Remove { name } => {
             (format!("identity provider {name} is removed"), Change::RemoveProvider(name))
         }
@@ -36,38 +37,41 @@ pub(crate) async fn run(
                 "members of {} get {} at their next login or refresh",
                 map.provider_group, map.group
             ),
-            add_trust_change(Kind::Mapping(mapping_from_args(map))),
+            build_add_trust_change(Kind::Mapping(group_mapping_from_args(map))),
         ),
         Subcommand::Unmap(map) => (
             format!("{} no longer grants {}", map.provider_group, map.group),
-            Change::RemoveMapping(mapping_from_args(map)),
+            Change::RemoveMapping(group_mapping_from_args(map)),
         ),
         Subcommand::Link { provider, user, subject } => (
             format!("{user} now logs in with {provider}"),
-            add_trust_change(Kind::Link(v1::AccountLink { provider, subject, user })),
+            build_add_trust_change(Kind::Link(v1::AccountLink { provider, subject, user })),
         ),
         Subcommand::ScimToken { provider, revoke: false } => {
-            return new_scim_token(settings, provider).await;
+            return generate_and_print_scim_token(settings, provider).await;
         }
         Subcommand::ScimToken { provider, revoke: true } => {
             (format!("the SCIM token of {provider} is revoked"), Change::RemoveScimToken(provider))
         }
         Subcommand::AddWorkload(rule) => {
-            (format!("workload rule {} is added", rule.name), add_workload(rule)?)
+            (format!("workload rule {} is added", rule.name), build_add_workload_change(rule)?)
         }
         Subcommand::RemoveWorkload { name } => {
             (format!("workload rule {name} is removed"), Change::RemoveWorkload(name))
         }
     };
-    let reply = submit(&mut client::connect(settings).await?, change).await?;
-    print_submitted(settings, &what, reply)
+    let reply = submit_federation_change(&mut client::connect(settings).await?, change).await?;
+    print_submit_result(settings, &what, reply)
 }
 
 /// Generates a SCIM token, and prints it alone on its line so that it can be captured.
-async fn new_scim_token(settings: &ClientSettings, provider: String) -> Result<CommandOutcome> {
+async fn generate_and_print_scim_token(
+    settings: &ClientSettings,
+    provider: String,
+) -> Result<CommandOutcome> {
     let token = format!("writ-scim-{}", hex::encode(rand::random::<[u8; 32]>()));
-    let change = add_trust_change(scim_token_trust(provider, &token));
-    submit(&mut client::connect(settings).await?, change).await?;
+    let change = build_add_trust_change(scim_token_trust(provider, &token));
+    submit_federation_change(&mut client::connect(settings).await?, change).await?;
     print_result(settings.format, &token, &json!({ "token": token }));
     Ok(CommandOutcome::Done)
 }
@@ -81,7 +85,10 @@ fn sha256(text: &str) -> Vec<u8> {
     aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
-async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitReply> {
+async fn submit_federation_change(
+    admin: &mut AdminClient,
+    change: Change,
+) -> Result<v1::SubmitReply> {
     let request = v1::FederationChange { change: Some(change) };
     client::submit_with_approval(admin, false, async |admin| {
         admin.change_trust(request.clone()).await
@@ -90,11 +97,11 @@ async fn submit(admin: &mut AdminClient, change: Change) -> Result<v1::SubmitRep
 }
 
 /// Returns the change that adds a trust.
-pub(crate) fn add_trust_change(kind: Kind) -> Change {
+pub(crate) fn build_add_trust_change(kind: Kind) -> Change {
     Change::Add(v1::FederationSetting { kind: Some(kind) })
 }
 
-fn add_provider(args: AddProvider) -> Result<Change> {
+fn build_add_provider_change(args: AddProvider) -> Result<Change> {
     let client_secret =
         args.client_secret_stdin.then(|| read_secret_from_stdin("client secret")).transpose()?;
     let provider = v1::IdentityProvider {
@@ -109,14 +116,14 @@ fn add_provider(args: AddProvider) -> Result<Change> {
             .subject_claim
             .map_or(args.preset == Some(ProviderPreset::Entra), |it| it == "oid"),
         omitted_scopes: args.omitted_scopes,
-        authorization_parameters: claim_conditions(args.authorization_parameters)?,
-        required_claims: claim_conditions(args.required_claims)?,
+        authorization_parameters: collect_claim_conditions(args.authorization_parameters)?,
+        required_claims: collect_claim_conditions(args.required_claims)?,
     };
-    Ok(add_trust_change(Kind::Provider(with_preset(provider, args.preset))))
+    Ok(build_add_trust_change(Kind::Provider(apply_preset_defaults(provider, args.preset))))
 }
 
 /// Fills in the settings of `preset` that `provider` leaves open.
-pub(crate) fn with_preset(
+pub(crate) fn apply_preset_defaults(
     mut provider: v1::IdentityProvider,
     preset: Option<ProviderPreset>,
 ) -> v1::IdentityProvider {
@@ -138,10 +145,10 @@ pub(crate) fn with_preset(
     provider
 }
 
-fn add_workload(args: AddWorkload) -> Result<Change> {
+fn build_add_workload_change(args: AddWorkload) -> Result<Change> {
     let AddWorkload { name, issuer: platform, audience, claims, service } = args;
-    let (issuer, claims) = (Some(issuer_from_args(platform)?), claim_conditions(claims)?);
-    Ok(add_trust_change(Kind::Workload(v1::WorkloadRule {
+    let (issuer, claims) = (Some(issuer_from_args(platform)?), collect_claim_conditions(claims)?);
+    Ok(build_add_trust_change(Kind::Workload(v1::WorkloadRule {
         name,
         issuer,
         audience,
@@ -150,7 +157,9 @@ fn add_workload(args: AddWorkload) -> Result<Change> {
     })))
 }
 
-fn mapping_from_args(MapGroup { provider, provider_group, group }: MapGroup) -> v1::GroupMapping {
+fn group_mapping_from_args(
+    MapGroup { provider, provider_group, group }: MapGroup,
+) -> v1::GroupMapping {
     v1::GroupMapping { provider, provider_group, group }
 }
 
@@ -161,7 +170,7 @@ fn issuer_from_args(IssuerArgs { issuer, issuer_ca }: IssuerArgs) -> Result<v1::
     Ok(v1::TokenIssuer { url: issuer, ca_pem })
 }
 
-fn claim_conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
+fn collect_claim_conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
     let mut conditions = BTreeMap::new();
     for (claim, value) in pairs {
         if conditions.insert(claim.clone(), value).is_some() {
@@ -173,14 +182,14 @@ fn claim_conditions(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, Str
 
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_trusts(v1::Empty {}).await?.into_inner();
-    let list: Vec<Value> = reply.settings.into_iter().map(trust_row).collect();
+    let list: Vec<Value> = reply.settings.into_iter().map(federation_setting_row).collect();
     let columns = [("KIND", "kind"), ("NAME", "name"), ("DETAILS", "details")];
     let none = "no identity providers yet; add one with `writ identity-providers add`";
     print_rows_wrapped(settings.format, &columns, &list, none);
     Ok(CommandOutcome::Done)
 }
 
-fn trust_row(trust: v1::FederationSetting) -> Value {
+fn federation_setting_row(trust: v1::FederationSetting) -> Value {
     let (kind, name, details) = match trust.kind {
         Some(Kind::Provider(provider)) => {
             let mut details =

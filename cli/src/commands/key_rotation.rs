@@ -27,7 +27,7 @@ Next steps:
   3. After the overlap, copy ca.pem from the control plane's data directory to your clients.",
         format_time(keys.overlap_ends_micros),
         keys.holders.join(", "),
-        outdated_nodes_line(&keys),
+        describe_nodes_with_old_keys(&keys),
     );
     print_result(settings.format, &text, &to_json(&keys));
     Ok(CommandOutcome::Done)
@@ -54,14 +54,14 @@ pub(super) async fn end_overlap(settings: &ClientSettings) -> Result<CommandOutc
     };
     print_result(
         settings.format,
-        &format!("{retired}{}\n{next}", outdated_nodes_line(&keys)),
+        &format!("{retired}{}\n{next}", describe_nodes_with_old_keys(&keys)),
         &to_json(&keys),
     );
     Ok(if is_safe { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 /// Returns a line that names the edges and lakes that have not switched keys, or nothing.
-fn outdated_nodes_line(keys: &v1::KeyStatus) -> String {
+fn describe_nodes_with_old_keys(keys: &v1::KeyStatus) -> String {
     if keys.outdated_nodes.is_empty() {
         return String::new();
     }

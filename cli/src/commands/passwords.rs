@@ -15,7 +15,7 @@ use writ_model::password::{ITERATIONS, KEY_BYTES, PasswordKeys, SALT_BYTES};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use crate::args::PasswordCommand;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -44,7 +44,7 @@ pub(crate) async fn run(
             let what =
                 format!("password {number} of {id} is removed; sessions that it opened continue");
             let command = Command::RemovePassword(v1::RemovePassword { id, number });
-            print_submitted(settings, &what, client::submit(&mut admin, command).await?)
+            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
         }
     }
 }

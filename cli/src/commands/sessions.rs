@@ -24,7 +24,10 @@ const COLUMNS: [(&str, &str); 9] = [
 ];
 
 /// Prints the sessions of all edges, or of one.
-pub(crate) async fn top(settings: &ClientSettings, edge: Option<String>) -> Result<CommandOutcome> {
+pub(crate) async fn print_live_sessions(
+    settings: &ClientSettings,
+    edge: Option<String>,
+) -> Result<CommandOutcome> {
     let request = v1::ListSessionsRequest { edge: edge.clone().unwrap_or_default() };
     let reply = client::connect(settings).await?.list_sessions(request).await?.into_inner();
     let now = now_micros();
@@ -40,7 +43,7 @@ pub(crate) async fn top(settings: &ClientSettings, edge: Option<String>) -> Resu
             notes.iter().for_each(|note| crate::output::print_note(note));
         }
         OutputFormat::Json => {
-            let edges: Vec<Value> = reply.edges.iter().map(edge_row).collect();
+            let edges: Vec<Value> = reply.edges.iter().map(edge_reply_status_row).collect();
             let all = json!({"sessions": list, "edges": edges, "deadline_ms": reply.deadline_ms});
             print_object(settings.format, &[], &all);
         }
@@ -86,7 +89,7 @@ fn incomplete_list_note(of: &v1::EdgeSessions) -> Option<String> {
     }
 }
 
-fn edge_row(of: &v1::EdgeSessions) -> Value {
+fn edge_reply_status_row(of: &v1::EdgeSessions) -> Value {
     json!({
         "edge": of.edge, "answered": of.problem.is_empty(), "problem": of.problem,
         "left_off": of.omitted_sessions,

@@ -12,7 +12,7 @@ use writ_proto::v1::command::Command;
 use super::postgres::{PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
 use super::state_files::{DevSettings, SECRETS_DIRECTORY};
 use crate::client::{AdminClient, submit};
-use crate::commands::environments::default_environment;
+use crate::commands::environments::default_environment_command;
 use crate::failure::{Failure, Result, file_error};
 use crate::pg_client::PgTarget;
 use crate::settings::write_private;
@@ -39,16 +39,16 @@ pub(super) struct SamplePrincipal {
 
 /// The sample principals in creation order. An agent comes after the user that it acts for.
 pub(super) const SAMPLE_PRINCIPALS: [SamplePrincipal; 7] = [
-    sample("DEVELOPER", "user:dana", "Dana (developer)", &["developers"], ""),
-    sample("ADMIN", "user:ada", "Ada (administrator)", &["admins"], ""),
-    sample("DBA1", "user:dbora", "Dbora (DBA)", &["dba"], ""),
-    sample("DBA2", "user:dboris", "Dboris (DBA)", &["dba"], ""),
-    sample("AUDITOR", "user:audrey", "Audrey (auditor)", &["auditors"], ""),
-    sample("ANALYST", "user:anna", "Anna (analyst)", &["analysts"], ""),
-    sample("AGENT", "agent:copilot", "Copilot, for Dana", &["agents"], "user:dana"),
+    sample_principal("DEVELOPER", "user:dana", "Dana (developer)", &["developers"], ""),
+    sample_principal("ADMIN", "user:ada", "Ada (administrator)", &["admins"], ""),
+    sample_principal("DBA1", "user:dbora", "Dbora (DBA)", &["dba"], ""),
+    sample_principal("DBA2", "user:dboris", "Dboris (DBA)", &["dba"], ""),
+    sample_principal("AUDITOR", "user:audrey", "Audrey (auditor)", &["auditors"], ""),
+    sample_principal("ANALYST", "user:anna", "Anna (analyst)", &["analysts"], ""),
+    sample_principal("AGENT", "agent:copilot", "Copilot, for Dana", &["agents"], "user:dana"),
 ];
 
-pub(super) const fn sample(
+pub(super) const fn sample_principal(
     role: &'static str,
     id: &'static str,
     display_name: &'static str,
@@ -64,11 +64,11 @@ pub(super) async fn run(
     dir: &Path,
     choices: &DevSettings,
 ) -> Result<String> {
-    let database = database_entry(dir, choices).await?;
+    let database = build_database_entry(dir, choices).await?;
     let name = database.name.clone();
     let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     if known.iter().all(|d| d.environment != ENVIRONMENT) {
-        submit_ignoring_conflict(admin, default_environment(ENVIRONMENT)).await?;
+        submit_ignoring_conflict(admin, default_environment_command(ENVIRONMENT)).await?;
     }
     let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLE_PRINCIPALS {
@@ -142,11 +142,11 @@ pub(super) fn add_principal_command(sample: &SamplePrincipal) -> Command {
     Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }
 
-async fn database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
+async fn build_database_entry(dir: &Path, choices: &DevSettings) -> Result<v1::Database> {
     let (target, password_file, tls) = match &choices.database_url {
         None => {
             let postgres = PrivatePostgres::new(dir, choices);
-            (postgres.direct_target()?, postgres.password_file(), v1::UpstreamTls::Disable)
+            (postgres.app_role_target()?, postgres.password_file(), v1::UpstreamTls::Disable)
         }
         Some(url) => {
             let (target, tls) = parse_external_url(url)?;

@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom;
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
-use super::bootstrap::{self, ENVIRONMENT, SamplePrincipal, sample};
+use super::bootstrap::{self, ENVIRONMENT, SamplePrincipal, sample_principal};
 use super::{env, launch, ready, sample_logins};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::pg_client::{self, PgTarget};
@@ -26,8 +26,8 @@ struct DemoClient {
 }
 
 const SERVICES: [SamplePrincipal; 2] = [
-    sample("", "service:checkout", "Checkout", &["developers"], ""),
-    sample("", "service:billing", "Billing", &["developers"], ""),
+    sample_principal("", "service:checkout", "Checkout", &["developers"], ""),
+    sample_principal("", "service:billing", "Billing", &["developers"], ""),
 ];
 
 const CLIENTS: [DemoClient; 6] = [
@@ -150,11 +150,13 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
                 PgTarget { user, password, ..developer.clone() }
             }
         };
-        tokio::spawn(repeat(RETRY_MS, move || run_random_statements(client, target.clone())));
+        tokio::spawn(repeat_forever_with_pause(RETRY_MS, move || {
+            run_random_statements(client, target.clone())
+        }));
     }
     for (sql, verdict) in HELD_STATEMENTS {
         let (dir, target) = (Arc::clone(&dir), developer.clone());
-        tokio::spawn(repeat(HOLD_PAUSE_MS, move || {
+        tokio::spawn(repeat_forever_with_pause(HOLD_PAUSE_MS, move || {
             run_held_statement(Arc::clone(&dir), target.clone(), sql, verdict)
         }));
     }
@@ -171,7 +173,10 @@ async fn sleep_with_jitter(average_ms: u64) {
     .await;
 }
 
-async fn repeat<F: Future<Output = Result<()>>>(pause_ms: u64, work: impl Fn() -> F) {
+async fn repeat_forever_with_pause<F: Future<Output = Result<()>>>(
+    pause_ms: u64,
+    work: impl Fn() -> F,
+) {
     loop {
         if let Err(failure) = work().await {
             eprintln!("{failure}");

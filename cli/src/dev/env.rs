@@ -42,7 +42,7 @@ fn write_env_file(dir: &Path, text: &str) -> Result<()> {
 
 /// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and
 /// password there, which keeps them out of the process list.
-pub(super) fn write_services(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
+pub(super) fn write_pg_service_file(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
     write_private(path, &services.iter().map(format_service_entry).collect::<String>())
 }
 

@@ -53,7 +53,7 @@ impl StartedPlanes {
     }
 
     /// Returns the process IDs to store in `run.toml`.
-    pub(super) fn to_run_file(&self, detach: bool) -> RunFile {
+    pub(super) fn pids_as_run_file(&self, detach: bool) -> RunFile {
         let mut run = RunFile::default();
         match self {
             Self::InProcess(_) => run.supervisor = Some(std::process::id()),
@@ -130,7 +130,8 @@ pub(super) fn early_exit_error(what: &str, log: &Path) -> Failure {
 pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
     let choices = load_settings(dir)?;
     let run = RunFile::load(dir)?.unwrap_or_default();
-    let running: Vec<u32> = run.pids().filter(|pid| process::is_running_in(*pid, dir)).collect();
+    let running: Vec<u32> =
+        run.pids().filter(|pid| process::is_writ_process_for_dir(*pid, dir)).collect();
     for pid in &running {
         process::terminate(*pid, dir);
     }
@@ -154,7 +155,7 @@ pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> 
             plane.name()
         )));
     };
-    if process::is_running_in(old, dir) {
+    if process::is_writ_process_for_dir(old, dir) {
         println!("{} is already running as process {old}", plane.name());
         return Ok(CommandOutcome::Done);
     }

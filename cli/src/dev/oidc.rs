@@ -10,7 +10,7 @@ use writ_proto::v1::federation_setting::Kind;
 
 use super::state_files::{DevSettings, SECRETS_DIRECTORY};
 use super::{launch, print_progress, ready, sample_logins};
-use crate::commands::identity_providers::{add_trust_change, scim_token_trust};
+use crate::commands::identity_providers::{build_add_trust_change, scim_token_trust};
 use crate::failure::{Failure, Result};
 use crate::settings::{read_or_create_secret, write_private};
 
@@ -113,7 +113,7 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
         .into_iter()
         .chain(mappings)
     {
-        let request = v1::FederationChange { change: Some(add_trust_change(trust)) };
+        let request = v1::FederationChange { change: Some(build_add_trust_change(trust)) };
         sample_logins::call_and_approve(dir, async |admin| {
             admin.change_trust(request.clone()).await
         })

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::print_progress;
-use super::state_files::{DevSettings, SECRETS_DIRECTORY, check_port};
+use super::state_files::{DevSettings, SECRETS_DIRECTORY, check_port_free};
 use crate::failure::{Failure, Result, file_error};
 use crate::pg_client;
 use crate::pg_client::PgTarget;
@@ -119,7 +119,7 @@ fn postgres_command(name: &str) -> Result<Command> {
     Ok(command)
 }
 
-fn run(mut command: Command, what: &str) -> Result<()> {
+fn run_checked_command(mut command: Command, what: &str) -> Result<()> {
     let output = command.output().map_err(|error| Failure::other(format!("{what}: {error}")))?;
     if output.status.success() {
         return Ok(());
@@ -154,7 +154,7 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     /// Applies the script of `writ databases harden`, and sets the passwords of its roles.
-    pub(super) async fn harden(&self, mut script: String) -> Result<()> {
+    pub(super) async fn apply_hardening_script(&self, mut script: String) -> Result<()> {
         let shop = pg_client::connect_without_tls(&self.superuser_target(SHOP_DATABASE)?).await?;
         for role in [RESTRICTED_ROLE, WRITER_ROLE] {
             let password = read_or_create_secret(&self.role_password_file(role))?;
@@ -164,11 +164,15 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     /// Returns the target for a direct connection to the shop, as the edge's login role.
-    pub(super) fn direct_target(&self) -> Result<PgTarget> {
-        self.target(APP_ROLE, &read_or_create_secret(&self.password_file())?, SHOP_DATABASE)
+    pub(super) fn app_role_target(&self) -> Result<PgTarget> {
+        self.connection_target(
+            APP_ROLE,
+            &read_or_create_secret(&self.password_file())?,
+            SHOP_DATABASE,
+        )
     }
 
-    fn target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
+    fn connection_target(&self, user: &str, password: &str, dbname: &str) -> Result<PgTarget> {
         let (user, password) = (user.to_owned(), password.to_owned());
         Ok(PgTarget { user, password, ..self.superuser_target(dbname)? })
     }
@@ -210,7 +214,7 @@ impl<'a> PrivatePostgres<'a> {
             self.run_initdb()?;
         }
         if !self.is_running()? {
-            check_port(self.settings.postgres_addr())?;
+            check_port_free(self.settings.postgres_addr())?;
             print_progress(&format!(
                 "PostgreSQL: starting on port {}",
                 self.settings.postgres_addr().port()
@@ -255,13 +259,13 @@ impl<'a> PrivatePostgres<'a> {
             ])
             .arg("--pwfile")
             .arg(&password);
-        let made = run(initdb, "initdb");
+        let made = run_checked_command(initdb, "initdb");
         let _ = std::fs::remove_file(&password);
         made?;
         std::fs::rename(&fresh, self.pgdata_dir()).map_err(|error| file_error(&fresh, error))
     }
 
-    fn pg_ctl(&self) -> Result<Command> {
+    fn pg_ctl_command(&self) -> Result<Command> {
         let mut command = postgres_command("pg_ctl")?;
         command.arg("--pgdata").arg(self.pgdata_dir()).arg("--silent");
         Ok(command)
@@ -273,7 +277,7 @@ impl<'a> PrivatePostgres<'a> {
             self.settings.postgres_addr().port()
         );
         let log = self.settings.postgres_dir.join("postgres.log");
-        let mut command = self.pg_ctl()?;
+        let mut command = self.pg_ctl_command()?;
         // The server inherits pg_ctl's output, so reading it through a pipe would block forever.
         command.args(["--wait", "--options", &options]).arg("--log").arg(&log).arg("start");
         command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -289,7 +293,7 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     fn is_running(&self) -> Result<bool> {
-        let mut command = self.pg_ctl()?;
+        let mut command = self.pg_ctl_command()?;
         command.arg("status").stdout(Stdio::null()).stderr(Stdio::null());
         Ok(command.status().is_ok_and(|status| status.success()))
     }
@@ -302,9 +306,9 @@ impl<'a> PrivatePostgres<'a> {
         {
             return Ok(());
         }
-        let mut command = self.pg_ctl()?;
+        let mut command = self.pg_ctl_command()?;
         command.args(["--wait", "--mode", "fast", "stop"]);
-        run(command, "stopping PostgreSQL")
+        run_checked_command(command, "stopping PostgreSQL")
     }
 
     async fn load_sample_data(&self) -> Result<()> {
@@ -331,7 +335,7 @@ impl<'a> PrivatePostgres<'a> {
             let own = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
             shop.batch_execute(&own).await.map_err(|e| sample_db_error(&e))?;
         }
-        let shop = pg_client::connect_without_tls(&self.direct_target()?).await?;
+        let shop = pg_client::connect_without_tls(&self.app_role_target()?).await?;
         let there = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
         if there.map_err(|e| sample_db_error(&e))?.is_empty() {
             print_progress("PostgreSQL: loading the sample shop");

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// A background process has a path in `dir` among its arguments. A foreground `writ dev` may have
 /// been given a relative path or none, so it holds `dir` open instead.
-pub(super) fn is_running_in(pid: u32, dir: &Path) -> bool {
+pub(super) fn is_writ_process_for_dir(pid: u32, dir: &Path) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
     // The state follows the command's name, which is in parentheses and may hold anything.
     let state = stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next());
@@ -28,12 +28,12 @@ pub(super) fn is_running_in(pid: u32, dir: &Path) -> bool {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut arguments = line.split(|byte| *byte == 0).map(|arg| Path::new(OsStr::from_bytes(arg)));
-    arguments.next().is_some_and(is_writ)
+    arguments.next().is_some_and(is_writ_executable)
         && (arguments.any(|argument| is_inside(argument, &dir)) || has_dir_open(pid, &dir))
 }
 
 /// Returns true if `program` is named like `writ`, or like this binary.
-fn is_writ(program: &Path) -> bool {
+fn is_writ_executable(program: &Path) -> bool {
     let Some(name) = program.file_name() else { return false };
     name.as_bytes().starts_with(b"writ")
         || std::env::current_exe().is_ok_and(|own| own.file_name() == Some(name))
@@ -57,10 +57,10 @@ fn has_dir_open(pid: u32, dir: &Path) -> bool {
 /// the process does not belong to `dir`.
 pub(super) fn terminate(pid: u32, dir: &Path) {
     let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let Some(id) = id.filter(|_| is_running_in(pid, dir)) else { return };
+    let Some(id) = id.filter(|_| is_writ_process_for_dir(pid, dir)) else { return };
     let _ = kill_process(id, Signal::TERM);
     let deadline = Instant::now() + EXIT_TIMEOUT;
-    while is_running_in(pid, dir) {
+    while is_writ_process_for_dir(pid, dir) {
         if Instant::now() >= deadline {
             let _ = kill_process(id, Signal::KILL);
             return;
@@ -80,7 +80,7 @@ mod tests {
     fn an_unrelated_process_is_not_recognized_or_terminated() {
         let dir = Path::new("/no/such/directory");
         let mut child = Command::new("sleep").arg("60").spawn().expect("started");
-        assert!(!is_running_in(child.id(), dir));
+        assert!(!is_writ_process_for_dir(child.id(), dir));
         terminate(child.id(), dir);
         assert!(child.try_wait().expect("asked").is_none(), "a stranger was ended");
         child.kill().expect("ended");
@@ -98,7 +98,7 @@ mod tests {
             assert!(child.try_wait().expect("asked").is_none(), "bash exited");
             std::thread::sleep(POLL_INTERVAL);
         }
-        let counts = is_running_in(child.id(), dir);
+        let counts = is_writ_process_for_dir(child.id(), dir);
         child.kill().expect("ended");
         child.wait().expect("gone");
         counts

@@ -47,7 +47,10 @@ where
 }
 
 /// Succeeds if the node of this kind is connected and has acknowledged the newest epoch.
-pub(super) async fn check_node_current(mut admin: AdminClient, kind: v1::NodeKind) -> Result<()> {
+pub(super) async fn check_node_has_latest_epoch(
+    mut admin: AdminClient,
+    kind: v1::NodeKind,
+) -> Result<()> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.iter().find(|edge| edge.kind() == kind);
     match found {
@@ -60,7 +63,10 @@ pub(super) async fn check_node_current(mut admin: AdminClient, kind: v1::NodeKin
 }
 
 /// Succeeds if the edge has classified the database's columns.
-pub(super) async fn check_classified(mut admin: AdminClient, database: String) -> Result<()> {
+pub(super) async fn check_columns_classified(
+    mut admin: AdminClient,
+    database: String,
+) -> Result<()> {
     let request = v1::ShowClassificationRequest { database };
     match admin.show_classification(request).await?.into_inner().columns.is_empty() {
         true => Err(Failure::other(
@@ -105,8 +111,10 @@ pub(super) async fn wait_for_restart(
         // An edge serves without its control plane, so do not wait if the control plane is down.
         Some(kind) => match sample_logins::admin_client(dir).await {
             Ok(admin) => {
-                poll_until(plane.name(), &mut alive, || check_node_current(admin.clone(), kind))
-                    .await
+                poll_until(plane.name(), &mut alive, || {
+                    check_node_has_latest_epoch(admin.clone(), kind)
+                })
+                .await
             }
             Err(_) => Ok(()),
         },

@@ -61,7 +61,7 @@ pub(super) async fn call_and_approve<T>(
     let mut first = admin_client(dir).await?;
     let id = match call(&mut first).await {
         Ok(reply) => return Ok(reply.into_inner()),
-        Err(status) => client::pending_request_id(&status).map(str::to_owned).ok_or(status)?,
+        Err(status) => client::pending_approval_id(&status).map(str::to_owned).ok_or(status)?,
     };
     let vote = v1::VoteApproval { id, approve: true, reason: "writ dev".to_owned(), sessions: 0 };
     client::submit(&mut second_admin_client(dir).await?, v1::command::Command::VoteApproval(vote))
@@ -72,7 +72,7 @@ pub(super) async fn call_and_approve<T>(
 /// Logs in as `id`, and returns the client and its token.
 pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
-    let machine = planes::machine_proof_settings(&config, id)?;
+    let machine = planes::key_access_client_settings(&config, id)?;
     let path = dir.join("people").join(format!("{}.key", id.replace([':', '/'], "-")));
     let known = std::fs::read_to_string(&path).ok();
     let session = match &known {
@@ -82,12 +82,12 @@ pub(super) async fn log_in(dir: &Path, id: &str) -> Result<(AdminClient, String)
     let token = match session {
         Some(session) => session.token,
         // This is the first login, or the user was disabled since the last one.
-        None => invite_and_redeem(&machine, id, &path).await?,
+        None => enroll_new_login_key(&machine, id, &path).await?,
     };
     Ok((client::connect(&machine.with_token(token.clone())).await?, token))
 }
 
-async fn invite_and_redeem(machine: &ClientSettings, id: &str, path: &Path) -> Result<String> {
+async fn enroll_new_login_key(machine: &ClientSettings, id: &str, path: &Path) -> Result<String> {
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let invitation = client::connect(machine).await?.invite(request).await?.into_inner().invitation;
     let key = LoginKey::generate()?;

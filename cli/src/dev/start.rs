@@ -37,9 +37,9 @@ const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180
 /// Runs `writ dev`.
 pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let dir = super::absolute_path(&args.dir.data_dir)?;
-    state_files::make_directory(&dir, postgres::runs_as_other_user()?)?;
+    state_files::create_private_directory(&dir, postgres::runs_as_other_user()?)?;
     let running = RunFile::load(&dir)?.unwrap_or_default();
-    if let Some(pid) = running.pids().find(|pid| process::is_running_in(*pid, &dir)) {
+    if let Some(pid) = running.pids().find(|pid| process::is_writ_process_for_dir(*pid, &dir)) {
         return Err(Failure::other(format!(
             "writ dev is already running in {} (process {pid}); stop it with `writ dev stop --data-dir {}`",
             dir.display(),
@@ -51,7 +51,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     if args.detach && !args.separate {
         return run_in_background(&dir, args.demo).await;
     }
-    // `process::is_running_in` recognizes this process by the open directory.
+    // `process::is_writ_process_for_dir` recognizes this process by the open directory.
     let _held_open = std::fs::File::open(&dir).map_err(|error| file_error(&dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
     let mut planes = StartedPlanes::new(args.separate);
@@ -98,7 +98,7 @@ fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     if args.demo && choices.database_url.is_some() {
         return Err(Failure::usage("--demo needs the sample database; use another --data-dir"));
     }
-    choices.check_ports()?;
+    choices.check_ports_free()?;
     if choices.oidc {
         oidc::install(dir)?;
     }
@@ -160,7 +160,7 @@ async fn start_services(
     ready::poll_until(
         "the lake",
         || planes.check_running(dir),
-        || ready::check_node_current(lake_node.0.clone(), lake_node.1),
+        || ready::check_node_has_latest_epoch(lake_node.0.clone(), lake_node.1),
     )
     .await?;
 
@@ -171,13 +171,13 @@ async fn start_services(
     ready::poll_until(
         "the edge",
         || planes.check_running(dir),
-        || ready::check_classified(admin.clone(), database.clone()),
+        || ready::check_columns_classified(admin.clone(), database.clone()),
     )
     .await?;
     ready::poll_until(
         "the edge",
         || planes.check_running(dir),
-        || ready::check_node_current(admin.clone(), v1::NodeKind::Edge),
+        || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge),
     )
     .await?;
 
@@ -187,27 +187,30 @@ async fn start_services(
     let edge = || ready::check_accepts_queries(&administrator, PeerRole::Edge);
     ready::poll_until("the edge", || planes.check_running(dir), edge).await?;
     if settings.database_url.is_none() {
-        harden(&PrivatePostgres::new(dir, settings), &administrator).await?;
+        set_up_limited_roles(&PrivatePostgres::new(dir, settings), &administrator).await?;
     }
     let lake = || ready::check_accepts_queries(&auditor, PeerRole::Lake);
     ready::poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
     let demo = args.demo.then(|| demo::spawn(dir)).transpose()?;
     let identity_provider = provider.map(|it| it.id());
-    let run = RunFile { identity_provider, demo, ..planes.to_run_file(args.detach) };
+    let run = RunFile { identity_provider, demo, ..planes.pids_as_run_file(args.detach) };
     run.save(dir)?;
-    env::write_services(&services_file(dir), &targets.pg_services()?)?;
+    env::write_pg_service_file(&pg_service_file_path(dir), &targets.pg_service_entries()?)?;
     targets.build_env_file(run)?.write(dir)
 }
 
 /// Sets up the restricted role and the writer role of the sample shop.
-async fn harden(postgres: &PrivatePostgres<'_>, administrator: &PgTarget) -> Result<()> {
+async fn set_up_limited_roles(
+    postgres: &PrivatePostgres<'_>,
+    administrator: &PgTarget,
+) -> Result<()> {
     print_progress(
         "PostgreSQL: granting the unmasked columns to the restricted role and the writer role",
     );
     let session = pg_client::connect(administrator, PeerRole::Edge).await?;
     let restricted = RoleState::read(&session, LoginKind::Restricted, RESTRICTED_ROLE).await?;
     let writer = RoleState::read(&session, LoginKind::Writer, WRITER_ROLE).await?;
-    postgres.harden(RoleState::setup_script(&[restricted, writer])).await
+    postgres.apply_hardening_script(RoleState::setup_script(&[restricted, writer])).await
 }
 
 async fn start_control_plane(
@@ -219,7 +222,7 @@ async fn start_control_plane(
         node_id: 1,
         data_dir: dir.join("control-plane"),
         listen: choices.client_listen_addr(choices.control_plane_addr()),
-        host_names: host_names(),
+        host_names: certificate_host_names(),
         lake_ingest: Some(choices.lake_ingest_addr().to_string()),
         token_valid_seconds: 12 * 3_600,
         sso_token_valid_seconds: None,
@@ -264,7 +267,7 @@ async fn join_token_for(
     bootstrap::join_token_if_needed((admin, dir), kind, name, has_certificate).await
 }
 
-fn host_names() -> Vec<String> {
+fn certificate_host_names() -> Vec<String> {
     HOST_NAMES.iter().map(|name| (*name).to_owned()).collect()
 }
 
@@ -273,7 +276,7 @@ fn control_plane_url(choices: &DevSettings) -> String {
 }
 
 /// Returns the path of the connection service file that `psql service=NAME` reads.
-fn services_file(dir: &Path) -> PathBuf {
+fn pg_service_file_path(dir: &Path) -> PathBuf {
     dir.join("pg_service.conf")
 }
 
@@ -295,7 +298,7 @@ fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         bucket: None,
         workers: Vec::new(),
         worker_share_bytes: None,
-        host_names: host_names(),
+        host_names: certificate_host_names(),
         control_plane: control_plane_url(choices),
         ca_file: ca_file(dir),
         join_token,
@@ -308,7 +311,7 @@ fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         environment: ENVIRONMENT.to_owned(),
         data_dir: dir.join("edge"),
         listen: choices.client_listen_addr(choices.edge_addr()),
-        host_names: host_names(),
+        host_names: certificate_host_names(),
         control_plane: control_plane_url(choices),
         ca_file: ca_file(dir),
         join_token,
@@ -366,13 +369,16 @@ struct SampleTargets<'a> {
 }
 
 impl SampleTargets<'_> {
-    fn find_sample(&self, role: &str) -> Result<(&SamplePrincipal, &SampleTokens)> {
+    fn principal_and_tokens_for_role(
+        &self,
+        role: &str,
+    ) -> Result<(&SamplePrincipal, &SampleTokens)> {
         let found =
             SAMPLE_PRINCIPALS.iter().zip(self.tokens).find(|(sample, _)| sample.role == role);
         found.ok_or_else(|| Failure::other(format!("no sample principal {role}")))
     }
 
-    fn target(
+    fn connection_target(
         &self,
         sample: &SamplePrincipal,
         password: &str,
@@ -390,21 +396,31 @@ impl SampleTargets<'_> {
     }
 
     fn edge_target(&self, role: &str) -> Result<PgTarget> {
-        let (sample, tokens) = self.find_sample(role)?;
-        Ok(self.target(sample, &tokens.edge, self.settings.edge_addr().port(), self.database))
+        let (sample, tokens) = self.principal_and_tokens_for_role(role)?;
+        Ok(self.connection_target(
+            sample,
+            &tokens.edge,
+            self.settings.edge_addr().port(),
+            self.database,
+        ))
     }
 
     fn lake_target(&self, role: &str) -> Result<PgTarget> {
-        let (sample, tokens) = self.find_sample(role)?;
+        let (sample, tokens) = self.principal_and_tokens_for_role(role)?;
         let password = tokens.lake.as_deref();
         let password =
             password.ok_or_else(|| Failure::other(format!("{role} has no token for the lake")))?;
-        Ok(self.target(sample, password, self.settings.lake_sql_addr().port(), LAKE_DATABASE))
+        Ok(self.connection_target(
+            sample,
+            password,
+            self.settings.lake_sql_addr().port(),
+            LAKE_DATABASE,
+        ))
     }
 
     /// Returns the connection services: one per sample principal for the edge, named after its
     /// role, and one for the auditor at the lake.
-    fn pg_services(&self) -> Result<Vec<(String, PgTarget)>> {
+    fn pg_service_entries(&self) -> Result<Vec<(String, PgTarget)>> {
         let edge = |sample: &SamplePrincipal| {
             Ok((sample.role.to_lowercase(), self.edge_target(sample.role)?))
         };
@@ -425,10 +441,10 @@ impl SampleTargets<'_> {
         env.set("WRIT_CA", ca_file(dir).display());
         let direct = match &settings.database_url {
             Some(url) => url.clone(),
-            None => PrivatePostgres::new(dir, settings).direct_target()?.url(),
+            None => PrivatePostgres::new(dir, settings).app_role_target()?.url(),
         };
         env.set("WRIT_DIRECT_URL", direct);
-        env.set("PGSERVICEFILE", services_file(dir).display());
+        env.set("PGSERVICEFILE", pg_service_file_path(dir).display());
         for (sample, tokens) in SAMPLE_PRINCIPALS.iter().zip(self.tokens) {
             env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
             env.set(format!("WRIT_URL_{}", sample.role), self.edge_target(sample.role)?.url());
@@ -570,7 +586,7 @@ mod tests {
     fn the_pg_service_file_has_the_logins_and_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
-        let path = services_file(dir.path());
+        let path = pg_service_file_path(dir.path());
         let target = PgTarget {
             host: "localhost".into(),
             port: 7401,
@@ -579,7 +595,7 @@ mod tests {
             dbname: "shop".into(),
             ca: Some("/some dir/ca.pem".into()),
         };
-        env::write_services(&path, &[("developer".into(), target)]).expect("written");
+        env::write_pg_service_file(&path, &[("developer".into(), target)]).expect("written");
         let mode = std::fs::metadata(&path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         let text = std::fs::read_to_string(&path).expect("read");

@@ -39,23 +39,23 @@ pub(super) struct DevSettings {
 }
 
 impl DevSettings {
-    fn addr_at_offset(&self, offset: u16) -> SocketAddr {
+    fn addr_at_port_offset(&self, offset: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port_base + offset).into()
     }
     pub(super) fn control_plane_addr(&self) -> SocketAddr {
-        self.addr_at_offset(0)
+        self.addr_at_port_offset(0)
     }
     pub(super) fn edge_addr(&self) -> SocketAddr {
-        self.addr_at_offset(1)
+        self.addr_at_port_offset(1)
     }
     pub(super) fn lake_ingest_addr(&self) -> SocketAddr {
-        self.addr_at_offset(2)
+        self.addr_at_port_offset(2)
     }
     pub(super) fn lake_sql_addr(&self) -> SocketAddr {
-        self.addr_at_offset(3)
+        self.addr_at_port_offset(3)
     }
     pub(super) fn postgres_addr(&self) -> SocketAddr {
-        self.addr_at_offset(4)
+        self.addr_at_port_offset(4)
     }
     /// Returns a plane's address for metrics. All three use one port, on different loopback addresses.
     pub(super) fn metrics_addr(&self, plane: Plane) -> SocketAddr {
@@ -64,27 +64,27 @@ impl DevSettings {
             Plane::ControlPlane => 2,
             Plane::Lake => 3,
         };
-        (Ipv4Addr::new(127, 0, 0, host), self.addr_at_offset(5).port()).into()
+        (Ipv4Addr::new(127, 0, 0, host), self.addr_at_port_offset(5).port()).into()
     }
     /// Returns the listen address for a port that clients use.
     pub(super) fn client_listen_addr(&self, address: SocketAddr) -> SocketAddr {
         if self.in_container { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
     }
     pub(super) fn oidc_addr(&self) -> SocketAddr {
-        self.addr_at_offset(6)
+        self.addr_at_port_offset(6)
     }
     pub(super) fn http_addr(&self) -> SocketAddr {
-        self.addr_at_offset(7)
+        self.addr_at_port_offset(7)
     }
     pub(super) fn console_addr(&self) -> SocketAddr {
-        self.addr_at_offset(8)
+        self.addr_at_port_offset(8)
     }
     pub(super) fn mcp_addr(&self) -> SocketAddr {
-        self.addr_at_offset(9)
+        self.addr_at_port_offset(9)
     }
 
     /// Fails if one of the planes' ports is in use, and names the first such port.
-    pub(super) fn check_ports(&self) -> Result<()> {
+    pub(super) fn check_ports_free(&self) -> Result<()> {
         let planes = [
             self.control_plane_addr(),
             self.edge_addr(),
@@ -95,13 +95,13 @@ impl DevSettings {
         planes
             .into_iter()
             .chain(self.oidc.then(|| [self.oidc_addr(), self.http_addr()]).into_iter().flatten())
-            .try_for_each(check_port)
+            .try_for_each(check_port_free)
     }
 }
 
 /// Creates the `writ dev` directory if needed, and restricts it to its owner. If `passable` is set,
 /// other users may traverse it to reach their own subdirectories.
-pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
+pub(super) fn create_private_directory(dir: &Path, passable: bool) -> Result<()> {
     let mode = if passable { 0o711 } else { 0o700 };
     let made = std::fs::create_dir_all(dir)
         .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(mode)));
@@ -109,7 +109,7 @@ pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
 }
 
 /// Fails if `address` is in use.
-pub(super) fn check_port(address: SocketAddr) -> Result<()> {
+pub(super) fn check_port_free(address: SocketAddr) -> Result<()> {
     TcpListener::bind(address).map(drop).map_err(|error| {
         Failure::other(format!(
             "port {} is taken ({error}); stop the process that uses it, or choose another --port-base (up to {PORT_COUNT} consecutive ports are needed)",
@@ -128,7 +128,7 @@ pub(super) fn resolve_settings(
     let path = dir.join("dev.toml");
     let kept: Option<DevSettings> = read_toml(&path)?;
     if let (Some(kept), Some(url)) = (&kept, database_url)
-        && kept.database_url.as_deref().map(without_password) != Some(without_password(url))
+        && kept.database_url.as_deref().map(url_without_password) != Some(url_without_password(url))
     {
         return Err(Failure::usage(format!(
             "{} was created for another database; use another --data-dir",
@@ -160,7 +160,7 @@ pub(super) fn resolve_settings(
     Ok(choices)
 }
 
-fn without_password(url: &str) -> String {
+fn url_without_password(url: &str) -> String {
     let removed = |mut url: url::Url| url.set_password(None).ok().map(|()| url.into());
     url::Url::parse(url).ok().and_then(removed).unwrap_or_else(|| url.to_owned())
 }
@@ -267,9 +267,9 @@ mod tests {
     fn the_port_in_use_error_names_the_port() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = taken.local_addr().expect("bound");
-        let said = check_port(address).expect_err("taken").to_string();
+        let said = check_port_free(address).expect_err("taken").to_string();
         assert!(said.contains(&address.port().to_string()), "{said}");
         drop(taken);
-        check_port(address).expect("free");
+        check_port_free(address).expect("free");
     }
 }

@@ -13,7 +13,7 @@ const SKEW_FAILURE_MS: u64 = 30_000;
 /// The longest acceptable wait of an audit record, in milliseconds.
 const AUDIT_LAG_MS_MAX: u64 = 30_000;
 
-pub(super) fn check_members(report: &mut Report, status: &v1::ClusterStatusReply) {
+pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::ClusterStatusReply) {
     const CHECK: &str = "control plane";
     if status.leader == 0 {
         return report.fail(
@@ -57,7 +57,7 @@ pub(super) fn check_members(report: &mut Report, status: &v1::ClusterStatusReply
     );
 }
 
-pub(super) fn check_nodes(report: &mut Report, reply: &v1::ListEdgesReply) {
+pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesReply) {
     const CHECK: &str = "edges and lakes";
     for (kind, name) in
         [(v1::NodeKind::Lake, "lake"), (v1::NodeKind::Edge, "edge --environment NAME")]
@@ -132,7 +132,7 @@ pub(super) fn check_certificates(
     report.pass_if_no_findings(CHECK, "those of the CA, the edges and the lake are valid");
 }
 
-pub(super) fn check_clocks(
+pub(super) fn check_clock_skew(
     report: &mut Report,
     status: &v1::ClusterStatusReply,
     nodes: &[v1::EdgeStatus],
@@ -165,7 +165,7 @@ pub(super) fn check_clocks(
     report.pass_if_no_findings(CHECK, "all agree with the leader's");
 }
 
-pub(super) fn check_audit(
+pub(super) fn check_audit_delivery(
     report: &mut Report,
     status: &v1::ClusterStatusReply,
     nodes: &[v1::EdgeStatus],
@@ -233,7 +233,7 @@ pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply)
 }
 
 /// Reports the states that only a command on a control plane machine ends.
-pub(super) fn check_recovery(report: &mut Report, status: &v1::ClusterStatusReply) {
+pub(super) fn check_manual_recovery_needed(report: &mut Report, status: &v1::ClusterStatusReply) {
     if status.restore_undeclared {
         let fix = "If you started the control plane from an older copy, run `writ cluster declare-restore` on its machines. Otherwise rotate the keys and remove the node.";
         report.fail(
@@ -252,7 +252,7 @@ pub(super) fn check_recovery(report: &mut Report, status: &v1::ClusterStatusRepl
     }
     report.pass_if_no_findings(
         "administrators",
-        crate::commands::cluster::describe_rule(status.two_administrators),
+        crate::commands::cluster::describe_two_admin_rule(status.two_administrators),
     );
 }
 
@@ -289,12 +289,12 @@ mod tests {
         let mut edge = node(v1::NodeKind::Edge);
         damage(&mut status, &mut edge);
         let (edges, mut report) = (vec![edge, node(v1::NodeKind::Lake)], Report::default());
-        check_members(&mut report, &status);
+        check_control_plane_members(&mut report, &status);
         check_certificates(&mut report, &status, &edges, None);
-        check_clocks(&mut report, &status, &edges, NOW);
-        check_audit(&mut report, &status, &edges);
+        check_clock_skew(&mut report, &status, &edges, NOW);
+        check_audit_delivery(&mut report, &status, &edges);
         check_backup(&mut report, &status);
-        check_nodes(&mut report, &v1::ListEdgesReply { edges, epoch: 0 });
+        check_edges_and_lakes(&mut report, &v1::ListEdgesReply { edges, epoch: 0 });
         report
             .0
             .iter()

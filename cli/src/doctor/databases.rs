@@ -37,7 +37,7 @@ fn abbreviate_list(items: &[String], separator: &str) -> String {
 }
 
 /// Lists the unprotected environments. It warns about those that nobody has declared so.
-pub(super) fn check_environments(report: &mut Report, environments: &[v1::Environment]) {
+pub(super) fn check_environments_protected(report: &mut Report, environments: &[v1::Environment]) {
     const CHECK: &str = "protection";
     let names = |setting: Option<bool>| -> Vec<String> {
         let is_listed =
@@ -58,7 +58,7 @@ pub(super) fn check_environments(report: &mut Report, environments: &[v1::Enviro
     report.pass_if_no_findings(CHECK, "every environment is protected");
 }
 
-pub(super) async fn check(
+pub(super) async fn check_reachability_and_roles(
     report: &mut Report,
     settings: &ClientSettings,
     databases: &[v1::Database],
@@ -71,8 +71,10 @@ pub(super) async fn check(
             "Add one with `writ apply -f writ.yaml`.",
         );
     }
-    let served: Vec<_> =
-        databases.iter().filter_map(|it| Some((it, serving_edge(report, it, nodes)?))).collect();
+    let served: Vec<_> = databases
+        .iter()
+        .filter_map(|it| Some((it, check_edges_reach_database(report, it, nodes)?)))
+        .collect();
     report.pass_if_no_findings(
         REACHABILITY_CHECK,
         "every edge reaches the databases of its environment",
@@ -100,7 +102,7 @@ pub(super) async fn check(
 }
 
 /// Reports the edges that have not reached `database`, and returns the address of one that has.
-fn serving_edge<'a>(
+fn check_edges_reach_database<'a>(
     report: &mut Report,
     database: &v1::Database,
     nodes: &'a [v1::EdgeStatus],
@@ -139,7 +141,7 @@ async fn check_roles(
 ) -> Result<()> {
     let name = qualified_name(&database.environment, &database.name);
     let session = connect_to_edge(settings, edge, &name).await?;
-    check_login_role(report, &session, &name, &database.username).await?;
+    check_login_role_privileges(report, &session, &name, &database.username).await?;
     for (kind, login) in
         [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)]
     {
@@ -173,7 +175,7 @@ async fn check_roles(
     Ok(())
 }
 
-async fn check_login_role(
+async fn check_login_role_privileges(
     report: &mut Report,
     session: &Client,
     name: &str,

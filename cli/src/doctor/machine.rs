@@ -106,7 +106,7 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
 }
 
 /// Checks that this machine can open a connection to every port that clients use.
-pub(super) async fn check_reachability(
+pub(super) async fn check_client_ports_reachable(
     report: &mut Report,
     status: &v1::ClusterStatusReply,
     nodes: &[v1::EdgeStatus],

@@ -60,7 +60,7 @@ impl Report {
         }
     }
 
-    fn count(&self, severity: Severity) -> usize {
+    fn count_with_severity(&self, severity: Severity) -> usize {
         self.0.iter().filter(|finding| finding.severity == severity).count()
     }
 
@@ -85,7 +85,10 @@ impl Report {
                 say!("{:22} → {}", "", finding.fix);
             }
         }
-        match (self.count(Severity::Failure), self.count(Severity::Warning)) {
+        match (
+            self.count_with_severity(Severity::Failure),
+            self.count_with_severity(Severity::Warning),
+        ) {
             (0, 0) => say!("\nAll checks passed."),
             (failures, warnings) => say!("\nFailures: {failures}. Warnings: {warnings}."),
         }
@@ -109,30 +112,39 @@ pub(crate) async fn run(settings: &ClientSettings) -> CommandOutcome {
         report.fail("control plane", failure.to_string(), fix);
     }
     report.print(settings.format);
-    if report.count(Severity::Failure) == 0 { CommandOutcome::Done } else { CommandOutcome::No }
+    if report.count_with_severity(Severity::Failure) == 0 {
+        CommandOutcome::Done
+    } else {
+        CommandOutcome::No
+    }
 }
 
 async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result<()> {
     let mut admin = client::connect(settings).await?;
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
     let local_now = now_micros();
-    cluster::check_members(report, &status);
+    cluster::check_control_plane_members(report, &status);
     if status.leader == 0 {
         return Ok(());
     }
     let nodes = admin.list_edges(v1::Empty {}).await?.into_inner();
-    cluster::check_nodes(report, &nodes);
-    machine::check_reachability(report, &status, &nodes.edges).await;
-    cluster::check_certificates(report, &status, &nodes.edges, machine::ca_expiry(settings.ca()?));
+    cluster::check_edges_and_lakes(report, &nodes);
+    machine::check_client_ports_reachable(report, &status, &nodes.edges).await;
+    cluster::check_certificates(
+        report,
+        &status,
+        &nodes.edges,
+        machine::ca_expiry(settings.ca_path()?),
+    );
     let mcp_servers = admin.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
     web::check_certificates(report, &status, &mcp_servers).await;
-    cluster::check_clocks(report, &status, &nodes.edges, local_now);
-    cluster::check_audit(report, &status, &nodes.edges);
+    cluster::check_clock_skew(report, &status, &nodes.edges, local_now);
+    cluster::check_audit_delivery(report, &status, &nodes.edges);
     cluster::check_backup(report, &status);
-    cluster::check_recovery(report, &status);
+    cluster::check_manual_recovery_needed(report, &status);
     let environments = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
-    databases::check_environments(report, &environments);
+    databases::check_environments_protected(report, &environments);
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    databases::check(report, settings, &databases, &nodes.edges).await;
+    databases::check_reachability_and_roles(report, settings, &databases, &nodes.edges).await;
     Ok(())
 }

@@ -6,14 +6,14 @@ use writ_proto::v1;
 
 use crate::client;
 use crate::failure::{Failure, Result, file_error};
-use crate::settings::{ClientSettings, SavedLogin, decode_claims, private_path};
+use crate::settings::{ClientSettings, SavedLogin, decode_claims, path_beside_saved_login};
 
 /// Locks the saved login until the result is dropped.
 ///
 /// Providers treat a second use of a refresh token as theft, so only one process may refresh at a
 /// time.
 pub(crate) async fn lock_saved_login() -> Result<File> {
-    let path = private_path("login.lock")?;
+    let path = path_beside_saved_login("login.lock")?;
     let lock = move || {
         let locked = || {
             path.parent().map(std::fs::create_dir_all).transpose()?;
@@ -41,10 +41,10 @@ pub(crate) async fn current_token(
     let login = saved.token.clone().zip(saved.refresh_token.clone()).filter(|_| is_same);
     let (token, refresh_token) =
         login.ok_or_else(|| Failure::other("your login has ended; run `writ login`"))?;
-    if decode_claims(&token).is_some_and(|claims| claims.is_fresh()) {
+    if decode_claims(&token).is_some_and(|claims| claims.is_before_half_lifetime()) {
         return Ok(token);
     }
-    let problem = match refresh(settings, refresh_token).await {
+    let problem = match redeem_refresh_token(settings, refresh_token).await {
         Ok(Ok(reply)) if !reply.token.is_empty() => {
             (saved.token, saved.refresh_token) =
                 (Some(reply.token.clone()), Some(reply.refresh_token));
@@ -62,14 +62,14 @@ pub(crate) async fn current_token(
         Err(unreachable) => unreachable,
     };
     let still_valid =
-        decode_claims(&token).is_some_and(|claims| claims.is_valid()).then_some(token);
+        decode_claims(&token).is_some_and(|claims| claims.is_unexpired()).then_some(token);
     still_valid.ok_or_else(|| {
         Failure::other(format!("your token has expired and cannot be renewed now: {problem}"))
     })
 }
 
 /// Calls the control plane. The outer error means that it could not be reached.
-async fn refresh(
+async fn redeem_refresh_token(
     settings: &ClientSettings,
     refresh_token: String,
 ) -> Result<std::result::Result<v1::FederatedLoginReply, tonic::Status>> {

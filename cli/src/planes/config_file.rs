@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use toml::Value;
 
 use super::{BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile};
-use crate::failure::{Failure, Result, closest_spelling, file_error, with_suggestion};
+use crate::failure::{Failure, Result, closest_spelling, file_error, suggest_for_unknown_field};
 use crate::setup::layout;
 
 /// A configuration file whose options can be overridden by environment variables.
@@ -16,7 +16,7 @@ pub(crate) trait ConfigFile: DeserializeOwned {
     const NAME: &'static str;
 
     fn options() -> Vec<&'static str> {
-        option_names::<Self>().to_vec()
+        struct_field_names::<Self>().to_vec()
     }
 
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
@@ -28,14 +28,14 @@ impl ConfigFile for ControlPlaneFile {
     const NAME: &'static str = "control-plane";
 
     fn options() -> Vec<&'static str> {
-        [option_names::<Self>(), option_names::<BootstrapOptions>()].concat()
+        [struct_field_names::<Self>(), struct_field_names::<BootstrapOptions>()].concat()
     }
 
     /// serde's own flattening would leave the option's name out of errors.
     fn from_table(table: toml::Table) -> std::result::Result<Self, toml::de::Error> {
         let (bootstrap, rest): (toml::Table, toml::Table) = table
             .into_iter()
-            .partition(|it| option_names::<BootstrapOptions>().contains(&it.0.as_str()));
+            .partition(|it| struct_field_names::<BootstrapOptions>().contains(&it.0.as_str()));
         Ok(Self { bootstrap: bootstrap.try_into()?, ..rest.try_into()? })
     }
 }
@@ -79,7 +79,7 @@ pub(crate) fn load<T: ConfigFile>(path: &Path) -> Result<T> {
 }
 
 /// Like [`load`], but `None` selects the standard file. Without that file, variables set all options.
-pub(crate) fn load_or_standard<T: ConfigFile>(path: Option<&Path>) -> Result<T> {
+pub(crate) fn load_given_or_default_path<T: ConfigFile>(path: Option<&Path>) -> Result<T> {
     let standard = layout::config_file(T::NAME);
     if path.is_some() || standard.try_exists().unwrap_or(true) {
         return load(path.unwrap_or(&standard));
@@ -111,7 +111,7 @@ fn parse<T: ConfigFile>(
         let Some(option) = variable.strip_prefix(&prefix).map(str::to_lowercase) else { continue };
         let options = T::options();
         if options.contains(&option.as_str()) {
-            let mut readings = candidate_values(&value);
+            let mut readings = env_value_interpretations(&value);
             table.extend(readings.next().map(|first| (option.clone(), first)));
             other_readings.push((option, readings));
         } else if let Some(meant) = closest_spelling(&option, options.iter().copied()) {
@@ -135,14 +135,14 @@ fn parse<T: ConfigFile>(
             .and_then(|(option, rest)| Some((option.clone(), rest.next()?)))
         {
             Some((option, value)) => table.insert(option, value),
-            None => return Err(with_suggestion(&problem)),
+            None => return Err(suggest_for_unknown_field(&problem)),
         };
     }
 }
 
 /// Returns the values that a variable's text can mean, in order: TOML, a string, and a list that is
 /// separated by commas. The option's type decides.
-fn candidate_values(text: &str) -> impl Iterator<Item = Value> + use<> {
+fn env_value_interpretations(text: &str) -> impl Iterator<Item = Value> + use<> {
     let as_toml = toml::from_str::<toml::Table>(&format!("value = {text}")).ok();
     let as_list: Vec<&str> = text.split(',').map(str::trim).collect();
     as_toml
@@ -152,7 +152,7 @@ fn candidate_values(text: &str) -> impl Iterator<Item = Value> + use<> {
 }
 
 /// Returns the field names of the struct `T`.
-fn option_names<T: DeserializeOwned>() -> &'static [&'static str] {
+fn struct_field_names<T: DeserializeOwned>() -> &'static [&'static str] {
     struct FieldRecorder<'a>(&'a mut &'static [&'static str]);
     impl<'de> Deserializer<'de> for FieldRecorder<'_> {
         type Error = ValueError;

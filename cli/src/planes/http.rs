@@ -11,7 +11,7 @@ use super::http_options::{ListenerOptions, public_origin};
 use crate::failure::{Failure, Result, file_error};
 
 /// Returns the settings of the SCIM listener and of the console.
-pub(super) fn listener_configs(
+pub(super) fn scim_and_console_configs(
     file: &ControlPlaneFile,
 ) -> Result<(Option<HttpConfig>, Option<ConsoleConfig>)> {
     let tls = (file.http_cert_file.clone(), file.http_key_file.clone());

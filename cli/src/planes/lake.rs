@@ -19,12 +19,12 @@ use writ_node::NodeConfig;
 use writ_proto::v1::NodeKind;
 
 use super::startup::{RunningPlane, clock, now};
-use super::{LakeFile, WorkerFile, load_or_standard, sd_notify, wait_for_stop_signal};
+use super::{LakeFile, WorkerFile, load_given_or_default_path, sd_notify, wait_for_stop_signal};
 use crate::args::EraseArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{ProgressReporter, print_result};
 use crate::settings::ClientSettings;
-use crate::setup::layout::check_owner;
+use crate::setup::layout::check_root_may_write;
 
 /// Maximum length of an erasure's reason, in bytes. The reason is stored in each commit of the
 /// erasure and in every later snapshot of the table.
@@ -135,8 +135,8 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
-    let file: LakeFile = load_or_standard(file.as_deref())?;
-    check_owner(&file.data_dir)?;
+    let file: LakeFile = load_given_or_default_path(file.as_deref())?;
+    check_root_may_write(&file.data_dir)?;
     let of = ErasureFilter {
         principal: parse_optional(principal.as_ref())?,
         environment: parse_optional(environment.as_ref())?,

@@ -29,7 +29,10 @@ fn member_settings(config: &ControlPlaneFile) -> Result<ClientSettings> {
 }
 
 /// Issues a join token for a new node. Runs on an existing node.
-pub(crate) async fn issue_token(config: &ControlPlaneFile, valid_ms: u64) -> Result<IssuedToken> {
+pub(crate) async fn issue_node_join_token(
+    config: &ControlPlaneFile,
+    valid_ms: u64,
+) -> Result<IssuedToken> {
     let machine = member_settings(config)?;
     let invited = client::connect_cluster(&machine)
         .await?
@@ -49,7 +52,7 @@ pub(crate) async fn invite(
     settings: &ClientSettings,
     config: &ControlPlaneFile,
 ) -> Result<CommandOutcome> {
-    let token = issue_token(config, 0).await?;
+    let token = issue_node_join_token(config, 0).await?;
     let text = format!(
         "{}\nThis token lets one machine join until {} and receive all keys. Run `writ join` on that machine",
         token.text,
@@ -76,7 +79,8 @@ async fn join_as_learner(
     }
     let joining = writ_control_plane::PendingJoin::new(&config.data_dir).map_err(failed)?;
     let request = joining.request(token, config.address());
-    let reply = client::connect_to_join(cluster).await?.join_cluster(request).await?.into_inner();
+    let reply =
+        client::connect_cluster_anonymous(cluster).await?.join_cluster(request).await?.into_inner();
     joining.finish(&reply).map_err(failed)
 }
 
@@ -86,7 +90,7 @@ pub(crate) async fn join(
     config: &ControlPlaneFile,
 ) -> Result<CommandOutcome> {
     #[cfg(feature = "server")]
-    crate::setup::layout::check_owner(&config.data_dir)?;
+    crate::setup::layout::check_root_may_write(&config.data_dir)?;
     let id = join_as_learner(
         settings,
         config,
@@ -114,7 +118,7 @@ pub(crate) async fn join_as_voter(
 }
 
 /// Asks the leader to promote this node until it does, if the node joined with [`join_as_voter`].
-pub(super) async fn become_voter(config: ControlPlaneFile) {
+pub(super) async fn request_promotion_until_voter(config: ControlPlaneFile) {
     let path = config.data_dir.join(PROMOTE_FILE);
     let Some(id) = std::fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) else {
         return;
@@ -147,7 +151,7 @@ async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str)
 /// Returns the settings with which this machine turns off the two-administrator rule.
 #[cfg(feature = "control-plane")]
 pub(crate) fn recovery_settings(config: Option<&std::path::Path>) -> Result<ClientSettings> {
-    let config: ControlPlaneFile = super::load_or_standard(config)?;
+    let config: ControlPlaneFile = super::load_given_or_default_path(config)?;
     let proof = writ_control_plane::recovery_proof(&config.data_dir, super::startup::now());
     let failed = |error| {
         crate::failure::Failure::other(format!(

@@ -25,7 +25,7 @@ mod workload;
 
 #[cfg(feature = "edge")]
 pub(crate) use config_file::CredentialLists;
-pub(crate) use config_file::{load, load_or_standard};
+pub(crate) use config_file::{load, load_given_or_default_path};
 pub(crate) use http_options::is_tls_or_loopback;
 pub(crate) use options::{
     BootstrapOptions, ControlPlaneFile, EdgeFile, LakeFile, WorkerFile, sessions_per_agent_max,
@@ -34,7 +34,7 @@ pub(crate) use startup::RunningPlane;
 
 /// Returns client settings that authenticate with a proof of access to the control plane's keys.
 /// The proof allows inviting `id`.
-pub(crate) fn machine_proof_settings(
+pub(crate) fn key_access_client_settings(
     config: &ControlPlaneFile,
     id: &str,
 ) -> Result<ClientSettings> {
@@ -50,17 +50,17 @@ fn settings_with_proof(config: &ControlPlaneFile, proof: String) -> ClientSettin
 
 /// Runs a control plane node until it receives a shutdown signal.
 pub(crate) async fn run_control_plane(config: Option<&Path>) -> Result<CommandOutcome> {
-    let file: ControlPlaneFile = load_or_standard(config)?;
+    let file: ControlPlaneFile = load_given_or_default_path(config)?;
     workload::join_cluster(&file).await?;
     let running = startup::start_control_plane(file.clone()).await?;
-    tokio::spawn(members::become_voter(file));
+    tokio::spawn(members::request_promotion_until_voter(file));
     run_until_shutdown(running).await
 }
 
 /// Runs an edge until it receives a shutdown signal.
 pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
     let config = args.server.config.as_deref();
-    let mut file: EdgeFile = load_or_standard(config)?;
+    let mut file: EdgeFile = load_given_or_default_path(config)?;
     if args.reload {
         #[cfg(not(feature = "server"))]
         return Err(client_only_error());
@@ -72,7 +72,7 @@ pub(crate) async fn run_edge(args: &EdgeServerArgs) -> Result<CommandOutcome> {
         file.workload_token_file.as_deref().filter(|_| !writ_node::is_enrolled(&file.data_dir))
     {
         file.join_token =
-            Some(workload::join_token(&file.control_plane, &file.ca_file, token_file).await?);
+            Some(workload::fetch_join_token(&file.control_plane, &file.ca_file, token_file).await?);
     }
     run_until_shutdown(startup::start_edge(file).await?).await
 }
@@ -82,7 +82,7 @@ async fn run_lake_server(mut file: LakeFile) -> Result<CommandOutcome> {
         file.workload_token_file.as_deref().filter(|_| !writ_node::is_enrolled(&file.data_dir))
     {
         file.join_token =
-            Some(workload::join_token(&file.control_plane, &file.ca_file, token_file).await?);
+            Some(workload::fetch_join_token(&file.control_plane, &file.ca_file, token_file).await?);
     }
     run_until_shutdown(lake::start(file).await?).await
 }
@@ -94,9 +94,9 @@ pub(crate) async fn run_lake(
     LakeArgs { config, command }: LakeArgs,
 ) -> Result<CommandOutcome> {
     match command {
-        None => run_lake_server(load_or_standard(config.as_deref())?).await,
+        None => run_lake_server(load_given_or_default_path(config.as_deref())?).await,
         Some(LakeCommand::Worker(worker)) => {
-            lake::run_worker(load_or_standard(worker.config.as_deref())?).await
+            lake::run_worker(load_given_or_default_path(worker.config.as_deref())?).await
         }
         Some(LakeCommand::Erase(erase)) => lake::erase(settings, &erase).await,
     }

@@ -85,7 +85,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     use writ_control_plane::app::{
         ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_LIFETIME, FirstLogin, start,
     };
-    let (http, console) = super::http::listener_configs(&file)?;
+    let (http, console) = super::http::scim_and_console_configs(&file)?;
     let ports = ControlPlanePorts {
         console: super::http::console_factory(&file)?,
         ..ControlPlanePorts::standard()
@@ -125,9 +125,13 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
             .kubernetes
             .iter()
             .flat_map(|it| &it.enroll)
-            .map(super::workload::enrollment_rule)
+            .map(super::workload::enrollment_rule_from_options)
             .collect::<Result<_>>()?,
-        kubernetes: file.kubernetes.as_ref().map(super::workload::kubernetes_api).transpose()?,
+        kubernetes: file
+            .kubernetes
+            .as_ref()
+            .map(super::workload::kubernetes_api_from_env)
+            .transpose()?,
         ca_config_map: file.kubernetes.and_then(|it| it.ca_config_map),
         timeouts: writ_control_plane::app::ConnectionTimeouts::default(),
     };

@@ -42,7 +42,7 @@ async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
 async fn exchange_for_join_token(cluster: &ClientSettings, token_file: &Path) -> Result<String> {
     let token =
         std::fs::read_to_string(token_file).map_err(|error| file_error(token_file, error))?;
-    let reply = client::connect_to_join(cluster)
+    let reply = client::connect_cluster_anonymous(cluster)
         .await?
         .admit_workload(v1::AdmitWorkloadRequest { token })
         .await?;
@@ -50,7 +50,11 @@ async fn exchange_for_join_token(cluster: &ClientSettings, token_file: &Path) ->
 }
 
 /// Exchanges the service account token in `token_file` for a join token.
-pub(super) async fn join_token(urls: &str, ca_file: &Path, token_file: &Path) -> Result<String> {
+pub(super) async fn fetch_join_token(
+    urls: &str,
+    ca_file: &Path,
+    token_file: &Path,
+) -> Result<String> {
     let cluster = ClientSettings::from_parts(urls.to_owned(), ca_file.to_owned(), String::new());
     with_retries(async || exchange_for_join_token(&cluster, token_file).await).await
 }
@@ -94,7 +98,7 @@ pub(super) async fn join_cluster(_config: &ControlPlaneFile) -> Result<()> {
 
 /// Converts an enrollment rule.
 #[cfg(feature = "control-plane")]
-pub(super) fn enrollment_rule(
+pub(super) fn enrollment_rule_from_options(
     options: &super::options::EnrollOptions,
 ) -> Result<writ_control_plane::app::EnrollmentRule> {
     use writ_control_plane::app::{EnrollmentRule, TokenIssuer, WorkloadRole};
@@ -131,7 +135,7 @@ pub(super) fn enrollment_rule(
 
 /// Returns the API server, from the variables that Kubernetes sets in every pod.
 #[cfg(feature = "control-plane")]
-pub(super) fn kubernetes_api(
+pub(super) fn kubernetes_api_from_env(
     options: &super::options::KubernetesOptions,
 ) -> Result<writ_control_plane::app::KubernetesApi> {
     let variable = |name: &str| {

@@ -101,7 +101,7 @@ impl NewConfig {
     }
 
     /// Adds the options that a joining node takes from its token.
-    pub(super) fn set_cluster(&mut self, token: &ClusterToken, name: &str) {
+    pub(super) fn set_options_from_join_token(&mut self, token: &ClusterToken, name: &str) {
         let mut options = vec![("lake_ingest", token.cluster.lake_ingest.clone())];
         let ca_file = layout::data_dir(self.plane.name()).join("ca.pem").display().to_string();
         let node =

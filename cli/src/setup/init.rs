@@ -11,12 +11,12 @@ use super::machine::{self, PendingSetup};
 use super::token::{ClusterToken, IssuedToken};
 use crate::args::{InitArgs, JoinTokenArgs, MachineArgs, Plane};
 use crate::client;
-use crate::commands::environments::default_environment;
+use crate::commands::environments::default_environment_command;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::login_key::{self, LoginKey};
 use crate::output::{now_micros, print_note, print_result};
 use crate::planes::{self, ControlPlaneFile};
-use crate::settings::{ClientSettings, SavedLogin, private_path};
+use crate::settings::{ClientSettings, SavedLogin, path_beside_saved_login};
 
 /// Runs `writ init`.
 pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<CommandOutcome> {
@@ -75,7 +75,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     }
     back_up_saved_login()?;
     login.save()?;
-    setup.finish(&args.machine)?;
+    setup.commit_and_start_services(&args.machine)?;
     let (url, admin) =
         (login.control_plane.unwrap_or_default(), login.principal.unwrap_or_default());
     let next = match args.plane {
@@ -90,8 +90,8 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
 /// Copies the saved login if it has a key, which may be the only way into another cluster.
 fn back_up_saved_login() -> Result<()> {
     if SavedLogin::load()?.key.is_some() {
-        let copy = private_path(&format!("login-{}.toml", now_micros() / 1_000_000))?;
-        std::fs::copy(private_path("login.toml")?, &copy)
+        let copy = path_beside_saved_login(&format!("login-{}.toml", now_micros() / 1_000_000))?;
+        std::fs::copy(path_beside_saved_login("login.toml")?, &copy)
             .map_err(|error| file_error(&copy, error))?;
         print_note(&format!("Your earlier login is now in {}.", copy.display()));
     }
@@ -142,7 +142,7 @@ async fn enroll_admin_and_planes(
         .token;
     for config in others {
         let token = issue_join_token(&settings, config.plane, &args.environment).await?;
-        join::enroll(setup, config, &token, (host, None)).await?;
+        join::write_config_and_enroll(setup, config, &token, (host, None)).await?;
     }
     // The login key replaces this token.
     std::fs::remove_file(&token_file).map_err(|error| file_error(&token_file, error))?;
@@ -165,7 +165,7 @@ async fn issue_join_token(
     let mut admin = client::connect(settings).await?;
     let known = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
     if plane == Plane::Edge && known.iter().all(|it| it.name != environment) {
-        client::submit(&mut admin, default_environment(environment)).await?;
+        client::submit(&mut admin, default_environment_command(environment)).await?;
     }
     let args = JoinTokenArgs {
         kinds: vec![plane],

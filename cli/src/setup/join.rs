@@ -42,14 +42,14 @@ pub(super) async fn set_up_node(
     if plane == Plane::Edge {
         setup.store_credentials(&credentials)?;
     }
-    let name = machine::run_interruptible(enroll(
+    let name = machine::run_interruptible(write_config_and_enroll(
         &mut setup,
         config,
         token,
         (&host, args.name.as_deref()),
     ))
     .await?;
-    setup.finish(args)?;
+    setup.commit_and_start_services(args)?;
     let text = match plane {
         Plane::ControlPlane => format!(
             "{host} has joined the control plane as node {name}. It becomes a voter when it has caught up."
@@ -69,7 +69,7 @@ pub(super) async fn set_up_node(
 }
 
 /// Returns the default name of an edge or a lake, such as `edge-db1` on `db1.example.org`.
-fn default_name(plane: Plane, host: &str) -> String {
+fn default_node_name(plane: Plane, host: &str) -> String {
     let is_address = host.parse::<std::net::IpAddr>().is_ok();
     let label = host.split('.').next().filter(|_| !is_address).unwrap_or(host);
     if label.contains(plane.name()) {
@@ -82,7 +82,7 @@ fn default_name(plane: Plane, host: &str) -> String {
 /// Writes a claimed plane's configuration and enrolls it. Returns the node's name or number.
 ///
 /// Using the token is the last step, so that it stays valid if an earlier one fails.
-pub(super) async fn enroll(
+pub(super) async fn write_config_and_enroll(
     setup: &mut PendingSetup,
     mut config: NewConfig,
     token: &ClusterToken,
@@ -91,9 +91,9 @@ pub(super) async fn enroll(
     let plane = config.plane;
     let name = name.or(Some(token.replaces.as_str()).filter(|name| !name.is_empty()));
     let host_names = config.host_names.clone();
-    let name = name.map_or_else(|| default_name(plane, host), str::to_owned);
+    let name = name.map_or_else(|| default_node_name(plane, host), str::to_owned);
     let ca_pem = token.download_ca().await?;
-    config.set_cluster(token, &name);
+    config.set_options_from_join_token(token, &name);
     let path = setup.write_config(&config)?;
     let kind = match plane {
         Plane::Edge => v1::NodeKind::Edge,

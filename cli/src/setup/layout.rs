@@ -8,33 +8,33 @@ use crate::failure::{Failure, Result};
 pub(crate) const FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 /// Returns the value of `WRIT_ROOT` as an absolute path, if it is set.
-pub(super) fn custom_root() -> Option<PathBuf> {
+pub(super) fn root_dir_from_env() -> Option<PathBuf> {
     std::path::absolute(std::env::var_os("WRIT_ROOT")?).ok()
 }
 
-fn under_root(path: &str) -> PathBuf {
-    custom_root().unwrap_or_else(|| "/".into()).join(path)
+fn path_under_root_dir(path: &str) -> PathBuf {
+    root_dir_from_env().unwrap_or_else(|| "/".into()).join(path)
 }
 
 /// Returns the path of the configuration file of the service `name`.
 pub(crate) fn config_file(name: &str) -> PathBuf {
-    under_root(&format!("etc/writ/{name}.toml"))
+    path_under_root_dir(&format!("etc/writ/{name}.toml"))
 }
 
 /// Returns the data directory of the service `name`.
 pub(super) fn data_dir(name: &str) -> PathBuf {
-    under_root("var/lib/writ").join(name)
+    path_under_root_dir("var/lib/writ").join(name)
 }
 
 /// Returns the directory with the edge's database passwords.
 pub(crate) fn credentials_dir() -> PathBuf {
-    under_root("etc/writ/credentials")
+    path_under_root_dir("etc/writ/credentials")
 }
 
 /// Fails if root is about to write into another user's data directory. The service could not read the
 /// new files.
 #[cfg(feature = "server")]
-pub(crate) fn check_owner(data_dir: &Path) -> Result<()> {
+pub(crate) fn check_root_may_write(data_dir: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     let is_root = rustix::process::geteuid().is_root();
     if !is_root || !std::fs::metadata(data_dir).is_ok_and(|directory| directory.uid() != 0) {

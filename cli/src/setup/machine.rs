@@ -158,9 +158,10 @@ impl PendingSetup {
     }
 
     /// Keeps all changes, and starts the services if systemd manages them.
-    pub(super) fn finish(mut self, args: &MachineArgs) -> Result<()> {
+    pub(super) fn commit_and_start_services(mut self, args: &MachineArgs) -> Result<()> {
         (self.created, self.claimed_data_dirs) = Default::default();
-        let has_units = layout::custom_root().is_none() && systemctl(&["cat", "writ-edge.service"]);
+        let has_units =
+            layout::root_dir_from_env().is_none() && try_systemctl(&["cat", "writ-edge.service"]);
         for name in self.planes.iter().map(|plane| plane.name()) {
             let (unit, config) = (format!("writ-{name}"), layout::config_file(name));
             match (has_units, args.no_start) {
@@ -171,7 +172,7 @@ impl PendingSetup {
                 (true, true) => {
                     print_note(&format!("To start the {name}, run: systemctl enable --now {unit}"))
                 }
-                (true, false) if systemctl(&["enable", "--now", &unit]) => {
+                (true, false) if try_systemctl(&["enable", "--now", &unit]) => {
                     print_note(&format!("Started {unit}, configured in {}.", config.display()))
                 }
                 (true, false) => {
@@ -197,7 +198,7 @@ impl Drop for PendingSetup {
     }
 }
 
-fn systemctl(arguments: &[&str]) -> bool {
+fn try_systemctl(arguments: &[&str]) -> bool {
     let mut command = Command::new("systemctl");
     command.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
     Path::new("/run/systemd/system").exists()

@@ -23,7 +23,7 @@ use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use crate::args::{JoinTokenArgs, Plane};
 use crate::failure::{CommandOutcome, Failure, Result, chain};
 use crate::output::{format_time, print_note, print_result};
-use crate::settings::{ClientSettings, private_path, write_private};
+use crate::settings::{ClientSettings, path_beside_saved_login, write_private};
 use crate::{client, planes};
 
 /// The text before the details in a cluster's address, which has no secret.
@@ -43,7 +43,7 @@ fn checksum(secret: &str, details: &[u8]) -> Vec<u8> {
 fn encode(issuer: &ClientSettings, secret: &str, mut details: v1::TokenDetails) -> String {
     // An earlier control plane reports no address.
     let Some(cluster) = &mut details.cluster else { return secret.to_owned() };
-    for url in writ_node::endpoints::split_urls(issuer.control_plane().unwrap_or_default()) {
+    for url in writ_node::endpoints::split_urls(issuer.control_plane_url().unwrap_or_default()) {
         if !cluster.urls.iter().any(|known| known == url) {
             cluster.urls.push(url.to_owned());
         }
@@ -56,7 +56,7 @@ fn encode(issuer: &ClientSettings, secret: &str, mut details: v1::TokenDetails) 
 }
 
 /// Returns the text with which a user of single sign-on finds the cluster.
-pub(crate) fn cluster_address(
+pub(crate) fn encode_cluster_address(
     issuer: &ClientSettings,
     cluster: Option<v1::ClusterAddress>,
 ) -> String {
@@ -104,8 +104,11 @@ impl IssuedToken {
         let (valid_ms, replaces) = (args.valid.unwrap_or(0), args.replace.clone());
         let (kind, environment) = match plane {
             Plane::ControlPlane => {
-                return planes::members::issue_token(&planes::load_or_standard(None)?, valid_ms)
-                    .await;
+                return planes::members::issue_node_join_token(
+                    &planes::load_given_or_default_path(None)?,
+                    valid_ms,
+                )
+                .await;
             }
             Plane::Edge => (v1::NodeKind::Edge, args.environment.clone()),
             Plane::Lake => (v1::NodeKind::Lake, String::new()),
@@ -259,15 +262,16 @@ impl ClusterToken {
     ) -> Result<ClientSettings> {
         let read = |path: &Path| std::fs::read_to_string(path).ok();
         let is_same = current
-            .ca()
+            .ca_path()
             .ok()
             .and_then(read)
             .is_some_and(|pem| self.find_pinned_certificate(&pem).is_some());
-        if is_same && current.control_plane().is_ok() {
+        if is_same && current.control_plane_url().is_ok() {
             return Ok(current.clone());
         }
         // A saved login for another cluster keeps its own CA file, in case this login fails.
-        let path = private_path(&format!("ca-{}.pem", hex::encode(&self.cluster.ca_sha256)))?;
+        let path =
+            path_beside_saved_login(&format!("ca-{}.pem", hex::encode(&self.cluster.ca_sha256)))?;
         write_private(&path, &self.download_ca().await?)?;
         Ok(current.for_cluster(self.urls(), path))
     }

@@ -13,14 +13,14 @@ use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{print_json, print_note};
 use crate::planes::is_tls_or_loopback;
-use crate::settings::{ClientSettings, decode_claims, private_path, write_private};
+use crate::settings::{ClientSettings, decode_claims, path_beside_saved_login, write_private};
 
 /// Runs `writ mcp`.
 pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<CommandOutcome> {
     if let Some(McpCommand::Config { client, http, environment, agent }) = args.command {
-        return print_config(settings, client, http, (environment, agent)).await;
+        return print_mcp_client_config(settings, client, http, (environment, agent)).await;
     }
-    let token = delegation_token(settings, &args).await?;
+    let token = reuse_or_issue_delegation_token(settings, &args).await?;
     let url = match args.url {
         Some(url) => url,
         None => {
@@ -41,7 +41,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: McpArgs) -> Result<Comm
 ///
 /// A client restarts its servers often. The delegation is saved, so that its handles, its budget and
 /// what it has read carry over.
-async fn delegation_token(settings: &ClientSettings, args: &McpArgs) -> Result<String> {
+async fn reuse_or_issue_delegation_token(
+    settings: &ClientSettings,
+    args: &McpArgs,
+) -> Result<String> {
     let session = settings.session_token().await?;
     let caller = decode_claims(&session)
         .ok_or_else(|| Failure::usage("the token is invalid; paste it again"))?;
@@ -50,9 +53,12 @@ async fn delegation_token(settings: &ClientSettings, args: &McpArgs) -> Result<S
     }
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let terms =
-        [settings.control_plane()?.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()]
+        [settings.control_plane_url()?.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()]
             .join(&0);
-    let path = private_path(&format!("delegations/{:.16}", hex::encode(digest(&SHA256, &terms))))?;
+    let path = path_beside_saved_login(&format!(
+        "delegations/{:.16}",
+        hex::encode(digest(&SHA256, &terms))
+    ))?;
     if let Ok(saved) = std::fs::read_to_string(&path) {
         let mut agent = client::connect(&settings.with_token(saved.clone())).await?;
         match agent.list_delegations(v1::Empty {}).await {
@@ -72,7 +78,7 @@ async fn delegation_token(settings: &ClientSettings, args: &McpArgs) -> Result<S
     Ok(token)
 }
 
-async fn print_config(
+async fn print_mcp_client_config(
     settings: &ClientSettings,
     client: McpClient,
     is_http: bool,

@@ -21,7 +21,7 @@ pub(crate) async fn run(
     match command {
         AgentCommand::Run(args) => program::run(settings, &args).await,
         AgentCommand::List => list(settings).await,
-        AgentCommand::Stop { id, .. } => stop(settings, id).await,
+        AgentCommand::Stop { id, .. } => stop_delegations(settings, id).await,
     }
 }
 
@@ -71,7 +71,7 @@ async fn find_mcp_url(admin: &mut AdminClient, environment: Option<&str>) -> Res
     }
 }
 
-async fn revoke(admin: &mut AdminClient, id: &str) -> Result<()> {
+async fn revoke_delegation(admin: &mut AdminClient, id: &str) -> Result<()> {
     client::submit(admin, Command::RevokeToken(v1::RevokeToken { id: id.to_owned() }))
         .await
         .map(drop)
@@ -122,7 +122,7 @@ fn delegation_row(delegation: &v1::Delegation, now: i64) -> Value {
 }
 
 /// Stops one delegation, or all of the caller's own.
-async fn stop(settings: &ClientSettings, id: Option<String>) -> Result<CommandOutcome> {
+async fn stop_delegations(settings: &ClientSettings, id: Option<String>) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let caller = decode_claims(&settings.session_token().await?).map(|it| it.sub);
     let is_wanted = |it: &v1::Delegation| match &id {
@@ -132,7 +132,7 @@ async fn stop(settings: &ClientSettings, id: Option<String>) -> Result<CommandOu
     let active = fetch_delegations(&mut admin).await?.delegations;
     let stopped: Vec<String> = active.into_iter().filter(is_wanted).map(|it| it.id).collect();
     for id in &stopped {
-        revoke(&mut admin, id).await?;
+        revoke_delegation(&mut admin, id).await?;
     }
     let text = match (id, stopped.is_empty()) {
         (Some(id), true) => {

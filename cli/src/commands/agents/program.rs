@@ -10,12 +10,12 @@ use writ_model::database_reference::qualified_name;
 use writ_node::platform::{self, StopSignal};
 use writ_proto::v1;
 
-use super::{delegation_request, find_mcp_url, revoke};
+use super::{delegation_request, find_mcp_url, revoke_delegation};
 use crate::args::RunAgent;
 use crate::client::{self, AdminClient};
 use crate::commands::approvals::announce;
 use crate::commands::auth::{name_without_kind, split_edge_address};
-use crate::commands::connect::nearest_edge;
+use crate::commands::connect::find_fastest_edge;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{format_duration, print_note};
 use crate::settings::ClientSettings;
@@ -40,21 +40,25 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
         format_duration(args.valid_ms)
     ));
     let own = id.clone();
-    let _announcer = announce::announce_holds(settings, move |request| request.delegation == own);
+    let _announcer =
+        announce::spawn_approval_announcer(settings, move |request| request.delegation == own);
     let ran = async {
         let mut variables =
             connection_env_vars(settings, &mut admin, &delegation, args.edge.clone()).await?;
         variables
             .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
-        supervise(&args.command, variables, std::future::pending()).await.map_err(|error| {
-            let program = args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
-            Failure::other(format!("could not run {program}: {error}"))
-        })
+        supervise_child_process(&args.command, variables, std::future::pending()).await.map_err(
+            |error| {
+                let program =
+                    args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
+                Failure::other(format!("could not run {program}: {error}"))
+            },
+        )
     };
     let status = ran.await;
     if !args.keep || status.is_err() {
         // The person's token may have expired in the meantime.
-        let stopped = async { revoke(&mut client::connect(settings).await?, id).await };
+        let stopped = async { revoke_delegation(&mut client::connect(settings).await?, id).await };
         if let Err(failure) = stopped.await {
             print_note(&format!(
                 "could not end the delegation: {failure}; run `writ agent stop {id}`"
@@ -72,9 +76,9 @@ async fn connection_env_vars(
     delegation: &v1::Delegation,
     edge: Option<String>,
 ) -> Result<Vec<(&'static str, String)>> {
-    let ca = std::path::absolute(settings.ca()?).unwrap_or_default().display().to_string();
+    let ca = std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();
     let mut variables = vec![
-        ("WRIT_CONTROL_PLANE", settings.control_plane()?.to_owned()),
+        ("WRIT_CONTROL_PLANE", settings.control_plane_url()?.to_owned()),
         ("WRIT_CA", ca.clone()),
         ("WRIT_DELEGATION", delegation.id.clone()),
         ("PGUSER", name_without_kind(&delegation.agent).to_owned()),
@@ -92,7 +96,8 @@ async fn connection_env_vars(
     let edge = match (edge, databases.first()) {
         (Some(edge), _) => edge,
         (None, Some(database)) => {
-            nearest_edge(settings, &qualified_name(&database.environment, &database.name)).await?
+            find_fastest_edge(settings, &qualified_name(&database.environment, &database.name))
+                .await?
         }
         (None, None) => return Ok(variables),
     };
@@ -107,13 +112,13 @@ pub(crate) async fn exit_with_status(
     settings: &ClientSettings,
     status: ExitStatus,
 ) -> Result<CommandOutcome> {
-    settings.stop_renewing().await;
+    settings.stop_token_renewal().await;
     std::process::exit(platform::exit_code(status))
 }
 
 /// Runs the program until it exits. This process outlives it, so that it can end the delegation. Once `stop`
 /// completes, the program is terminated, and killed if that does not help.
-pub(crate) async fn supervise(
+pub(crate) async fn supervise_child_process(
     command: &[OsString],
     variables: Vec<(&str, String)>,
     stop: impl Future<Output = ()>,

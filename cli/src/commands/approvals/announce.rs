@@ -17,7 +17,7 @@ use crate::settings::ClientSettings;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Prints a pending request, and how to decide it.
-pub(crate) fn print_pending(approval: &v1::Approval) {
+pub(crate) fn print_pending_request(approval: &v1::Approval) {
     let (id, request) = (&approval.id, approval.request.clone().unwrap_or_default());
     let (verb, awaited) = match approval.awaits_confirmation() {
         true => ("confirm", format!("confirmation by {}", approval.confirmer)),
@@ -38,7 +38,7 @@ pub(crate) fn print_pending(approval: &v1::Approval) {
 }
 
 /// Prints each request for which `is_wanted` holds, and its decision, until the result is dropped.
-pub(crate) fn announce_holds(
+pub(crate) fn spawn_approval_announcer(
     settings: &ClientSettings,
     is_wanted: impl Fn(&v1::ApprovalRequest) -> bool + Send + Sync + 'static,
 ) -> AbortOnDropHandle<()> {
@@ -47,13 +47,13 @@ pub(crate) fn announce_holds(
         let mut pending = HashSet::new();
         loop {
             // The stream ends with its token, or with the control plane's leader.
-            let _ = follow_approvals(&settings, &is_wanted, &mut pending).await;
+            let _ = watch_and_print_approvals(&settings, &is_wanted, &mut pending).await;
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }))
 }
 
-async fn follow_approvals(
+async fn watch_and_print_approvals(
     settings: &ClientSettings,
     is_wanted: &(impl Fn(&v1::ApprovalRequest) -> bool + Sync),
     pending: &mut HashSet<String>,
@@ -75,7 +75,7 @@ async fn follow_approvals(
         } else if approval.request.is_some_and(|it| it.has_statement() && is_wanted(&it))
             && !pending.contains(&id)
         {
-            print_pending(
+            print_pending_request(
                 admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.get_ref(),
             );
             pending.insert(id);

@@ -39,9 +39,9 @@ pub(super) async fn detail_lines(
     lines.extend(deployment.terms());
     lines.extend([
         ("Guard", GUARD_WARNING.replacen(". ", ".\n", 1)),
-        ("Claimed command", super::collapse_whitespace(&deployment.command)),
-        ("Claimed commit", super::collapse_whitespace(&deployment.commit)),
-        ("Claimed plan", super::collapse_whitespace(&deployment.plan)),
+        ("Claimed command", super::abbreviate_long_whitespace(&deployment.command)),
+        ("Claimed commit", super::abbreviate_long_whitespace(&deployment.commit)),
+        ("Claimed plan", super::abbreviate_long_whitespace(&deployment.plan)),
     ]);
     let Some(run) = approval.deployment_run() else { return lines };
     lines.push(("Statements", fetch_statement_list(settings, lake, approval).await));

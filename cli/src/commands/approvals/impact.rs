@@ -24,7 +24,7 @@ pub(super) struct RecentUsers {
 }
 
 /// Queries the lake. Returns `None` if the request writes no table.
-pub(super) async fn recent_users(
+pub(super) async fn fetch_recent_table_users(
     settings: &ClientSettings,
     lake: Option<String>,
     request: &v1::ApprovalRequest,
@@ -38,7 +38,7 @@ pub(super) async fn recent_users(
             (text(0).to_owned(), text(1).parse().unwrap_or(0), text(2).chars().take(19).collect())
         };
         let users = pg_client::query_rows(&client, &query).await?.iter().map(user).collect();
-        let note = audit::readable_scope(&client)
+        let note = audit::query_read_restriction(&client)
             .await
             .map(|scope| format!("counting only records {scope}"));
         crate::failure::Result::Ok(RecentUsers { users, note: note.unwrap_or_default() })

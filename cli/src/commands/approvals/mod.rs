@@ -51,8 +51,12 @@ pub(crate) async fn run(
         ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
         ApprovalsCommand::Approve { id, sessions, reason } => {
             let sessions = sessions.unwrap_or_default();
-            vote(settings, &mut admin, v1::VoteApproval { id, approve: true, reason, sessions })
-                .await
+            submit_vote(
+                settings,
+                &mut admin,
+                v1::VoteApproval { id, approve: true, reason, sessions },
+            )
+            .await
         }
         ApprovalsCommand::Confirm { id } => {
             let confirm = v1::ConfirmApproval { id: id.clone() };
@@ -61,7 +65,7 @@ pub(crate) async fn run(
         }
         ApprovalsCommand::Deny { id, reason } => {
             let vote_no = v1::VoteApproval { id, approve: false, reason, sessions: 0 };
-            vote(settings, &mut admin, vote_no).await
+            submit_vote(settings, &mut admin, vote_no).await
         }
         ApprovalsCommand::Revoke { id, reason } => {
             let revoke = v1::RevokeApproval { id: id.clone(), reason };
@@ -125,23 +129,27 @@ async fn show(
         OutputFormat::Table => deployment::detail_lines(settings, lake.clone(), &approval).await,
         OutputFormat::Json => Vec::new(),
     };
-    let users = impact::recent_users(settings, lake, &request).await;
+    let users = impact::fetch_recent_table_users(settings, lake, &request).await;
     let mut value = approval_row(approval, now_micros());
     value["impact"] = impact::impact_json(&request, &users);
     details.extend(impact::impact_lines(&request, &users));
-    details.extend(request.config.iter().flat_map(|change| change_lines(&value, change)));
+    details.extend(request.config.iter().flat_map(|change| config_change_sections(&value, change)));
     if settings.format == OutputFormat::Table {
         value["statement"] =
-            json!(collapse_whitespace(value["statement"].as_str().unwrap_or_default()));
+            json!(abbreviate_long_whitespace(value["statement"].as_str().unwrap_or_default()));
         value["columns"] =
-            value["columns"].as_array().into_iter().flatten().map(column_line).collect();
-        value["votes"] = value["votes"].as_array().into_iter().flatten().map(vote_line).collect();
-        join_array_field(&mut value, "columns");
-        join_array_field(&mut value, "votes");
-        join_array_field(&mut value, "credential_holders");
-        value["sessions"] =
-            value["sessions"].as_array().into_iter().flatten().map(session_line).collect();
-        join_array_field(&mut value, "sessions");
+            value["columns"].as_array().into_iter().flatten().map(format_touched_column).collect();
+        value["votes"] = value["votes"].as_array().into_iter().flatten().map(format_vote).collect();
+        join_array_field_as_lines(&mut value, "columns");
+        join_array_field_as_lines(&mut value, "votes");
+        join_array_field_as_lines(&mut value, "credential_holders");
+        value["sessions"] = value["sessions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(format_waiting_session)
+            .collect();
+        join_array_field_as_lines(&mut value, "sessions");
         details.iter().for_each(|(title, text)| value[*title] = json!(text));
         value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
         let is_measured = request.impact().is_some_and(|impact| impact.measured().is_some());
@@ -169,7 +177,10 @@ async fn show(
 }
 
 /// Returns the parts of a configuration change, as pairs of a title and a text.
-fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str, String)> {
+fn config_change_sections(
+    request: &Value,
+    change: &v1::ConfigChange,
+) -> Vec<(&'static str, String)> {
     let mut lines = vec![("Changes", change.actions.join("\n"))];
     let objects = change.values.chunk_by(|a, b| a.object == b.object).map(format_settings_diff);
     lines.push(("Values", objects.collect::<Vec<_>>().join("\n")));
@@ -180,8 +191,8 @@ fn change_lines(request: &Value, change: &v1::ConfigChange) -> Vec<(&'static str
             change.plan
         );
         lines.extend([
-            ("Policy change", collapse_whitespace(&change.diff)),
-            ("Plan", collapse_whitespace(&plan)),
+            ("Policy change", abbreviate_long_whitespace(&change.diff)),
+            ("Plan", abbreviate_long_whitespace(&plan)),
         ]);
     }
     lines
@@ -203,7 +214,7 @@ fn format_settings_diff(values: &[v1::ChangedValue]) -> String {
         .join("\n")
 }
 
-fn change_json(change: &v1::ConfigChange) -> Value {
+fn config_change_json(change: &v1::ConfigChange) -> Value {
     let value = |it: &v1::ChangedValue| json!({ "object": it.object, "setting": it.setting, "old": it.old, "new": it.new });
     json!({ "actions": change.actions, "values": change.values.iter().map(value).collect::<Value>(), "diff": change.diff, "plan": change.plan })
 }
@@ -244,7 +255,7 @@ const FIELDS_AFTER_IMPACT: [(&str, &str); 10] = [
 
 /// Replaces long runs of whitespace with a marker, so that SQL cannot hide from an approver behind
 /// thousands of empty lines.
-fn collapse_whitespace(text: &str) -> String {
+fn abbreviate_long_whitespace(text: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
     let mut empty = 0;
     let say_gap = |empty: usize, shown: &mut Vec<String>| match empty {
@@ -268,19 +279,19 @@ fn collapse_whitespace(text: &str) -> String {
     shown.join("\n")
 }
 
-fn join_array_field(value: &mut Value, key: &str) {
+fn join_array_field_as_lines(value: &mut Value, key: &str) {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let lines: Vec<String> = value[key].as_array().into_iter().flatten().map(text).collect();
     value[key] = json!(lines.join("\n"));
 }
 
-fn column_line(column: &Value) -> Value {
+fn format_touched_column(column: &Value) -> Value {
     let word = |key: &str| column[key].as_str().unwrap_or_default();
     let how = if column["written"] == json!(true) { "written" } else { "read" };
     json!(format!("{}  {}, {how}", word("column"), word("holds")))
 }
 
-fn vote_line(vote: &Value) -> Value {
+fn format_vote(vote: &Value) -> Value {
     let word = |key: &str| vote[key].as_str().unwrap_or_default();
     let sessions = match vote["sessions"].as_u64() {
         None | Some(0 | 1) => String::new(),
@@ -290,13 +301,13 @@ fn vote_line(vote: &Value) -> Value {
     json!(format!("{at} {who} {how}{sessions} {}", word("reason")).trim_end())
 }
 
-fn session_line(session: &Value) -> Value {
+fn format_waiting_session(session: &Value) -> Value {
     let word = |key: &str| session[key].as_str().unwrap_or_default();
     let (at, status, name) = (word("requested_at"), word("status"), word("session"));
     json!(format!("{at} {status:<9} {name}  {}", word("from")))
 }
 
-async fn vote(
+async fn submit_vote(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     vote: v1::VoteApproval,
@@ -374,7 +385,7 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
                 None => return Ok(CommandOutcome::Done),
             };
             if repeated.remove(&approval.id).as_ref() != Some(&approval) {
-                print_change(settings, approval.clone());
+                print_approval_update(settings, approval.clone());
             }
             match approval.status() {
                 v1::ApprovalStatus::Pending => pending.insert(approval.id.clone(), approval),
@@ -391,7 +402,7 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
     }
 }
 
-fn print_change(settings: &ClientSettings, approval: v1::Approval) {
+fn print_approval_update(settings: &ClientSettings, approval: v1::Approval) {
     let value = approval_row(approval, now_micros());
     let word = |key: &str| crate::output::format_inline(value.get(key));
     match settings.format {
@@ -461,7 +472,7 @@ fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "template": request.template.as_ref().map(templates::template_terms_json),
         "access": request.access.as_ref().map(access::access_terms_json),
         "access_ends_at": format_time(approval.access_ends_at_micros),
-        "change": request.config.as_ref().map(change_json),
+        "change": request.config.as_ref().map(config_change_json),
         "credential_holders": approval.credential_holders,
     });
     let mut value = json!({
@@ -486,7 +497,7 @@ fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "statement": request.statement_text,
         "bind": request.bind_summary,
         "kinds": request.kinds,
-        "columns": request.columns.into_iter().map(column_json).collect::<Vec<_>>(),
+        "columns": request.columns.into_iter().map(touched_column_json).collect::<Vec<_>>(),
         "rows_estimate": request.rows_estimate,
         "reason": request.reason,
         "rules": request.rules,
@@ -502,13 +513,13 @@ fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "joined": approval.sessions_joined,
         "used": approval.sessions_executed,
         "follow_up": approval.follow_up,
-        "sessions": approval.sessions.iter().map(session_json).collect::<Vec<_>>(),
+        "sessions": approval.sessions.iter().map(waiting_session_json).collect::<Vec<_>>(),
     });
     details.as_object().into_iter().flatten().for_each(|(key, detail)| value[key] = detail.clone());
     value
 }
 
-fn column_json(c: v1::TouchedColumn) -> Value {
+fn touched_column_json(c: v1::TouchedColumn) -> Value {
     let holds = if c.tag.is_empty() { "harmless".to_owned() } else { c.tag };
     let name = format!("{}.{}.{}", c.schema, c.relation, c.column);
     json!({ "column": name, "holds": holds, "written": c.written })
@@ -524,7 +535,7 @@ fn describe_client(address: &str, application: &str) -> String {
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn session_json(session: &v1::WaitingSession) -> Value {
+fn waiting_session_json(session: &v1::WaitingSession) -> Value {
     json!({
         "session": session.session,
         "edge": session.edge,
@@ -541,10 +552,13 @@ mod tests {
     #[test]
     fn long_whitespace_runs_in_sql_are_replaced_by_a_marker() {
         let text = format!("TRUNCATE a;{}DROP TABLE b;\n\n-- c", "\n".repeat(3_000));
-        let shown = collapse_whitespace(&text);
+        let shown = abbreviate_long_whitespace(&text);
         assert_eq!(shown, "TRUNCATE a;\n-- … 2999 empty lines …\nDROP TABLE b;\n\n-- c");
         let pushed = format!("SELECT 1;\n{}DROP TABLE b", " ".repeat(500));
-        assert_eq!(collapse_whitespace(&pushed), "SELECT 1;\n/* … 500 blanks … */ DROP TABLE b");
+        assert_eq!(
+            abbreviate_long_whitespace(&pushed),
+            "SELECT 1;\n/* … 500 blanks … */ DROP TABLE b"
+        );
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(super) async fn request_approval(
     let path = change.file.display();
     let edge = match &change.edge {
         Some(edge) => edge.clone(),
-        None => crate::commands::connect::nearest_edge(settings, &change.database).await?,
+        None => crate::commands::connect::find_fastest_edge(settings, &change.database).await?,
     };
     let Some(id) =
         &submit_through_edge(settings, (&edge, &change.database), REQUEST_SQL_PREFIX, &text)

@@ -148,7 +148,7 @@ pub(crate) async fn submit_proposal(
 ) -> Result<String> {
     let edge = match edge {
         Some(edge) => edge,
-        None => crate::commands::connect::nearest_edge(settings, database).await?,
+        None => crate::commands::connect::find_fastest_edge(settings, database).await?,
     };
     let id = script::submit_through_edge(
         settings,

@@ -45,7 +45,11 @@ pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, access: 
         loop {
             match listener.accept().await {
                 Ok((client, _)) => {
-                    tokio::spawn(relay(client, Arc::clone(&route), Arc::clone(&access)));
+                    tokio::spawn(relay_client_to_edge(
+                        client,
+                        Arc::clone(&route),
+                        Arc::clone(&access),
+                    ));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
@@ -54,9 +58,15 @@ pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, access: 
     tokio::join!(accept, route.keep_token_fresh());
 }
 
-async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, access: Arc<LocalAccess>) {
+async fn relay_client_to_edge(
+    mut client: TcpStream,
+    route: Arc<EdgeRoute>,
+    access: Arc<LocalAccess>,
+) {
     let _ = client.set_nodelay(true);
-    let login = tokio::time::timeout(LOGIN_TIMEOUT, log_in(&mut client, &route, &access)).await;
+    let login =
+        tokio::time::timeout(LOGIN_TIMEOUT, run_startup_handshake(&mut client, &route, &access))
+            .await;
     match login {
         Ok(Ok(Some(mut edge))) => {
             let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
@@ -71,14 +81,14 @@ async fn relay(mut client: TcpStream, route: Arc<EdgeRoute>, access: Arc<LocalAc
 
 /// Runs the startup exchange. Returns the connection to the edge, or `None` if the client has been
 /// refused.
-async fn log_in(
+async fn run_startup_handshake(
     client: &mut TcpStream,
     route: &EdgeRoute,
     access: &LocalAccess,
 ) -> Result<Option<TlsStream<TcpStream>>> {
     let mut startup = read_message(client).await?;
     while startup == SSL_REQUEST || startup == GSS_REQUEST {
-        client.write_u8(b'N').await.map_err(connection_lost)?;
+        client.write_u8(b'N').await.map_err(connection_lost_error)?;
         startup = read_message(client).await?;
     }
     if startup.starts_with(&CANCEL_REQUEST) {
@@ -100,7 +110,7 @@ async fn log_in(
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
         let (tag, body) =
-            (edge.read_u8().await.map_err(connection_lost)?, read_message(&mut edge).await?);
+            (edge.read_u8().await.map_err(connection_lost_error)?, read_message(&mut edge).await?);
         write_message(client, &[tag], &body).await?;
         match tag {
             b'R' if body == CLEARTEXT_PASSWORD => break,
@@ -109,7 +119,7 @@ async fn log_in(
         }
     }
     let (tag, given) =
-        (client.read_u8().await.map_err(connection_lost)?, read_message(client).await?);
+        (client.read_u8().await.map_err(connection_lost_error)?, read_message(client).await?);
     let expected = [access.password.as_bytes(), b"\0"].concat();
     if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
     {
@@ -127,15 +137,15 @@ async fn log_in(
 
 async fn connect_to_edge(route: &EdgeRoute) -> Result<TlsStream<TcpStream>> {
     let (address, mut stream) = route.connect().await?;
-    stream.set_nodelay(true).map_err(connection_lost)?;
+    stream.set_nodelay(true).map_err(connection_lost_error)?;
     write_message(&mut stream, b"", &SSL_REQUEST).await?;
-    if stream.read_u8().await.map_err(connection_lost)? != b'S' {
+    if stream.read_u8().await.map_err(connection_lost_error)? != b'S' {
         return Err(Failure::other(format!(
             "{address} does not offer TLS, so it is not a Writ edge"
         )));
     }
     let host = split_edge_address(&address)?.0;
-    pg_client::start_tls(stream, host, route.settings.ca()?, PeerRole::Edge).await
+    pg_client::start_tls(stream, host, route.settings.ca_path()?, PeerRole::Edge).await
 }
 
 /// Returns a startup packet with `user` and `database` replaced. Fails if the client named another
@@ -162,10 +172,10 @@ fn rewrite_startup_packet(startup: &[u8], user: &str, database: &str) -> Result<
 
 /// Reads a length and the body that follows it.
 async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
-    let length = stream.read_u32().await.map_err(connection_lost)?;
+    let length = stream.read_u32().await.map_err(connection_lost_error)?;
     let size = length.checked_sub(4).filter(|size| *size <= MESSAGE_BYTES_MAX);
     let mut body = vec![0; size.ok_or_else(|| Failure::other("invalid message length"))? as usize];
-    stream.read_exact(&mut body).await.map_err(connection_lost)?;
+    stream.read_exact(&mut body).await.map_err(connection_lost_error)?;
     Ok(body)
 }
 
@@ -176,8 +186,8 @@ async fn write_message(
     body: &[u8],
 ) -> Result<()> {
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX).to_be_bytes();
-    stream.write_all(&[tag, &length, body].concat()).await.map_err(connection_lost)?;
-    stream.flush().await.map_err(connection_lost)
+    stream.write_all(&[tag, &length, body].concat()).await.map_err(connection_lost_error)?;
+    stream.flush().await.map_err(connection_lost_error)
 }
 
 /// Returns the body of an `ErrorResponse`.
@@ -186,7 +196,7 @@ fn fatal_error_body(sqlstate: &str, message: &str) -> Vec<u8> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn connection_lost(error: std::io::Error) -> Failure {
+fn connection_lost_error(error: std::io::Error) -> Failure {
     Failure::other(format!("the connection was lost: {error}"))
 }
 

@@ -19,10 +19,10 @@ use writ_model::database_reference::qualified_name;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use super::local_port::{self, LocalAccess};
-use super::route::{EdgeRoute, connect_tcp, nearest_edge};
+use super::route::{EdgeRoute, connect_tcp, find_fastest_edge};
 use crate::args::MigrateArgs;
 use crate::client::{self, AdminClient};
-use crate::commands::agents::program::{exit_with_status, supervise};
+use crate::commands::agents::program::{exit_with_status, supervise_child_process};
 use crate::commands::approvals::announce;
 use crate::commands::auth::split_edge_address;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
@@ -48,7 +48,10 @@ struct OwnRequest {
 
 impl OwnRequest {
     /// Renews the lease, or ends the deployment if there is an `outcome`.
-    async fn renew_or_end(&mut self, outcome: &str) -> Result<v1::RunDeploymentReply> {
+    async fn renew_lease_or_end_deployment(
+        &mut self,
+        outcome: &str,
+    ) -> Result<v1::RunDeploymentReply> {
         let request = v1::RunDeploymentRequest {
             id: self.id.clone(),
             run_key: self.run_key.clone(),
@@ -71,11 +74,11 @@ impl OwnRequest {
     }
 
     /// Waits until the deployment has started, and returns its token.
-    async fn wait_for_start(&mut self) -> Result<String> {
+    async fn wait_for_deployment_token(&mut self) -> Result<String> {
         let mut known = String::new();
         loop {
             let v1::RunDeploymentReply { approval, token, waits_for } =
-                self.renew_or_end("").await?;
+                self.renew_lease_or_end_deployment("").await?;
             let approval = approval.unwrap_or_default();
             if !token.is_empty() {
                 return Ok(token);
@@ -95,10 +98,11 @@ impl OwnRequest {
     }
 
     /// Renews the lease until something else ends the deployment. Without the control plane, `duration` still applies.
-    async fn renew_until_ended(&mut self, duration: Duration) -> String {
+    async fn renew_lease_until_ended(&mut self, duration: Duration) -> String {
         let ended = async {
             loop {
-                let approval = self.renew_or_end("").await.ok().and_then(|it| it.approval);
+                let approval =
+                    self.renew_lease_or_end_deployment("").await.ok().and_then(|it| it.approval);
                 if let Some(ended) = approval
                     .filter(|it| it.deployment_run().is_some_and(|run| run.ended_at.is_some()))
                 {
@@ -114,8 +118,13 @@ impl OwnRequest {
 
     async fn wait_for_report(&mut self) -> Option<DeploymentReport> {
         loop {
-            if let Some(report) =
-                self.renew_or_end("").await.ok()?.approval?.deployment_run()?.report
+            if let Some(report) = self
+                .renew_lease_or_end_deployment("")
+                .await
+                .ok()?
+                .approval?
+                .deployment_run()?
+                .report
             {
                 return Some(report);
             }
@@ -134,7 +143,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     // Nobody is asked to approve a run that cannot connect.
     match &args.edge {
         Some(edge) => drop(split_edge_address(edge)?),
-        None => drop(nearest_edge(settings, &reference).await?),
+        None => drop(find_fastest_edge(settings, &reference).await?),
     }
     let run_key = rand::random::<[u8; 32]>().to_vec();
     let request = v1::RequestDeploymentRequest {
@@ -145,12 +154,12 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         run_key: run_key.clone(),
     };
     let approval = admin.request_deployment(request).await?.into_inner();
-    announce::print_pending(&approval);
+    announce::print_pending_request(&approval);
     let mut own = OwnRequest { admin, id: approval.id, run_key };
     let token = tokio::select! {
-        token = own.wait_for_start() => token?,
+        token = own.wait_for_deployment_token() => token?,
         _ = planes::wait_for_stop_signal() => {
-            own.renew_or_end("the requester withdrew it").await?;
+            own.renew_lease_or_end_deployment("the requester withdrew it").await?;
             return Err(Failure::other(format!("{} is withdrawn", own.id)));
         }
     };
@@ -162,7 +171,8 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let route = EdgeRoute::for_deployment(settings, &reference, args.edge.as_deref(), token).await;
     let route = route.map(Arc::new);
     let used_route = route.as_ref().ok().cloned();
-    let status = async { run_command(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
+    let status =
+        async { run_migration_tool(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
     let outcome = match &status {
         Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
@@ -182,7 +192,7 @@ const ENDED_EARLY_PREFIX: &str = "the deployment ended before the command did: "
 /// Ends the deployment and prints its report. A failure here does not change the exit status, because the
 /// command's changes have committed (E10).
 async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Option<String>) {
-    if let Err(failure) = own.renew_or_end(outcome).await {
+    if let Err(failure) = own.renew_lease_or_end_deployment(outcome).await {
         return print_note(&format!(
             "writ: could not end {}, which will end by itself: {failure}",
             own.id
@@ -220,25 +230,26 @@ async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Optio
     ));
 }
 
-async fn run_command(
+async fn run_migration_tool(
     own: &mut OwnRequest,
     route: Arc<EdgeRoute>,
     args: &MigrateArgs,
     was_used: Arc<AtomicBool>,
 ) -> Result<ExitStatus> {
-    let (listener, port) = super::bind(0).await?;
+    let (listener, port) = super::bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
     let variables = connection_env_vars(port, &route.database, &password);
     let id = own.id.clone();
-    let _announcer =
-        announce::announce_holds(&route.settings, move |request| request.delegation == id);
+    let _announcer = announce::spawn_approval_announcer(&route.settings, move |request| {
+        request.delegation == id
+    });
     let access = LocalAccess { password, allows_any_user: true, was_used };
     let _server = AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, route, access)));
     let mut ended = None;
     let stop = async {
-        ended = Some(own.renew_until_ended(Duration::from_millis(args.duration_ms)).await)
+        ended = Some(own.renew_lease_until_ended(Duration::from_millis(args.duration_ms)).await)
     };
-    let status = supervise(&args.command, variables, stop).await;
+    let status = supervise_child_process(&args.command, variables, stop).await;
     match (status, ended) {
         (Err(error), _) => Err(Failure::other(format!("could not run the command: {error}"))),
         (Ok(status), Some(reason)) if !status.success() => {
@@ -283,13 +294,13 @@ fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
     Ok(RequestedDeployment {
         duration: DurationMs(args.duration_ms),
         allowance: DeploymentAllowance { may_drop, may_grant: args.may_grant },
-        command: command_line(&args.command),
-        commit: args.commit.clone().or_else(current_commit).unwrap_or_default(),
+        command: format_command_line(&args.command),
+        commit: args.commit.clone().or_else(current_git_commit).unwrap_or_default(),
         plan: plan.transpose()?.unwrap_or_default(),
     })
 }
 
-fn command_line(command: &[OsString]) -> String {
+fn format_command_line(command: &[OsString]) -> String {
     let quoted = |word: &OsString| match word.to_string_lossy() {
         word if !word.is_empty()
             && word.chars().all(|c| c.is_alphanumeric() || "-_./:=@,".contains(c)) =>
@@ -306,7 +317,7 @@ fn command_line(command: &[OsString]) -> String {
     line
 }
 
-fn current_commit() -> Option<String> {
+fn current_git_commit() -> Option<String> {
     let git = std::process::Command::new("git")
         .args(["describe", "--always", "--abbrev=40", "--exclude=*", "--dirty"])
         .output();

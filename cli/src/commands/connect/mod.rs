@@ -17,14 +17,14 @@ use writ_node::platform;
 
 use self::local_port::LocalAccess;
 use self::route::EdgeRoute;
-pub(crate) use self::route::nearest_edge;
+pub(crate) use self::route::find_fastest_edge;
 use super::auth::{name_without_kind, split_edge_address};
 use crate::args::ConnectArgs;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::federated_login::lock_saved_login;
 use crate::output::print_result;
 use crate::planes;
-use crate::settings::{ClientSettings, private_path, read_or_create_secret};
+use crate::settings::{ClientSettings, path_beside_saved_login, read_or_create_secret};
 
 /// Runs `writ connect`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
@@ -37,7 +37,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         .env("PGDATABASE", &route.database)
         .args(&args.psql);
     if settings.is_federated() {
-        return run_through_local_port(psql, route).await;
+        return run_psql_through_local_port(psql, route).await;
     }
     let edge = route.current_edge();
     let (host, port) = split_edge_address(&edge)?;
@@ -45,7 +45,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         .env("PGPORT", port.to_string())
         .env("PGPASSWORD", route.valid_token().await?)
         .env("PGSSLMODE", "verify-full")
-        .env("PGSSLROOTCERT", settings.ca()?);
+        .env("PGSSLROOTCERT", settings.ca_path()?);
     Err(psql_start_error(&platform::exec(&mut psql)))
 }
 
@@ -55,7 +55,7 @@ fn psql_start_error(error: &std::io::Error) -> Failure {
     ))
 }
 
-async fn bind(port: u16) -> Result<(TcpListener, u16)> {
+async fn bind_local_port(port: u16) -> Result<(TcpListener, u16)> {
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let bound = bound.and_then(|listener| listener.local_addr().map(|at| (listener, at.port())));
     bound.map_err(|error| Failure::other(format!("cannot listen on port {port}: {error}")))
@@ -73,10 +73,10 @@ async fn serve_local_port(
             "on this system, only the password protects a local port from the machine's other users; add --any-local-user",
         ));
     }
-    let (listener, port) = bind(port).await?;
-    let secret = read_or_create_secret(&private_path("local-password-key")?)?;
+    let (listener, port) = bind_local_port(port).await?;
+    let secret = read_or_create_secret(&path_beside_saved_login("local-password-key")?)?;
     let (principal, database) = (&route.principal, &route.database);
-    let password = local_password(&secret, principal, &route.reference);
+    let password = derive_local_password(&secret, principal, &route.reference);
     let user = name_without_kind(principal);
     let text = format!(
         "Connect your tool to {database} as {principal} with these settings:\n\n    \
@@ -90,7 +90,7 @@ async fn serve_local_port(
     print_result(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
     let own = (principal.clone(), database.clone());
-    let _announcer = super::approvals::announce::announce_holds(settings, move |it| {
+    let _announcer = super::approvals::announce::spawn_approval_announcer(settings, move |it| {
         (&it.principal, &it.database) == (&own.0, &own.1)
     });
     let access = LocalAccess { password, allows_any_user, was_used: Arc::default() };
@@ -101,7 +101,7 @@ async fn serve_local_port(
 }
 
 /// Derives the password for one principal and database, so that a captured password opens no other.
-fn local_password(secret: &str, principal: &str, database: &str) -> String {
+fn derive_local_password(secret: &str, principal: &str, database: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let tag = hmac::sign(&key, format!("{principal}\0{database}").as_bytes());
     hex::encode(tag.as_ref().get(..16).unwrap_or(tag.as_ref()))
@@ -117,11 +117,11 @@ async fn stop_local_port(server: JoinHandle<()>) {
 
 /// Runs psql against a private local port, and exits with psql's status. A federated token lasts
 /// only minutes, and psql could not reconnect with it later.
-async fn run_through_local_port(
+async fn run_psql_through_local_port(
     mut psql: Command,
     route: Arc<EdgeRoute>,
 ) -> Result<CommandOutcome> {
-    let (listener, port) = bind(0).await?;
+    let (listener, port) = bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
     psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
     psql.env("PGPASSWORD", &password).env("PGSSLMODE", "disable");
@@ -138,14 +138,14 @@ async fn run_through_local_port(
 
 #[cfg(test)]
 mod tests {
-    use super::local_password;
+    use super::derive_local_password;
 
     #[test]
     fn each_database_and_principal_has_its_own_stable_password() {
-        let password = local_password("secret", "user:dana", "prod/shop");
-        assert_eq!(password, local_password("secret", "user:dana", "prod/shop"));
-        assert_ne!(password, local_password("secret", "user:dana", "staging/shop"));
-        assert_ne!(password, local_password("secret", "user:ada", "prod/shop"));
-        assert_ne!(password, local_password("other", "user:dana", "prod/shop"));
+        let password = derive_local_password("secret", "user:dana", "prod/shop");
+        assert_eq!(password, derive_local_password("secret", "user:dana", "prod/shop"));
+        assert_ne!(password, derive_local_password("secret", "user:dana", "staging/shop"));
+        assert_ne!(password, derive_local_password("secret", "user:ada", "prod/shop"));
+        assert_ne!(password, derive_local_password("other", "user:dana", "prod/shop"));
     }
 }

@@ -35,11 +35,11 @@ pub(super) struct EdgeRoute {
     token: Mutex<String>,
 }
 
-fn read_locked(cell: &Mutex<String>) -> String {
+fn clone_from_mutex(cell: &Mutex<String>) -> String {
     cell.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-fn write_locked(cell: &Mutex<String>, value: &str) {
+fn store_in_mutex(cell: &Mutex<String>, value: &str) {
     value.clone_into(&mut cell.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
@@ -54,7 +54,7 @@ impl EdgeRoute {
         let credentials = token_exchange::for_database(settings, database).await?;
         let address = match edge {
             Some(edge) => edge.to_owned(),
-            None => nearest_edge(settings, database).await?,
+            None => find_fastest_edge(settings, database).await?,
         };
         Ok(Self {
             settings: settings.clone(),
@@ -77,7 +77,7 @@ impl EdgeRoute {
     ) -> Result<Self> {
         let address = match edge {
             Some(edge) => edge.to_owned(),
-            None => nearest_edge(settings, database).await?,
+            None => find_fastest_edge(settings, database).await?,
         };
         let route = Self::find(&settings.with_token(token), database, Some(&address)).await?;
         Ok(Self {
@@ -90,14 +90,17 @@ impl EdgeRoute {
 
     /// Returns the current edge's `host:port`.
     pub(super) fn current_edge(&self) -> String {
-        read_locked(&self.edge)
+        clone_from_mutex(&self.edge)
     }
 
     /// Connects to the current edge, or to another one if that fails. Also returns its address.
     pub(super) async fn connect(&self) -> Result<(String, TcpStream)> {
         match connect_tcp(self.current_edge()).await {
             Err(_) if !self.is_pinned => {
-                write_locked(&self.edge, &nearest_edge(&self.settings, &self.reference).await?);
+                store_in_mutex(
+                    &self.edge,
+                    &find_fastest_edge(&self.settings, &self.reference).await?,
+                );
                 connect_tcp(self.current_edge()).await
             }
             connected => connected,
@@ -106,16 +109,16 @@ impl EdgeRoute {
 
     /// Returns a valid token. It contacts the control plane only if the current one has expired.
     pub(super) async fn valid_token(&self) -> Result<String> {
-        self.renew_token_unless(UnverifiedClaims::is_valid).await
+        self.renew_token_unless(UnverifiedClaims::is_unexpired).await
     }
 
     async fn renew_token_unless(&self, is_enough: fn(&UnverifiedClaims) -> bool) -> Result<String> {
-        let current = read_locked(&self.token);
+        let current = clone_from_mutex(&self.token);
         if !self.renews_token || decode_claims(&current).as_ref().is_some_and(is_enough) {
             return Ok(current);
         }
         let renewed = token_exchange::for_database(&self.settings, &self.reference).await?.token;
-        write_locked(&self.token, &renewed);
+        store_in_mutex(&self.token, &renewed);
         Ok(renewed)
     }
 
@@ -123,9 +126,10 @@ impl EdgeRoute {
     /// a token.
     pub(super) async fn keep_token_fresh(&self) {
         loop {
-            let renewed = self.renew_token_unless(UnverifiedClaims::is_fresh).await;
-            let is_fresh =
-                renewed.is_ok_and(|token| decode_claims(&token).is_some_and(|it| it.is_fresh()));
+            let renewed = self.renew_token_unless(UnverifiedClaims::is_before_half_lifetime).await;
+            let is_fresh = renewed.is_ok_and(|token| {
+                decode_claims(&token).is_some_and(|it| it.is_before_half_lifetime())
+            });
             tokio::time::sleep(if is_fresh { TOKEN_CHECK_INTERVAL } else { RETRY_AFTER }).await;
         }
     }
@@ -142,7 +146,7 @@ pub(super) async fn connect_tcp(edge: String) -> Result<(String, TcpStream)> {
 }
 
 /// Returns the address of the edge of `database` that accepts a connection first.
-pub(crate) async fn nearest_edge(settings: &ClientSettings, database: &str) -> Result<String> {
+pub(crate) async fn find_fastest_edge(settings: &ClientSettings, database: &str) -> Result<String> {
     let request = v1::FindEdgesRequest { database: database.to_owned() };
     let reply = client::connect(settings).await?.find_edges(request).await?;
     let mut addresses = reply.into_inner().addresses;

@@ -76,7 +76,7 @@ impl EvidenceReader {
         purpose: &str,
     ) -> Result<Self> {
         let client = audit::connect(settings, lake).await?;
-        if let Some(scope) = audit::readable_scope(&client).await {
+        if let Some(scope) = audit::query_read_restriction(&client).await {
             return Err(Failure::other(format!(
                 "you can read only records that are {scope}, but evidence needs all records; members of `auditors` and `admins` may export it"
             )));
@@ -116,7 +116,7 @@ impl EvidenceReader {
     }
 
     /// Returns an anchor for the latest checkpoint.
-    pub(super) async fn latest_anchor(&self) -> Result<Anchor> {
+    pub(super) async fn latest_checkpoint_anchor(&self) -> Result<Anchor> {
         self.wait_for_checkpoint(Moment::from_micros(0)).await?;
         let newest = self.lake.find_checkpoint("ORDER BY number DESC").await?;
         let (signed, _) = newest.ok_or_else(|| Failure::other("the lake has no records"))?;

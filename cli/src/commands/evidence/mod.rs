@@ -38,7 +38,7 @@ pub(crate) async fn run(
         args::Evidence::Anchor { lake } => {
             let anchor = lake::EvidenceReader::connect(settings, &lake, "anchor")
                 .await?
-                .latest_anchor()
+                .latest_checkpoint_anchor()
                 .await?;
             print_result(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
             Ok(CommandOutcome::Done)
@@ -74,7 +74,7 @@ fn parse_anchors(lines: &[String]) -> Result<Vec<Anchor>> {
 }
 
 /// Validates the arguments and converts them to export options.
-fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
+fn export_options_from_args(export: &args::Export, now: Moment) -> Result<ExportOptions> {
     let (from, to) = (parse_time(&export.from)?, parse_time(&export.to)?);
     if from >= to {
         return Err(Failure::usage(
@@ -128,7 +128,7 @@ fn export_options(export: &args::Export, now: Moment) -> Result<ExportOptions> {
 }
 
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
-    let mut setup = export_options(export, Moment::from_micros(now_micros()))?;
+    let mut setup = export_options_from_args(export, Moment::from_micros(now_micros()))?;
     let borders = parse_anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
     let beside = StagingDirectory::for_destination(&export.out)?;
     let period = &setup.settings;

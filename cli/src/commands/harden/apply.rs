@@ -15,7 +15,7 @@ use writ_proto::v1::command::Command;
 use super::{ChosenRole, PROBLEM_COLUMNS, problem_rows, read_role_states};
 use crate::client;
 use crate::commands::auth::connect_to_edge;
-use crate::commands::databases::await_edge;
+use crate::commands::databases::wait_until_edge_serves;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{print_note, print_rows_wrapped};
 use crate::settings::{ClientSettings, read_or_create_secret};
@@ -58,7 +58,11 @@ fn ensure_password_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
 }
 
 /// Returns the entry with both roles. A role without a credential source gets a file in `dir`.
-fn with_roles(mut entry: v1::Database, roles: &[ChosenRole], dir: &Path) -> v1::Database {
+fn entry_with_limited_roles(
+    mut entry: v1::Database,
+    roles: &[ChosenRole],
+    dir: &Path,
+) -> v1::Database {
     for (slot, role) in [&mut entry.restricted, &mut entry.writer].into_iter().zip(roles) {
         let file = dir.join(format!("{}.password", role.name)).display().to_string();
         let in_file = v1::CredentialRef { from: Some(v1::credential_ref::From::File(file)) };
@@ -96,12 +100,12 @@ pub(super) async fn run(
     let dir = dir.as_deref().or(beside_main).map_or_else(layout::credentials_dir, Path::to_owned);
     let dir = std::path::absolute(dir)
         .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
-    let entry = with_roles(entry, roles, &prefix);
+    let entry = entry_with_limited_roles(entry, roles, &prefix);
     create_roles(&entry, dir, script, administrator).await?;
     let mut admin = client::connect(settings).await?;
     let command = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
     let reply = client::submit(&mut admin, command).await?;
-    await_edge(&mut admin, &entry, reply.epoch).await?;
+    wait_until_edge_serves(&mut admin, &entry, reply.epoch).await?;
     let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
     print_note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
     if roles.iter().any(|role| !role.is_in_use) {
@@ -147,7 +151,7 @@ async fn create_roles(
     let connecting =
         administrator.map_or_else(|| database.clone(), |login| database.with_login(&login));
     // An administrator chose the host and the secret, so the edge's lists apply here too.
-    let lists: crate::planes::CredentialLists = crate::planes::load_or_standard(None)?;
+    let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;
     let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
         .map_err(Failure::usage)?;
     let credentials =

@@ -50,7 +50,7 @@ impl RoleState {
         Ok(Self { kind, name: name.to_owned(), readable, privileges })
     }
 
-    fn plan(&self) -> RolePlan<'_> {
+    fn to_role_plan(&self) -> RolePlan<'_> {
         RolePlan {
             kind: self.kind,
             name: &self.name,
@@ -61,12 +61,12 @@ impl RoleState {
 
     /// Returns the differences between the role's privileges and those that it should have.
     pub(crate) fn privilege_problems(&self) -> Vec<RoleProblem> {
-        self.plan().problems()
+        self.to_role_plan().problems()
     }
 
     /// Returns the script that creates or corrects these roles.
     pub(crate) fn setup_script(roles: &[Self]) -> String {
-        RolePlan::setup_script(&roles.iter().map(Self::plan).collect::<Vec<_>>())
+        RolePlan::setup_script(&roles.iter().map(Self::to_role_plan).collect::<Vec<_>>())
     }
 }
 
@@ -83,7 +83,10 @@ struct ChosenRole {
     is_in_use: bool,
 }
 
-fn choose_roles(entry: &v1::Database, given: [LoginOptions; 2]) -> Result<Vec<ChosenRole>> {
+fn resolve_limited_roles(
+    entry: &v1::Database,
+    given: [LoginOptions; 2],
+) -> Result<Vec<ChosenRole>> {
     let known = [
         (LoginKind::Restricted, &entry.restricted, "restricted"),
         (LoginKind::Writer, &entry.writer, "writer"),
@@ -130,10 +133,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
     let mut admin = client::connect(settings).await?;
     // Only administrators receive an entry's login roles.
     let entry = client::find_database(&mut admin, &name).await?;
-    let mut roles = choose_roles(&entry, LoginOptions::from_args(login))?;
+    let mut roles = resolve_limited_roles(&entry, LoginOptions::from_args(login))?;
     let edge = match edge {
         Some(edge) => edge,
-        None => super::connect::nearest_edge(settings, &name).await?,
+        None => super::connect::find_fastest_edge(settings, &name).await?,
     };
     let session = connect_to_edge(settings, &edge, &name).await?;
     if check && roles.iter().any(|role| role.is_named) {
@@ -199,13 +202,13 @@ fn print_role_problems(
 }
 
 /// Returns the database role of the caller's sessions, and a description of what protects masked columns in them.
-pub(super) async fn session_protection(
+pub(super) async fn query_session_role_and_masking(
     settings: &ClientSettings,
     database: &str,
 ) -> Result<(String, String)> {
     let edge = match std::env::var("WRIT_EDGE") {
         Ok(edge) => edge,
-        Err(_) => super::connect::nearest_edge(settings, database).await?,
+        Err(_) => super::connect::find_fastest_edge(settings, database).await?,
     };
     let session = connect_to_edge(settings, &edge, database).await?;
     let rows = pg_client::query_rows(&session, "SELECT * FROM writ.session_login()").await?;

@@ -19,7 +19,7 @@ use writ_policy::{Policies, RequestContext};
 
 use super::explain::{ExplainedStatement, SessionMasks, SnapshotDatabase};
 use super::files;
-use super::installation::full_name;
+use super::installation::qualified_database_name;
 use super::snapshot::{self, SchemaSnapshot};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, now_micros, say};
@@ -82,7 +82,7 @@ struct CaseContext {
 }
 
 impl CaseContext {
-    fn for_actor(&self, actor: &Actor) -> std::result::Result<RequestContext, String> {
+    fn to_request_context(&self, actor: &Actor) -> std::result::Result<RequestContext, String> {
         let time = self.time.as_deref().unwrap_or(DEFAULT_TIME);
         let time = OffsetDateTime::parse(time, &Rfc3339)
             .map_err(|_| format!("invalid time {time}; write it as {DEFAULT_TIME}"))?;
@@ -178,7 +178,7 @@ struct CaseResult {
     failure: Option<String>,
 }
 
-fn run_file(
+fn run_test_file(
     path: &Path,
     policies: &Policies,
     snapshots: &[SchemaSnapshot],
@@ -189,7 +189,7 @@ fn run_file(
     if cases.is_empty() {
         return Err(invalid("the file has no cases".to_owned()));
     }
-    let snapshot = &snapshots[snapshot::find_index(snapshots, &database)?];
+    let snapshot = &snapshots[snapshot::index_by_database_name(snapshots, &database)?];
     let (database, mut principals) = (SnapshotDatabase::new(snapshot), snapshot.principals());
     for (id, TestPrincipal { groups, on_behalf_of }) in own {
         let (display_name, disabled, token_generation, temporary) = Default::default();
@@ -212,7 +212,7 @@ fn run_file(
             return Err(format!("{} is not in the snapshot; list it under `principals`", case.who));
         }
         let actor = resolve_actor(&principals, &case.who).map_err(|error| error.to_string())?;
-        let context = case.context.for_actor(&actor)?;
+        let context = case.context.to_request_context(&actor)?;
         let masks = masks.entry((case.who.clone(), case.context.clone())).or_default();
         case.check_expectation(&database.explain(policies, (&actor, &context), masks, &case.sql))
     };
@@ -239,14 +239,14 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
     if let Some(old) =
         snapshots.iter().find(|it| Timestamp(now_micros()).since(it.taken_at) > DurationMs(max_age))
     {
-        let (name, age) = (full_name(&old.database), DurationMs(max_age).describe());
+        let (name, age) = (qualified_database_name(&old.database), DurationMs(max_age).describe());
         return Err(Failure::other(format!(
             "the snapshot of {name} is older than {age}; update it with `writ policy snapshot`"
         )));
     }
     let results = paths
         .iter()
-        .map(|path| run_file(path, &policies, &snapshots))
+        .map(|path| run_test_file(path, &policies, &snapshots))
         .collect::<Result<Vec<_>>>()?;
     let results: Vec<CaseResult> = results.into_iter().flatten().collect();
     let failed = results.iter().filter(|it| it.failure.is_some()).count();

@@ -106,7 +106,10 @@ pub(super) async fn run(
     let ExplainArgs { who, database, sql, policies, offline } = arguments;
     let (snapshot, files) = if *offline {
         let mut snapshots = snapshot::load_from_directories(policies)?;
-        (snapshots.swap_remove(snapshot::find_index(&snapshots, database)?), files::read(policies)?)
+        (
+            snapshots.swap_remove(snapshot::index_by_database_name(&snapshots, database)?),
+            files::read(policies)?,
+        )
     } else {
         let mut admin = client::connect(settings).await?;
         let database = installation::fetch_database(&mut admin, database).await?;

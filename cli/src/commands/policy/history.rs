@@ -14,7 +14,7 @@ use writ_proto::v1;
 use super::files;
 use crate::args::PolicyApprovalArgs;
 use crate::client::{self, AdminClient};
-use crate::commands::databases::print_submitted;
+use crate::commands::databases::print_submit_result;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{format_time, print_result, print_rows};
 use crate::settings::ClientSettings;
@@ -261,12 +261,12 @@ pub(super) async fn roll_back(
     let mut admin = client::connect(settings).await?;
     let history = PolicyHistory::load(&mut admin).await?;
     let number = number.map_or_else(|| history.previous_version(), Ok)?;
-    let reply = super::submit(
+    let reply = super::submit_policy_set(
         (settings, &mut admin),
         history.version_files(number)?,
         policy_digest(history.version_files(history.current_version())?),
         approval,
     )
     .await?;
-    print_submitted(settings, &format!("the files of version {number} are in force"), reply)
+    print_submit_result(settings, &format!("the files of version {number} are in force"), reply)
 }

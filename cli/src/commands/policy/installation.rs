@@ -10,7 +10,7 @@ use writ_proto::v1;
 
 use crate::client::AdminClient;
 use crate::commands::auth::connect_to_edge;
-use crate::commands::connect::nearest_edge;
+use crate::commands::connect::find_fastest_edge;
 use crate::failure::{Failure, Result};
 use crate::pg_client;
 use crate::settings::ClientSettings;
@@ -75,7 +75,7 @@ pub(super) async fn fetch_database(
 }
 
 /// Returns `ENVIRONMENT/NAME`.
-pub(super) fn full_name(database: &DatabaseProfile) -> String {
+pub(super) fn qualified_database_name(database: &DatabaseProfile) -> String {
     qualified_name(database.environment.as_str(), database.name.as_str())
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn fetch_classifications(
     admin: &mut AdminClient,
     database: &DatabaseProfile,
 ) -> Result<Vec<ColumnClassification>> {
-    let request = v1::ShowClassificationRequest { database: full_name(database) };
+    let request = v1::ShowClassificationRequest { database: qualified_database_name(database) };
     let columns = admin.show_classification(request).await?.into_inner().columns;
     columns.into_iter().map(|it| it.try_into().map_err(decode_error)).collect()
 }
@@ -93,8 +93,9 @@ pub(super) async fn fetch_catalog(
     settings: &ClientSettings,
     database: &DatabaseProfile,
 ) -> Result<CatalogSnapshot> {
-    let name = full_name(database);
-    let session = connect_to_edge(settings, &nearest_edge(settings, &name).await?, &name).await?;
+    let name = qualified_database_name(database);
+    let session =
+        connect_to_edge(settings, &find_fastest_edge(settings, &name).await?, &name).await?;
     let rows = pg_client::query_rows(&session, CATALOG_SNAPSHOT_QUERY).await.map_err(|error| {
         Failure::other(format!(
             "could not read the schema of {name}, which takes a member of admins: {error}"

@@ -22,7 +22,7 @@ use writ_model::text::pluralize;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::databases::print_submitted;
+use super::databases::print_submit_result;
 use crate::args::{ApplyPolicyArgs, PolicyApprovalArgs, PolicyCommand};
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result};
@@ -82,7 +82,7 @@ async fn check(
         (false, _) => Ok(KnownNames::from_snapshots(&snapshots).unknown_name_messages(&files)),
         (true, true) => {
             async {
-                names::check_names_online(
+                names::find_unknown_names_online(
                     settings,
                     &mut client::connect(settings).await?,
                     &files,
@@ -121,7 +121,7 @@ fn add_unknown_names_hint(mut unknown: Vec<String>) -> Vec<String> {
 }
 
 /// Reads a policy set that is about to be applied. `declared` has the names that the same change creates.
-pub(crate) async fn read_checked(
+pub(crate) async fn read_and_validate_policies(
     settings: &ClientSettings,
     paths: &[PathBuf],
     declared: &[(writ_policy::ReferenceKind, String)],
@@ -133,7 +133,7 @@ pub(crate) async fn read_checked(
         .iter()
         .for_each(|warning| print_note(&format!("warning: {warning}")));
     let mut admin = client::connect(settings).await?;
-    let unknown = names::check_names_online(settings, &mut admin, &files, declared).await?;
+    let unknown = names::find_unknown_names_online(settings, &mut admin, &files, declared).await?;
     unknown.iter().for_each(|line| {
         print_note(&format!("{}{line}", if allow_unknown { "warning: " } else { "" }))
     });
@@ -147,22 +147,23 @@ pub(crate) async fn read_checked(
 
 async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<CommandOutcome> {
     let ApplyPolicyArgs { paths, allow_unknown, replaces, approval } = arguments;
-    let files = read_checked(settings, &paths, &[], allow_unknown).await?;
+    let files = read_and_validate_policies(settings, &paths, &[], allow_unknown).await?;
     let mut admin = client::connect(settings).await?;
     let what = format!(
         "{} {} in force",
         pluralize(files.len() as u64, "policy file"),
         if files.len() == 1 { "is" } else { "are" }
     );
-    print_submitted(
+    print_submit_result(
         settings,
         &what,
-        submit((settings, &mut admin), &files, replaces.unwrap_or_default(), &approval).await?,
+        submit_policy_set((settings, &mut admin), &files, replaces.unwrap_or_default(), &approval)
+            .await?,
     )
 }
 
 /// Replaces the set in force, which must have the digest `replaces` unless that is empty.
-async fn submit(
+async fn submit_policy_set(
     (settings, admin): (&ClientSettings, &mut AdminClient),
     files: &[PolicyFile],
     replaces: String,
@@ -176,10 +177,10 @@ async fn submit(
     };
     // A plan takes time, so it is made only for a new request.
     let plan = match admin.submit(command("")).await {
-        Err(status) if client::pending_request_id(&status) == Some("") => {
+        Err(status) if client::pending_approval_id(&status) == Some("") => {
             plan::plan_text_for_approver((settings, lake), files).await
         }
-        Err(status) if client::pending_request_id(&status).is_some() => String::new(),
+        Err(status) if client::pending_approval_id(&status).is_some() => String::new(),
         reply => return Ok(reply?.into_inner()),
     };
     client::submit_with_approval(admin, *wait, async |admin| admin.submit(command(&plan)).await)

@@ -152,7 +152,7 @@ fn matches_like_pattern(text: &str, pattern: &str) -> bool {
 }
 
 /// Like [`KnownNames::unknown_name_messages`], with the names of a running installation. Schemas are read only as far as needed.
-pub(super) async fn check_names_online(
+pub(super) async fn find_unknown_names_online(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     files: &[PolicyFile],

@@ -89,7 +89,7 @@ impl TrafficReplayer<'_> {
     }
 
     /// Returns the database's entry as it is now. One that was removed has no owner and no tags.
-    fn current_database(&self, group: &StatementGroup) -> Option<SimulatedDatabase> {
+    fn current_database_for_group(&self, group: &StatementGroup) -> Option<SimulatedDatabase> {
         let (name, environment) = (
             group.column_text("database").parse().ok()?,
             group.column_text("environment").parse().ok()?,
@@ -111,8 +111,12 @@ impl TrafficReplayer<'_> {
         Some(known.unwrap_or(removed).into())
     }
 
-    fn replay(&mut self, traffic: &RecordedTraffic, group: &StatementGroup) -> ReplayResult {
-        let (facts, sensitive) = traffic.facts(group).ok_or(ReplayObstacle::NoFacts)?;
+    fn replay_statement_group(
+        &mut self,
+        traffic: &RecordedTraffic,
+        group: &StatementGroup,
+    ) -> ReplayResult {
+        let (facts, sensitive) = traffic.facts_for_group(group).ok_or(ReplayObstacle::NoFacts)?;
         let number = self.history.version_at_epoch(group.column_number("epoch"));
         let recorded = self.versions.get(&number).ok_or(ReplayObstacle::NoHistory)?;
         // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
@@ -135,7 +139,7 @@ impl TrafficReplayer<'_> {
         let mut inputs = Vec::new();
         for (at, (actor_then, actor_now)) in moments {
             let contexts = self.unrecorded.possible_contexts(
-                recorded_context(group, &actor_then, at),
+                recorded_request_context(group, &actor_then, at),
                 actor_then.principal.id.kind(),
                 facts,
             );
@@ -146,7 +150,7 @@ impl TrafficReplayer<'_> {
             };
             inputs.extend(contexts.into_iter().map(with_actors));
         }
-        let database = &self.current_database(group).ok_or(ReplayObstacle::NoHistory)?;
+        let database = &self.current_database_for_group(group).ok_or(ReplayObstacle::NoHistory)?;
         let statement = RecordedDecision {
             facts,
             sensitive,
@@ -164,7 +168,11 @@ impl TrafficReplayer<'_> {
 }
 
 /// Returns the part of a group's context that the lake has.
-fn recorded_context(group: &StatementGroup, actor: &Actor, at: Timestamp) -> RequestContext {
+fn recorded_request_context(
+    group: &StatementGroup,
+    actor: &Actor,
+    at: Timestamp,
+) -> RequestContext {
     let address = group.column_text("client_address");
     let mut delegated = sample_delegation(actor, SessionChannel::Postgres)
         .filter(|_| group.column_text("delegated").starts_with('t'));
@@ -234,7 +242,7 @@ async fn replay_traffic(
     period: DurationMs,
 ) -> Result<PlanReport> {
     let (proposed, mut admin) = (files::compile(files)?, client::connect(settings).await?);
-    let unknown = names::check_names_online(settings, &mut admin, files, &[]).await?;
+    let unknown = names::find_unknown_names_online(settings, &mut admin, files, &[]).await?;
     let history = PolicyHistory::load(&mut admin).await?;
     // An edge can lag behind, so the version before the one in force at the start counts too.
     let first = history
@@ -287,7 +295,7 @@ async fn replay_traffic(
                 traffic.groups.len()
             ));
         }
-        report.add(group, replayer.replay(&traffic, group));
+        report.add(group, replayer.replay_statement_group(&traffic, group));
     }
     Ok(report)
 }

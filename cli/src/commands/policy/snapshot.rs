@@ -10,7 +10,7 @@ use writ_model::config::ColumnClassification;
 use writ_model::{Principal, Relation, Timestamp};
 
 use super::files;
-use super::installation::{self, PrincipalMap, full_name};
+use super::installation::{self, PrincipalMap, qualified_database_name};
 use crate::args::SnapshotArgs;
 use crate::client::{self, AdminClient};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
@@ -56,7 +56,7 @@ impl SchemaSnapshot {
     }
 
     /// Removes what is personal or short-lived, because the file goes into version control.
-    fn strip_for_storage(mut self) -> Self {
+    fn strip_personal_and_transient(mut self) -> Self {
         for principal in &mut self.principals {
             (principal.display_name, principal.token_generation, principal.temporary) =
                 Default::default();
@@ -146,9 +146,12 @@ pub(super) fn load_from_directories(paths: &[PathBuf]) -> Result<Vec<SchemaSnaps
 }
 
 /// Returns the position of the snapshot that `NAME` or `ENVIRONMENT/NAME` refers to.
-pub(super) fn find_index(snapshots: &[SchemaSnapshot], reference: &str) -> Result<usize> {
+pub(super) fn index_by_database_name(
+    snapshots: &[SchemaSnapshot],
+    reference: &str,
+) -> Result<usize> {
     let is_meant = |it: &SchemaSnapshot| {
-        it.database.name.as_str() == reference || full_name(&it.database) == reference
+        it.database.name.as_str() == reference || qualified_database_name(&it.database) == reference
     };
     match snapshots.iter().enumerate().filter(|(_, it)| is_meant(it)).collect::<Vec<_>>()[..] {
         [(position, _)] => Ok(position),
@@ -174,10 +177,12 @@ pub(super) async fn run(
         (load_from_directories(std::slice::from_ref(dir))?, client::connect(settings).await?);
     let names: Vec<String> = match (databases.is_empty(), saved.is_empty()) {
         (false, _) => databases.clone(),
-        (true, false) => saved.iter().map(|it| full_name(&it.database)).collect(),
-        (true, true) => {
-            installation::fetch_databases(&mut admin).await?.iter().map(full_name).collect()
-        }
+        (true, false) => saved.iter().map(|it| qualified_database_name(&it.database)).collect(),
+        (true, true) => installation::fetch_databases(&mut admin)
+            .await?
+            .iter()
+            .map(qualified_database_name)
+            .collect(),
     };
     if names.is_empty() {
         return Err(Failure::other("there are no databases; add one with `writ databases add`"));
@@ -186,13 +191,14 @@ pub(super) async fn run(
     for name in names {
         let database = installation::fetch_database(&mut admin, &name).await?;
         let (name, path) = (
-            full_name(&database),
+            qualified_database_name(&database),
             dir.join(format!("{}.{}{FILE_SUFFIX}", database.name, database.environment)),
         );
-        let fresh =
-            SchemaSnapshot::capture(settings, &mut admin, database).await?.strip_for_storage();
-        let differences =
-            find_index(&saved, &name).map(|position| saved[position].differing_parts(&fresh));
+        let fresh = SchemaSnapshot::capture(settings, &mut admin, database)
+            .await?
+            .strip_personal_and_transient();
+        let differences = index_by_database_name(&saved, &name)
+            .map(|position| saved[position].differing_parts(&fresh));
         let status = match differences {
             _ if !check => std::fs::write(&path, fresh.to_json()?)
                 .map(|()| "saved".to_owned())

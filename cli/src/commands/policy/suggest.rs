@@ -40,7 +40,7 @@ enum SuggestedPermission {
 }
 
 impl SuggestedRule {
-    fn add(&mut self, group: &StatementGroup, facts: &StatementFacts) {
+    fn add_statement_group(&mut self, group: &StatementGroup, facts: &StatementFacts) {
         self.count += group.column_number::<u64>("statements");
         self.examples.insert(truncate_sql(group.column_text("example")));
         let mut add = |attribute, values: Vec<&str>| {
@@ -58,7 +58,7 @@ impl SuggestedRule {
     }
 
     /// Makes the rule apply to tables of the same names in schemas that do not exist yet.
-    fn cover_new_schemas(&mut self) {
+    fn extend_to_future_schemas(&mut self) {
         let Some(schemas) = self.values.remove("schemas") else { return };
         self.excludes_public = !schemas.contains("public");
         // These names may be qualified with the schema.
@@ -132,14 +132,14 @@ fn short_digest(text: &str) -> String {
 }
 
 /// Returns the statements that observe mode let through, with their facts.
-fn observed_statements(
+fn observe_mode_statements(
     traffic: &RecordedTraffic,
 ) -> impl Iterator<Item = (&StatementGroup, &StatementFacts)> {
     let groups = traffic.groups.iter().filter(|it| {
         it.column_list("rules")
             .any(|rule| [OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE].contains(&rule))
     });
-    groups.filter_map(|group| Some((group, &traffic.facts(group)?.0)))
+    groups.filter_map(|group| Some((group, &traffic.facts_for_group(group)?.0)))
 }
 
 fn suggest_rules(
@@ -147,7 +147,7 @@ fn suggest_rules(
     holds: &BTreeSet<String>,
 ) -> BTreeMap<RuleKey, SuggestedRule> {
     let mut all: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
-    for (group, facts) in observed_statements(traffic) {
+    for (group, facts) in observe_mode_statements(traffic) {
         let (environment, database) =
             (group.column_text("environment"), group.column_text("database"));
         let held_by: Vec<&str> =
@@ -165,7 +165,7 @@ fn suggest_rules(
         for permission in calls.chain(exemption) {
             all.entry((environment.to_owned(), database.to_owned(), permission))
                 .or_default()
-                .add(group, facts);
+                .add_statement_group(group, facts);
         }
     }
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
@@ -173,24 +173,24 @@ fn suggest_rules(
         let creates = |facts: &StatementFacts| {
             facts.kinds.contains(&StatementKind::Create) && facts.defined.kinds.contains("schema")
         };
-        if traffic.facts(group).is_some_and(|(facts, _)| creates(facts)) {
+        if traffic.facts_for_group(group).is_some_and(|(facts, _)| creates(facts)) {
             let here = all.iter_mut().filter(|(key, _)| {
                 key.0 == group.column_text("environment") && key.1 == group.column_text("database")
             });
-            here.for_each(|(_, rule)| rule.cover_new_schemas());
+            here.for_each(|(_, rule)| rule.extend_to_future_schemas());
         }
     }
     all
 }
 
 /// Writes a template for each held change whose text was recorded in full. Returns their number.
-fn write_templates(
+fn write_templates_for_holds(
     traffic: &RecordedTraffic,
     service: &PrincipalId,
     directory: &Path,
 ) -> Result<u64> {
     let mut templates = BTreeMap::new();
-    for (group, facts) in observed_statements(traffic)
+    for (group, facts) in observe_mode_statements(traffic)
         .filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
     {
         let mut texts = vec![group.column_text("example"), group.column_text("other_example")];
@@ -261,7 +261,7 @@ pub(super) async fn run(
     if let Some(directory) = templates {
         print_note(&format!(
             "wrote {} to {}",
-            pluralize(write_templates(&traffic, service, directory)?, "template"),
+            pluralize(write_templates_for_holds(&traffic, service, directory)?, "template"),
             directory.display()
         ));
     }

@@ -78,7 +78,7 @@ impl RecordedTraffic {
         let client = audit::connect(settings, lake).await;
         let client = client
             .map_err(|error| Failure::other(format!("could not read the audit lake: {error}")))?;
-        if let Some(scope) = audit::readable_scope(&client).await {
+        if let Some(scope) = audit::query_read_restriction(&client).await {
             return Err(Failure::other(format!(
                 "you can read only the records {scope}; ask a member of admins or auditors"
             )));
@@ -114,7 +114,7 @@ impl RecordedTraffic {
     }
 
     /// Returns the facts of a group's statements, and the sensitive columns that they use.
-    pub(super) fn facts(
+    pub(super) fn facts_for_group(
         &self,
         group: &StatementGroup,
     ) -> Option<&(StatementFacts, Vec<ColumnSensitivity>)> {

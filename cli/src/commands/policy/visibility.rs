@@ -51,8 +51,8 @@ pub(crate) async fn run(
     let actor = actor
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));
-    let seen =
-        VisibilityEvaluator { policies, actor, database: database.into() }.column_rows(&known)?;
+    let seen = VisibilityEvaluator { policies, actor, database: database.into() }
+        .column_visibility_rows(&known)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),
@@ -74,7 +74,7 @@ struct VisibilityEvaluator {
 impl VisibilityEvaluator {
     /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
     /// be determined.
-    fn column_rows(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
+    fn column_visibility_rows(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
         let delegated = sample_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
         let context =
             RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
@@ -98,7 +98,7 @@ impl VisibilityEvaluator {
             .masks_for_columns(&tagged(known))
             .map_err(|denial| Failure::other(denial.reason))?;
         let read = |columns: &[ColumnClassification]| {
-            session.decide_facts(&select_facts(columns), &tagged(columns))
+            session.decide_facts(&facts_for_plain_select(columns), &tagged(columns))
         };
         let mut rows = Vec::new();
         for table in known.chunk_by(|a, b| {
@@ -123,7 +123,7 @@ fn column_sensitivity(found: &ColumnClassification) -> Option<ColumnSensitivity>
 }
 
 /// Returns the facts of a plain SELECT of columns of one table.
-fn select_facts(columns: &[ColumnClassification]) -> StatementFacts {
+fn facts_for_plain_select(columns: &[ColumnClassification]) -> StatementFacts {
     let (schema, name) = columns
         .first()
         .map(|it| (it.column.schema.clone(), it.column.relation.clone()))
@@ -233,7 +233,7 @@ mod tests {
             column("salaries", "amount", Some("pii.salary")),
         ];
         let text = |row: Value| format!("{} {}", row["column"], row["sees"]).replace('"', "");
-        Ok(reader.column_rows(&known)?.into_iter().map(text).collect())
+        Ok(reader.column_visibility_rows(&known)?.into_iter().map(text).collect())
     }
 
     #[test]

@@ -58,7 +58,7 @@ fn save_cursor(path: &Path, place: LakePosition) -> Result<()> {
 /// indefinitely.
 pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Result<CommandOutcome> {
     let receiver = SiemReceiver::from_args(stream)?;
-    let client = audit::connect_and_note_scope(settings, &stream.lake).await?;
+    let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
     let newest = audit::newest_lake_index(&client).await?;
     let mut place = match read_cursor(&stream.cursor)? {
         Some(LakePosition { index: kept, ingested_by_us: None })
@@ -81,7 +81,7 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
         loop {
             let before = place.index;
             let Err(error) = stream_statements(settings, stream, &receiver, &mut place).await;
-            pauses.wait(&error, place.index != before).await;
+            pauses.print_failure_and_sleep(&error, place.index != before).await;
         }
     };
     tokio::select! {
@@ -109,7 +109,7 @@ async fn stream_statements(
     receiver: &SiemReceiver,
     place: &mut LakePosition,
 ) -> Result<std::convert::Infallible> {
-    let client = audit::connect_and_note_scope(settings, &stream.lake).await?;
+    let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
     let (mut cursor, mut has_sent) =
         (LakeCursor::new(event_columns_query(), *place, &client).await?, false);
     *place = cursor.last;
