@@ -173,7 +173,7 @@ pub async fn start(
         tasks: TaskTracker::new(),
         shipping: watch::Sender::new(ShippingStatus::default()),
     };
-    let admin_service = parts.serve(listener, http, admission)?;
+    let admin_service = parts.start_grpc_and_http_servers(listener, http, admission)?;
     if let Some(console) = console {
         parts.serve_http(console, (ports.console)(parts.console_backend(admin_service, &ca_file)));
     }
@@ -231,12 +231,12 @@ impl AppComponents {
     fn console_backend(&self, admin_service: Routes, ca_file: &Path) -> ConsoleBackend {
         let url = self.config.console_url().unwrap_or_default();
         let (keys, own_url) = (Arc::clone(&self.keys), url.clone());
-        let proof = Arc::new(move || console::make_proof(&keys, &own_url));
+        let proof = Arc::new(move || console::create_console_proof(&keys, &own_url));
         ConsoleBackend { url, admin_service, proof, ca_file: ca_file.to_owned() }
     }
 
     /// Starts the gRPC and HTTP servers, and returns the gRPC services for calls from this process.
-    fn serve(
+    fn start_grpc_and_http_servers(
         &self,
         listener: TcpListener,
         http: Option<HttpListener>,
@@ -244,7 +244,7 @@ impl AppComponents {
     ) -> Result<Routes, StartError> {
         let tls = ListenerTls::new(self.connector.clone(), self.config.host_names.clone())?;
         let ConnectionTimeouts { preface, unauthenticated, keep_alive } = self.config.timeouts;
-        let strangers = listener::unauthenticated_tracker(unauthenticated);
+        let strangers = listener::new_unauthenticated_tracker(unauthenticated);
         let incoming = listener::accept_connections(
             listener,
             tls,
@@ -259,7 +259,7 @@ impl AppComponents {
             connector: self.connector.clone(),
             raft: self.leader.raft().clone(),
             view: self.leader.cluster_view(),
-            state: self.leader.watch(),
+            state: self.leader.watch_state(),
             ids: self.ids.clone(),
             channels: Mutex::default(),
             caught_up_term: AtomicU64::default(),
@@ -315,7 +315,7 @@ impl AppComponents {
         });
         self.spawn(Arc::clone(&notifier).run(Arc::clone(&fleet)));
         let leases = Arc::new(crate::deployment_leases::DeploymentLeases::default());
-        self.spawn(Arc::clone(&leases).end_overdue(Arc::clone(&self.leader)));
+        self.spawn(Arc::clone(&leases).run_expiry_loop(Arc::clone(&self.leader)));
         AdminHandler {
             leases,
             leader: Arc::clone(&self.leader),
@@ -347,9 +347,9 @@ impl AppComponents {
         let connections =
             Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
-        self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
+        self.spawn(Arc::clone(&publisher).run(self.leader.watch_state()));
         self.spawn(revocations::push_revocations(
-            self.leader.watch(),
+            self.leader.watch_state(),
             Arc::clone(&fleet),
             Arc::clone(&connections),
         ));
@@ -394,7 +394,7 @@ impl AppComponents {
             raft: self.leader.raft().clone(),
             store: Arc::clone(&self.store),
             identity: self.connector.identity.clone(),
-            state: self.leader.watch(),
+            state: self.leader.watch_state(),
             peers: self.leader.peers().clone(),
             clock: self.clock.clone(),
             keys: Arc::clone(&self.keys),
@@ -409,7 +409,7 @@ impl AppComponents {
         let (leader, nodes, stop) =
             (Arc::clone(&self.leader), self.connector.clone(), self.stop.clone());
         self.spawn(async move {
-            let address = clone_detection::wait_for_clone(&leader, &nodes, &process).await;
+            let address = clone_detection::wait_for_duplicate_node(&leader, &nodes, &process).await;
             let id = nodes.identity.id;
             tracing::error!(%address, "another process is running as node {id}; stopping. If this machine runs a copy of that node's disk, join it as a new node");
             stop.cancel();
@@ -433,15 +433,18 @@ impl AppComponents {
         if let Some((api, name)) =
             self.config.kubernetes.clone().zip(self.config.ca_config_map.clone())
         {
-            self.spawn(api.publish_ca(name, Arc::clone(&self.keys)));
+            self.spawn(api.keep_ca_config_map_updated(name, Arc::clone(&self.keys)));
         }
     }
 
     /// Starts the tasks that apply the steps of key rotations.
     fn spawn_key_rotation_tasks(&self, ca_file: PathBuf) {
         self.spawn(rotation::retire_when_due(Arc::clone(&self.leader)));
-        let follow =
-            rotation::follow_rotations(Arc::clone(&self.keys), self.leader.watch(), ca_file);
+        let follow = rotation::watch_and_apply_rotations(
+            Arc::clone(&self.keys),
+            self.leader.watch_state(),
+            ca_file,
+        );
         let stop = self.stop.clone();
         self.spawn(async move {
             if let Err(error) = follow.await {

@@ -12,7 +12,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Expires approvals when they are due (C4).
 pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
-    let mut state = leader.watch();
+    let mut state = leader.watch_state();
     let mut looked_at = Arc::clone(&state.borrow());
     let mut next = looked_at.next_expiry();
     loop {

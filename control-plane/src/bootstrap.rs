@@ -13,7 +13,7 @@ use writ_node::token::Audience;
 use crate::config::{ControlPlaneConfig, FirstLogin};
 use crate::ids::IdGenerator;
 use crate::leader::{LeaderHandle, SubmitError};
-use crate::pki::key_files::write_private;
+use crate::pki::key_files::write_owner_only_file;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::pki::tokens::{TOKEN_LIFETIME_MAX, sign};
 use crate::rotation;
@@ -62,7 +62,7 @@ pub(crate) async fn bootstrap(
         let command = Command::Bootstrap {
             cluster: ids.new_id("writ", leader.now()),
             admin: principal,
-            token_key: keys.get().current.token.token_key(),
+            token_key: keys.current_key_set().current.token.token_key(),
         };
         leader.submit(ActorName::System, command).await?;
     }
@@ -71,7 +71,7 @@ pub(crate) async fn bootstrap(
     }
     // A node that has just joined has no log yet.
     let state = leader.state();
-    if state.last.0 > 0 && !keys.matches_log(&state) {
+    if state.last.0 > 0 && !keys.has_token_key_in_log(&state) {
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
     keys.apply_rotations(&state)?;
@@ -88,9 +88,9 @@ pub(crate) async fn bootstrap(
     if first && let Ok(admin) = leader.state().actor(&admin) {
         let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX)));
         let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
-        write_private(&admin_token_file, token.as_bytes())?;
+        write_owner_only_file(&admin_token_file, token.as_bytes())?;
     }
     let ca_file = config.data_dir.join("ca.pem");
-    rotation::publish_ca(keys, &ca_file)?;
+    rotation::write_ca_file_if_changed(keys, &ca_file)?;
     Ok((ca_file, admin_token_file))
 }

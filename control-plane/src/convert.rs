@@ -28,12 +28,12 @@ use crate::pki::client_ca;
 /// Default time that the sessions of a draining edge may continue.
 const DRAIN_DEADLINE: DurationMs = DurationMs::from_seconds(5 * 60);
 
-pub(crate) fn invalid(error: impl std::fmt::Display) -> Status {
+pub(crate) fn invalid_argument(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
 pub(crate) fn parse_id<T: FromStr<Err = IdError>>(field: &str, text: &str) -> Result<T, Status> {
-    text.parse().map_err(|e| invalid(format!("{field}: {e}")))
+    text.parse().map_err(|e| invalid_argument(format!("{field}: {e}")))
 }
 
 pub(crate) fn parse_ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
@@ -43,27 +43,32 @@ pub(crate) fn parse_ids<T: FromStr<Err = IdError>, C: FromIterator<T>>(
     texts.iter().map(|text| parse_id(field, text)).collect()
 }
 
-pub(crate) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, Status> {
-    value.ok_or_else(|| invalid(ConvertError::Missing(field)))
+pub(crate) fn require_field<T>(field: &'static str, value: Option<T>) -> Result<T, Status> {
+    value.ok_or_else(|| invalid_argument(ConvertError::Missing(field)))
 }
 
 pub(crate) fn to_model<W, M: TryFrom<W, Error = ConvertError>>(wire: W) -> Result<M, Status> {
-    wire.try_into().map_err(invalid)
+    wire.try_into().map_err(invalid_argument)
 }
 
 pub(crate) fn parse_digest(bytes: &[u8]) -> Result<BindingDigest, Status> {
-    bytes.try_into().map(BindingDigest).map_err(|_| invalid("binding_digest must be 32 bytes"))
+    bytes
+        .try_into()
+        .map(BindingDigest)
+        .map_err(|_| invalid_argument("binding_digest must be 32 bytes"))
 }
 
 pub(crate) fn parse_node_kind(wire: i32) -> Result<NodeKind, Status> {
     match v1::NodeKind::try_from(wire) {
         Ok(v1::NodeKind::Edge) => Ok(NodeKind::Edge),
         Ok(v1::NodeKind::Lake) => Ok(NodeKind::Lake),
-        Ok(v1::NodeKind::Unspecified) | Err(_) => Err(invalid(format!("unknown node kind {wire}"))),
+        Ok(v1::NodeKind::Unspecified) | Err(_) => {
+            Err(invalid_argument(format!("unknown node kind {wire}")))
+        }
     }
 }
 
-pub(crate) fn wire_kind(kind: NodeKind) -> v1::NodeKind {
+pub(crate) fn node_kind_to_proto(kind: NodeKind) -> v1::NodeKind {
     match kind {
         NodeKind::Edge => v1::NodeKind::Edge,
         NodeKind::Lake => v1::NodeKind::Lake,
@@ -102,7 +107,7 @@ pub(crate) fn parse_command(
     seal: SealPasswordFn<'_>,
 ) -> Result<Command, Status> {
     use v1::command::Command as Wire;
-    Ok(match required("command", wire.command)? {
+    Ok(match require_field("command", wire.command)? {
         wire @ (Wire::AddPrincipal(_)
         | Wire::SetGroups(_)
         | Wire::AddEnvironment(_)
@@ -113,7 +118,7 @@ pub(crate) fn parse_command(
         | Wire::ApplyPolicies(_)
         | Wire::SetRuleOptions(_)
         | Wire::RevokeApproval(_)
-        | Wire::RemoveDatabase(_)) => parse_declarative(wire)?,
+        | Wire::RemoveDatabase(_)) => parse_declarative_command(wire)?,
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
             Command::Identity(IdentityCommand::EnablePrincipal { id: parse_id("id", &text)? })
         }
@@ -151,12 +156,12 @@ pub(crate) fn parse_command(
 }
 
 /// Converts one of the commands that `Apply` accepts.
-pub(crate) fn parse_declarative(wire: v1::command::Command) -> Result<Command, Status> {
+pub(crate) fn parse_declarative_command(wire: v1::command::Command) -> Result<Command, Status> {
     use v1::command::Command as Wire;
     Ok(match wire {
         Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
             Command::Identity(IdentityCommand::AddPrincipal {
-                principal: to_model(required("principal", principal)?)?,
+                principal: to_model(require_field("principal", principal)?)?,
             })
         }
         Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
@@ -166,7 +171,7 @@ pub(crate) fn parse_declarative(wire: v1::command::Command) -> Result<Command, S
         Wire::AddEnvironment(wire) => parse_set_environment(wire)?,
         Wire::AddDatabase(v1::AddDatabase { database }) => {
             Command::Databases(DatabaseCommand::SetDatabase {
-                database: to_model(required("database", database)?)?,
+                database: to_model(require_field("database", database)?)?,
             })
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
@@ -189,7 +194,7 @@ pub(crate) fn parse_declarative(wire: v1::command::Command) -> Result<Command, S
                 reason,
             })
         }
-        _ => return Err(invalid("this command cannot be combined with others")),
+        _ => return Err(invalid_argument("this command cannot be combined with others")),
     })
 }
 
@@ -202,7 +207,7 @@ pub(crate) fn policy_plan(wire: &v1::Command) -> String {
 }
 
 fn parse_apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
-    let v1::PolicySet { files } = required("policies", wire.policies)?;
+    let v1::PolicySet { files } = require_field("policies", wire.policies)?;
     let files = files.into_iter().map(Into::into).collect();
     Ok(Command::Policy(match wire.replaces {
         digest if digest.is_empty() => policy::PolicySetCommand::ApplyPolicies { files },
@@ -242,10 +247,10 @@ fn parse_confirm(wire: &v1::ConfirmApproval, context: &VoteContext) -> Result<Co
 }
 
 fn parse_set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
-    let environment: Environment = to_model(required("environment", wire.environment)?)?;
+    let environment: Environment = to_model(require_field("environment", wire.environment)?)?;
     if let Some(certificates) = &environment.logins.certificates {
         client_ca::check(&certificates.ca_pem)
-            .map_err(|reason| invalid(format!("invalid client CA: {reason}")))?;
+            .map_err(|reason| invalid_argument(format!("invalid client CA: {reason}")))?;
     }
     Ok(Command::Databases(DatabaseCommand::SetEnvironment { environment }))
 }
@@ -258,15 +263,15 @@ fn parse_set_password(wire: v1::SetPassword, seal: SealPasswordFn<'_>) -> Result
     let v1::SetPassword { id: text, salt, keys, environments } = wire;
     let environments = parse_ids("environments", &environments)?;
     let id = parse_id("id", &text)?;
-    let salt = Salt(passwords::parse_salt("salt", &salt).map_err(invalid)?);
-    let keys = passwords::keys_from_wire(required("keys", keys)?).map_err(invalid)?;
+    let salt = Salt(passwords::parse_salt("salt", &salt).map_err(invalid_argument)?);
+    let keys = passwords::keys_from_wire(require_field("keys", keys)?).map_err(invalid_argument)?;
     let keys = seal(&id, salt, &keys)?;
     Ok(Command::Identity(IdentityCommand::SetPassword { id, salt, keys, environments }))
 }
 
 fn parse_column_ref(schema: String, relation: String, column: String) -> Result<ColumnRef, Status> {
     if schema.is_empty() || relation.is_empty() || column.is_empty() {
-        return Err(invalid("schema, relation and column must not be empty"));
+        return Err(invalid_argument("schema, relation and column must not be empty"));
     }
     Ok(ColumnRef { schema, relation, column })
 }
@@ -304,7 +309,7 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
 pub(crate) fn parse_tag_report(wire: v1::ReportClassificationRequest) -> Result<Command, Status> {
     let v1::ReportClassificationRequest { classification } = wire;
     let v1::DatabaseClassification { database, columns } =
-        required("classification", classification)?;
+        require_field("classification", classification)?;
     let columns = columns.into_iter().map(to_model).collect::<Result<_, _>>()?;
     Ok(Command::Databases(DatabaseCommand::ReportClassification {
         database: parse_id("database", &database)?,
@@ -318,7 +323,7 @@ pub(crate) fn to_strings<'a, T: ToString + 'a>(
     values.into_iter().map(ToString::to_string).collect()
 }
 
-pub(crate) fn wire_event(envelope: &EventEnvelope) -> v1::Event {
+pub(crate) fn event_to_proto(envelope: &EventEnvelope) -> v1::Event {
     v1::Event {
         seq: envelope.seq.0,
         epoch: envelope.epoch.0,

@@ -11,7 +11,7 @@ use writ_model::pre_approval::{DigestList, PreApproval};
 use writ_model::{DurationMs, EnvironmentName, Epoch, JointDigest};
 use writ_proto::v1;
 
-use crate::convert::{invalid, parse_digest, parse_id, parse_ids, to_model, to_strings};
+use crate::convert::{invalid_argument, parse_digest, parse_id, parse_ids, to_model, to_strings};
 
 /// The largest integer that a float holds exactly; estimates beyond it are clamped.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -28,7 +28,7 @@ fn parse_pre_approval(
 ) -> Result<Option<Box<PreApproval>>, Status> {
     let digests = |name: &str, bytes: &[u8]| {
         DigestList::from_bytes(bytes)
-            .ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
+            .ok_or_else(|| invalid_argument(format!("{name} must consist of 32-byte digests")))
     };
     if statements.is_empty() {
         return Ok(None);
@@ -45,7 +45,7 @@ fn round_row_estimate(estimate: f64) -> u64 {
 
 fn parse_joint_digest(bytes: &[u8]) -> Result<Option<JointDigest>, Status> {
     let digest = (!bytes.is_empty()).then(|| bytes.try_into().map(JointDigest));
-    digest.transpose().map_err(|_| invalid("joint_digest must be 32 bytes"))
+    digest.transpose().map_err(|_| invalid_argument("joint_digest must be 32 bytes"))
 }
 
 fn parse_touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
@@ -103,7 +103,7 @@ fn rows_to_f64(rows: u64) -> f64 {
     rows as f64
 }
 
-fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
+fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
     let columns = request.columns.iter().map(|c| v1::TouchedColumn {
         schema: c.schema.clone(),
         relation: c.relation.clone(),
@@ -164,7 +164,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
 }
 
 /// Returns the approved changes and templates of one environment, as its edges receive them.
-pub(crate) fn wire_approved_changes(
+pub(crate) fn approved_changes_to_proto(
     state: &ControlState,
     environment: &EnvironmentName,
 ) -> v1::ApprovedChanges {
@@ -176,12 +176,12 @@ pub(crate) fn wire_approved_changes(
         usable_until_micros: approval.expires_at.0,
     };
     v1::ApprovedChanges {
-        changes: state.approved_changes(environment).map(wire_change).collect(),
+        changes: state.approved_changes(environment).map(approved_change_to_proto).collect(),
         templates: state.approved_templates(environment).map(template).collect(),
     }
 }
 
-fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
+fn approved_change_to_proto((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
     v1::ApprovedChange {
         id: approval.id.to_string(),
         principal: approval.request.principal.to_string(),
@@ -193,7 +193,7 @@ fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChan
     }
 }
 
-fn wire_status(status: ApprovalStatus) -> v1::ApprovalStatus {
+fn status_to_proto(status: ApprovalStatus) -> v1::ApprovalStatus {
     match status {
         ApprovalStatus::Pending => v1::ApprovalStatus::Pending,
         ApprovalStatus::Granted => v1::ApprovalStatus::Granted,
@@ -214,7 +214,7 @@ fn count_to_u32(sessions: usize) -> u32 {
 }
 
 /// Converts an approval for display to users, without the list of its sessions.
-pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
+pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
     let votes = approval.votes.iter().map(|vote| {
         let Vote { approver, approve, reason, at, sessions, generation: _ } = vote;
         v1::Vote {
@@ -225,12 +225,12 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
             sessions: sessions.unwrap_or_default(),
         }
     });
-    let mut request = wire_request(&approval.request);
+    let mut request = request_to_proto(&approval.request);
     request.rows_estimate = approval.seats.rows_estimate().map(rows_to_f64);
     v1::Approval {
         id: approval.id.to_string(),
         request: Some(request),
-        status: wire_status(approval.status).into(),
+        status: status_to_proto(approval.status).into(),
         votes: votes.collect(),
         requested_at_micros: approval.requested_at.0,
         expires_at_micros: approval.expires_at.0,
@@ -250,8 +250,8 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
 
 /// Converts an approval for a listing. Long statements are truncated, because listings may be
 /// requested often.
-pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
-    let mut listed = wire_approval(approval);
+pub(crate) fn truncated_approval_to_proto(approval: &Approval) -> v1::Approval {
+    let mut listed = approval_to_proto(approval);
     if let Some(request) = &mut listed.request {
         for text in [&mut request.statement_text, &mut request.bind_summary] {
             if text.len() > LISTED_TEXT_BYTES_MAX {
@@ -266,7 +266,7 @@ pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
     listed
 }
 
-fn wire_config(approval: &Approval, change: &ConfigChange) -> v1::ConfigChange {
+fn config_change_to_proto(approval: &Approval, change: &ConfigChange) -> v1::ConfigChange {
     let ConfigChange { actions, policies, diff, plan, proposal: _ } = change;
     let (event, epoch) = approval.applied.unwrap_or_default();
     let policies = policies
@@ -285,17 +285,17 @@ fn wire_config(approval: &Approval, change: &ConfigChange) -> v1::ConfigChange {
 }
 
 /// Converts an approval, including each of its sessions.
-pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
+pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approval {
     let sessions = approval.seats.iter().map(|seat| v1::WaitingSession {
         session: seat.who.session.to_string(),
         edge: seat.who.edge.to_string(),
         client_address: seat.who.client_address.clone(),
         application_name: seat.who.application_name.clone(),
-        status: wire_status(seat.status).into(),
+        status: status_to_proto(seat.status).into(),
         requested_at_micros: seat.asked_at.0,
     });
-    let wire = wire_approval(approval);
-    let config = approval.request.config.as_deref().map(|it| wire_config(approval, it));
+    let wire = approval_to_proto(approval);
+    let config = approval.request.config.as_deref().map(|it| config_change_to_proto(approval, it));
     let request = wire.request.map(|it| v1::ApprovalRequest {
         config,
         deployment_json: json_or_empty(approval.request.deployment.as_ref()),
@@ -310,16 +310,16 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
 }
 
 /// Converts an approval from the viewpoint of one of its sessions.
-pub(crate) fn wire_waiter_view(approval: &Approval, seat: &Waiter) -> v1::Approval {
+pub(crate) fn session_approval_to_proto(approval: &Approval, seat: &Waiter) -> v1::Approval {
     v1::Approval {
         request: Some(
-            wire_request(&seat.who.to_request(&approval.request))
+            request_to_proto(&seat.who.to_request(&approval.request))
                 .with_impact(approval.request.impact.as_deref()),
         ),
-        status: wire_status(seat.status).into(),
+        status: status_to_proto(seat.status).into(),
         requested_at_micros: seat.asked_at.0,
         ended_reason: strip_reason_prefix(seat.status, &seat.ended_reason).to_owned(),
-        ..wire_approval(approval)
+        ..approval_to_proto(approval)
     }
 }
 

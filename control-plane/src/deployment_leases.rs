@@ -23,7 +23,7 @@ pub(crate) struct DeploymentLeases(Mutex<HashMap<ApprovalId, Instant>>);
 
 impl DeploymentLeases {
     /// Ends the deployments whose time, token or lease is over. Never returns.
-    pub(crate) async fn end_overdue(self: Arc<Self>, leader: Arc<LeaderHandle>) {
+    pub(crate) async fn run_expiry_loop(self: Arc<Self>, leader: Arc<LeaderHandle>) {
         loop {
             leader.wait_until_leader().await;
             self.0.lock().clear();
@@ -65,7 +65,7 @@ impl DeploymentLeases {
         heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
         let mut reason = |approval: &Approval| match &approval.run {
             Some(run) if run.until <= now => Some("it reached its time limit"),
-            Some(_) if active_terms(state, approval, now).is_none() => {
+            Some(_) if active_deployment_delegation(state, approval, now).is_none() => {
                 Some("its token or its requester's login was revoked")
             }
             _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed()
@@ -82,7 +82,7 @@ impl DeploymentLeases {
 }
 
 /// Returns the terms of a deployment whose token is valid.
-pub(crate) fn active_terms<'s>(
+pub(crate) fn active_deployment_delegation<'s>(
     state: &'s ControlState,
     approval: &Approval,
     now: Timestamp,

@@ -95,7 +95,7 @@ pub(crate) struct EventShipper {
     pub(crate) foreign_streams: BTreeMap<String, v1::ResumeReply>,
 }
 
-fn event_record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
+fn event_to_audit_record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
     let event = ControlEvent {
         event_seq: envelope.seq.0,
         kind: envelope.event.kind(),
@@ -123,11 +123,12 @@ fn oversize_placeholder(envelope: &EventEnvelope) -> String {
 /// large for the lake. These are recorded without their content, so that later events can still be
 /// shipped.
 fn encode_record(source: &str, envelope: &EventEnvelope) -> Vec<u8> {
-    let whole = event_record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
+    let whole =
+        event_to_audit_record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
     if whole.len() <= RECORD_BYTES_MAX {
         return whole;
     }
-    event_record(source, envelope, oversize_placeholder(envelope)).to_bytes()
+    event_to_audit_record(source, envelope, oversize_placeholder(envelope)).to_bytes()
 }
 
 fn frame_record(
@@ -177,10 +178,10 @@ impl EventShipper {
         let channel = self.connector.lake_channel(&self.lake)?;
         let mut heads = ControlLogServiceClient::new(channel.clone());
         let mut lake = IngestServiceClient::new(channel);
-        self.find_stream(&mut lake).await?;
+        self.find_lake_stream_to_resume(&mut lake).await?;
         let (batches, outgoing) = mpsc::channel(1);
         let ship = lake.ship(ReceiverStream::new(outgoing));
-        let mut state = self.leader.watch();
+        let mut state = self.leader.watch_state();
         // The lake may respond only after the first batch, so wait for its response and for new
         // events together.
         let mut acks = None;
@@ -188,7 +189,7 @@ impl EventShipper {
         loop {
             let end = state.borrow_and_update().last;
             let next = EventSeq(self.cursor.chain.seq.saturating_add(1));
-            let events = self.store.events(next, BATCH_RECORDS_MAX);
+            let events = self.store.read_events(next, BATCH_RECORDS_MAX);
             let mut events = events.map_err(|e| e.to_string())?;
             // Later events have not been applied yet.
             events.retain(|event| event.seq <= end);
@@ -225,7 +226,7 @@ impl EventShipper {
             let head = log_head::sign(
                 &self.cursor.source,
                 last,
-                &self.connector.keys.get().current.config,
+                &self.connector.keys.current_key_set().current.config,
             );
             let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;
             match kept.map_err(|_| "the lake does not answer".to_owned())? {
@@ -250,7 +251,10 @@ impl EventShipper {
     /// was replaced by another copy, such as a backup. This whole log is then recorded in a new
     /// stream, and the divergence is recorded in the log (L1). A copy that ran temporarily is
     /// detected by the stream that it left behind.
-    async fn find_stream(&mut self, lake: &mut LakeIngestClient) -> Result<(), String> {
+    async fn find_lake_stream_to_resume(
+        &mut self,
+        lake: &mut LakeIngestClient,
+    ) -> Result<(), String> {
         let own = base_stream_name(self.connector.identity.recorded_as);
         let mut other = None;
         let mut found = false;
@@ -307,7 +311,7 @@ impl EventShipper {
         while own.seq < *seq {
             let next = EventSeq(own.seq.saturating_add(1));
             let missing = usize::try_from(seq - own.seq).unwrap_or(usize::MAX);
-            let page = self.store.events(next, missing.min(BATCH_RECORDS_MAX))?;
+            let page = self.store.read_events(next, missing.min(BATCH_RECORDS_MAX))?;
             if page.is_empty() {
                 break;
             }

@@ -97,18 +97,18 @@ impl RequestId {
         self.0.request.secret_seed.expose()
     }
 
-    pub(crate) fn mark_written(&self) {
+    pub(crate) fn mark_events_committed(&self) {
         self.0.has_written.store(true, Ordering::Relaxed);
     }
 
     /// Returns true if the request has committed events, which proves that this node was the
     /// leader.
-    pub(crate) fn has_written(&self) -> bool {
+    pub(crate) fn has_committed_events(&self) -> bool {
         self.0.has_written.load(Ordering::Relaxed)
     }
 
     /// Gives the next command the key of the last one, which was refused.
-    pub(crate) fn reuse_key(&self) {
+    pub(crate) fn reuse_last_dedup_key(&self) {
         self.0.command_count.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -125,12 +125,12 @@ const IDEMPOTENCY_PREFIX: &str = "idempotency-";
 const IDEMPOTENCY_SCOPE_SEPARATOR: char = '\n';
 
 /// Returns the request id that stands for a client's idempotency key.
-pub(crate) fn idempotent_request_id(key: &[u8]) -> String {
+pub(crate) fn request_id_for_idempotency_key(key: &[u8]) -> String {
     format!("{IDEMPOTENCY_PREFIX}{}", hex::encode(Sha256::digest(key)))
 }
 
 /// Splits a deduplication key into its idempotency key, with its actor, and the digest of its request.
-pub(crate) fn idempotency_scope(key: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_dedup_key(key: &str) -> Option<(&str, &str)> {
     let (scope, rest) = key.split_once(IDEMPOTENCY_SCOPE_SEPARATOR)?;
     Some((scope, rest.split(' ').next()?))
 }

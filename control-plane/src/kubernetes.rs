@@ -35,7 +35,7 @@ impl KubernetesApi {
     }
 
     /// Creates or updates a ConfigMap in this pod's namespace, with server-side apply.
-    async fn store_ca(&self, name: &str, ca_pem: &str) -> Result<(), String> {
+    async fn write_ca_config_map(&self, name: &str, ca_pem: &str) -> Result<(), String> {
         let failed = |error: reqwest::Error| error_chain(&error);
         let builder = http_client::builder(
             &self.url,
@@ -57,12 +57,16 @@ impl KubernetesApi {
     }
 
     /// Keeps the trusted CA certificates in the ConfigMap `name`.
-    pub(crate) async fn publish_ca(self, name: String, keys: Arc<ControlPlaneKeys>) {
+    pub(crate) async fn keep_ca_config_map_updated(
+        self,
+        name: String,
+        keys: Arc<ControlPlaneKeys>,
+    ) {
         let mut published = String::new();
         loop {
-            let current = keys.get().trusted_pem.clone();
+            let current = keys.current_key_set().trusted_pem.clone();
             if current != published {
-                match self.store_ca(&name, &current).await {
+                match self.write_ca_config_map(&name, &current).await {
                     Ok(()) => published = current,
                     Err(error) => tracing::warn!(
                         error,

@@ -32,6 +32,9 @@ pub mod raft;
 mod rotation;
 mod start_error;
 
-pub use auth::machine_proofs::{backup_proof, machine_proof, node_proof, recovery_proof};
+pub use auth::machine_proofs::{
+    sign_admin_recovery_proof, sign_backup_proof, sign_node_invitation_proof,
+    sign_user_invitation_proof,
+};
 pub use membership::join::has_cluster_data;
 pub use membership::join::{JoinError, PendingJoin};

@@ -24,7 +24,7 @@ impl LocalSettings {
         let nodes = leader.cluster_view().borrow().nodes.clone();
         v1::ClusterAddress {
             urls: nodes.values().map(|address| format!("https://{address}")).collect(),
-            ca_sha256: keys.get().current.ca_digest().0.to_vec(),
+            ca_sha256: keys.current_key_set().current.ca_digest().0.to_vec(),
             lake_ingest: self.lake_ingest.clone().unwrap_or_default(),
             lake_sql: self.lake_sql.clone().unwrap_or_default(),
         }
@@ -32,6 +32,8 @@ impl LocalSettings {
 
     /// Returns the time of the newest backup made on this node or on a peer, or 0 if there is none.
     pub(crate) fn last_backup_micros(&self, leader: &LeaderHandle) -> i64 {
-        crate::marker_files::last_backup(&self.data_dir).0.max(leader.peers().last_backup().0)
+        crate::marker_files::last_backup_time(&self.data_dir)
+            .0
+            .max(leader.peers().last_backup_time().0)
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn record_backup_at(data_dir: &Path, at: SystemTime) -> io::Result<()
 }
 
 /// Returns the time of the newest backup, or 0 if there is none.
-pub(crate) fn last_backup(data_dir: &Path) -> Timestamp {
+pub(crate) fn last_backup_time(data_dir: &Path) -> Timestamp {
     modified_time(&data_dir.join(LAST_BACKUP_FILE)).unwrap_or_default()
 }
 

@@ -41,7 +41,7 @@ fn add_gauge(registry: &mut Registry, name: &str, help: &str, value: impl TryInt
 }
 
 /// Returns the value of the `state` label for an edge or a lake.
-fn node_state(node: &v1::EdgeStatus, epoch: u64) -> &'static str {
+fn node_state_label(node: &v1::EdgeStatus, epoch: u64) -> &'static str {
     match node {
         _ if !node.connected => "away",
         _ if node.epoch_acknowledged < epoch || node.epoch_rejected > 0 => "behind",
@@ -130,7 +130,7 @@ impl NodeMonitor {
                 ];
                 counts
                     .get_or_create(&labels)
-                    .inc_by((label == node_state(node, state.epoch.0)).into());
+                    .inc_by((label == node_state_label(node, state.epoch.0)).into());
             }
         }
         all.register("nodes", "Enrolled edges and lakes", counts);

@@ -31,13 +31,13 @@ impl ControlPlanePorts {
     /// Returns the production dependencies: the system clock, system randomness and the policy
     /// compiler.
     #[must_use]
-    pub fn standard() -> Self {
-        Self::system(check_policies_compile)
+    pub fn production() -> Self {
+        Self::with_policy_check(check_policies_compile)
     }
 
     /// Returns the system clock and system randomness with a custom policy check.
     #[must_use]
-    pub fn system(
+    pub fn with_policy_check(
         check_policies: impl Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
         let clock = || {

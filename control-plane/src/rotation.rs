@@ -78,12 +78,12 @@ impl KeyRotator {
         force: bool,
     ) -> Result<v1::KeyStatus, RotationError> {
         let (keys, now) = (&self.connector.keys, self.leader.now());
-        if keys.get().current.ca.limits_path_length() && !force {
+        if keys.current_key_set().current.ca.limits_path_length() && !force {
             return Err(RotationError::LimitedCa);
         }
         let needed = || self.leader.state().overlap_for_all_tokens(now, self.token_valid);
-        let stored = keys.generate(now)?;
-        let new = keys.parse(stored.expose())?;
+        let stored = keys.generate_next_keys(now)?;
+        let new = keys.parse_key_generation(stored.expose())?;
         let stage = KeyCommand::Stage {
             token_key: new.token.token_key(),
             ca: new.ca_digest(),
@@ -96,7 +96,9 @@ impl KeyRotator {
             match outcome.events.last() {
                 Some(Event::KeysStaged { token_key, .. }) if token_key.id != new.token.id => {}
                 Some(Event::KeysRotated { .. }) => {
-                    return self.wait_for_nodes(&outcome, &self.fleet.recent_nodes(now)).await;
+                    return self
+                        .wait_for_nodes(&outcome, &self.fleet.recently_reporting_nodes(now))
+                        .await;
                 }
                 _ => break outcome,
             }
@@ -109,10 +111,13 @@ impl KeyRotator {
     }
 
     /// Ends the overlap now.
-    pub(crate) async fn retire(&self, by: ActorName) -> Result<v1::KeyStatus, RotationError> {
+    pub(crate) async fn retire_previous_keys(
+        &self,
+        by: ActorName,
+    ) -> Result<v1::KeyStatus, RotationError> {
         // A client that trusts only the current CA would reject an edge that has not renewed yet.
-        let version = self.connector.keys.get().version();
-        self.fleet.wait_for_keys(&self.fleet.connected_nodes(), version).await;
+        let version = self.connector.keys.current_key_set().version();
+        self.fleet.wait_for_certificate_renewals(&self.fleet.connected_nodes(), version).await;
         self.submit_and_wait(by, KeyCommand::Retire).await
     }
 
@@ -134,7 +139,7 @@ impl KeyRotator {
     ) -> Result<v1::KeyStatus, RotationError> {
         let keys = &self.connector.keys;
         keys.apply_rotations(&self.leader.state())?;
-        self.fleet.wait_for_keys(nodes, keys.get().version()).await;
+        self.fleet.wait_for_certificate_renewals(nodes, keys.current_key_set().version()).await;
         self.fleet.wait_for_epoch(step.epoch).await;
         Ok(key_status(&self.leader, keys, &self.fleet))
     }
@@ -160,7 +165,7 @@ impl KeyRotator {
             sent.map_err(|reason| RotationError::Node { id: *id, reason })
         });
         try_join_all(send).await?;
-        Ok(install_staged_keys(&self.connector.keys, self.leader.watch(), stored).await?)
+        Ok(install_staged_keys(&self.connector.keys, self.leader.watch_state(), stored).await?)
     }
 
     async fn send_keys(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
@@ -187,15 +192,18 @@ pub(crate) fn key_status(
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,
         overlap_ends_micros: rotation.overlap_ends.unwrap_or_default().0,
         exposed_to_nodes: rotation.exposed_to.iter().copied().collect(),
-        ca_sha256: keys.get().current.ca_digest().0.to_vec(),
+        ca_sha256: keys.current_key_set().current.ca_digest().0.to_vec(),
         outdated_nodes: outdated.map(ToString::to_string).collect(),
         holders: members.iter().map(|(id, address)| format!("{id} ({address})")).collect(),
     }
 }
 
 /// Writes the trusted CA certificates to `path`, unless it already has them.
-pub(crate) fn publish_ca(keys: &ControlPlaneKeys, path: &Path) -> Result<(), KeysError> {
-    let pem = &keys.get().trusted_pem;
+pub(crate) fn write_ca_file_if_changed(
+    keys: &ControlPlaneKeys,
+    path: &Path,
+) -> Result<(), KeysError> {
+    let pem = &keys.current_key_set().trusted_pem;
     if std::fs::read_to_string(path).is_ok_and(|there| there == *pem) {
         return Ok(());
     }
@@ -206,7 +214,7 @@ pub(crate) fn publish_ca(keys: &ControlPlaneKeys, path: &Path) -> Result<(), Key
 
 /// Applies each step of a rotation to this node's keys and to `ca_file`. Returns an error if the
 /// node cannot switch keys. It must then stop, because it would trust retired ones.
-pub(crate) async fn follow_rotations(
+pub(crate) async fn watch_and_apply_rotations(
     keys: Arc<ControlPlaneKeys>,
     mut state: watch::Receiver<Arc<ControlState>>,
     ca_file: PathBuf,
@@ -216,7 +224,7 @@ pub(crate) async fn follow_rotations(
         let changed = state.wait_for(|state| state.log.keys.version != applied).await;
         let Ok(newest) = changed.map(|state| Arc::clone(&state)) else { return Ok(()) };
         keys.apply_rotations(&newest)?;
-        if let Err(error) = publish_ca(&keys, &ca_file) {
+        if let Err(error) = write_ca_file_if_changed(&keys, &ca_file) {
             tracing::error!(%error, "could not write the CA certificates for clients");
         }
         applied = newest.log.keys.version;
@@ -225,7 +233,7 @@ pub(crate) async fn follow_rotations(
 
 /// Retires the previous keys when their overlap ends.
 pub(crate) async fn retire_when_due(leader: Arc<LeaderHandle>) {
-    let mut state = leader.watch();
+    let mut state = leader.watch_state();
     while state.wait_for(|state| state.log.keys.overlap_ends.is_some()).await.is_ok() {
         leader.wait_until_leader().await;
         if leader.state().log.keys.overlap_ends.is_some_and(|ends| ends <= leader.log_time()) {

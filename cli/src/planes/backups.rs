@@ -16,7 +16,7 @@ pub(crate) async fn create(
     file: &Path,
     renewed: bool,
 ) -> Result<CommandOutcome> {
-    use writ_control_plane::backup::{BackupWriter, record_backup, store_recovery_key};
+    use writ_control_plane::backup::{BackupWriter, record_backup, store_recovery_public_key};
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::other(error.to_string());
@@ -29,7 +29,7 @@ pub(crate) async fn create(
     }
     let mut backup =
         BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
-    let proof = writ_control_plane::backup_proof(&config.data_dir, super::startup::now());
+    let proof = writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now());
     let machine = super::settings_with_proof(config, proof.map_err(|e| failed(&e))?);
     let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
     let mut last = 0;
@@ -38,7 +38,7 @@ pub(crate) async fn create(
         last = end;
     }
     let key = backup.finish(writ_model::EventSeq(last)).map_err(|e| failed(&e))?;
-    let shown = key.as_ref().map(|key| key.expose());
+    let shown = key.as_ref().map(|key| key.expose_secret_text());
     let value = serde_json::json!({ "file": file, "last_event": last, "recovery_key": shown });
     let text = format!("{} contains the keys and the log up to event {last}", file.display());
     match &key {
@@ -47,13 +47,13 @@ pub(crate) async fn create(
             crate::output::print_note(
                 "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
             );
-            crate::output::say!("{}", key.expose());
+            crate::output::say!("{}", key.expose_secret_text());
         }
         _ => crate::output::print_result(settings.format, &text, &value),
     }
     // Store the key only after it has been shown.
     if let Some(key) = key {
-        store_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
+        store_recovery_public_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
     }
     if let Err(error) = record_backup(&config.data_dir) {
         crate::output::print_note(&format!(
@@ -85,7 +85,8 @@ pub(crate) async fn restore(
     let (address, node_id) = (config.lake_ingest.clone().filter(|_| !without_lake), config.node_id);
     let lake = address.map(|address| LakeEndpoint { address, node_id });
     let restored =
-        restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
+        restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::production())
+            .await;
     let restored = restored.map_err(|e| Failure::other(e.to_string()))?;
     let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } = restored;
     let (at, dir) = (format_time(at.0), config.data_dir.display());

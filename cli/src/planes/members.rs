@@ -21,7 +21,8 @@ const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns client settings that prove access to this node's keys.
 #[cfg(feature = "control-plane")]
 fn member_settings(config: &ControlPlaneFile) -> Result<ClientSettings> {
-    let proof = writ_control_plane::node_proof(&config.data_dir, super::startup::now());
+    let proof =
+        writ_control_plane::sign_node_invitation_proof(&config.data_dir, super::startup::now());
     Ok(super::settings_with_proof(
         config,
         proof.map_err(|error| crate::failure::Failure::other(error.to_string()))?,
@@ -78,10 +79,10 @@ async fn join_as_learner(
         ));
     }
     let joining = writ_control_plane::PendingJoin::new(&config.data_dir).map_err(failed)?;
-    let request = joining.request(token, config.address());
+    let request = joining.build_request(token, config.address());
     let reply =
         client::connect_cluster_anonymous(cluster).await?.join_cluster(request).await?.into_inner();
-    joining.finish(&reply).map_err(failed)
+    joining.save_keys_and_identity(&reply).map_err(failed)
 }
 
 /// Runs `writ cluster join`.
@@ -152,7 +153,8 @@ async fn join_as_learner(_: &ClientSettings, _: &ControlPlaneFile, _token: &str)
 #[cfg(feature = "control-plane")]
 pub(crate) fn recovery_settings(config: Option<&std::path::Path>) -> Result<ClientSettings> {
     let config: ControlPlaneFile = super::load_given_or_default_path(config)?;
-    let proof = writ_control_plane::recovery_proof(&config.data_dir, super::startup::now());
+    let proof =
+        writ_control_plane::sign_admin_recovery_proof(&config.data_dir, super::startup::now());
     let failed = |error| {
         crate::failure::Failure::other(format!(
             "{error}; run this on a control plane machine, as the service's user"

@@ -88,7 +88,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     let (http, console) = super::http::scim_and_console_configs(&file)?;
     let ports = ControlPlanePorts {
         console: super::http::console_factory(&file)?,
-        ..ControlPlanePorts::standard()
+        ..ControlPlanePorts::production()
     };
     let first_login = match (
         file.bootstrap.oidc_issuer,
@@ -143,7 +143,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
 /// Creates a proof of access to the control plane's keys, for inviting `id`.
 #[cfg(feature = "control-plane")]
 pub(super) fn machine_proof(data_dir: &Path, id: &PrincipalId) -> Result<String> {
-    writ_control_plane::machine_proof(data_dir, id, now())
+    writ_control_plane::sign_user_invitation_proof(data_dir, id, now())
         .map_err(|e| Failure::other(format!("could not use the control plane's keys: {e}")))
 }
 

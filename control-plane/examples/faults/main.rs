@@ -294,12 +294,12 @@ impl ClusterUnderTest {
         let mut common = 1;
         while stores
             .iter()
-            .all(|store| store.events(EventSeq(common + 1), 1).is_ok_and(|e| !e.is_empty()))
+            .all(|store| store.read_events(EventSeq(common + 1), 1).is_ok_and(|e| !e.is_empty()))
         {
             common += 1;
         }
         let hash = |store: &RaftStore| -> Result<_> {
-            let events = store.events(EventSeq(common), 1)?;
+            let events = store.read_events(EventSeq(common), 1)?;
             Ok(events.first().ok_or("no event")?.hash())
         };
         let hashes = stores.iter().map(hash).collect::<Result<Vec<_>>>()?;

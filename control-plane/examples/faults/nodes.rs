@@ -183,7 +183,7 @@ pub(crate) async fn serve(id: u64, port: u16, durability: Durability, dir: PathB
     });
     let own = ControlPlaneConfig::loopback(dir, port);
     let host_names = std::iter::once(loopback_host(id)).chain(own.host_names).collect();
-    let ports = ControlPlanePorts { durability, ..ControlPlanePorts::standard() };
+    let ports = ControlPlanePorts { durability, ..ControlPlanePorts::production() };
     start(ControlPlaneConfig { host_names, ..own }, ports).await?.wait().await;
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tonic::Request;
 use writ_control_plane::app::ControlPlanePorts;
-use writ_control_plane::{PendingJoin, node_proof};
+use writ_control_plane::{PendingJoin, sign_node_invitation_proof};
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -30,13 +30,14 @@ pub(crate) async fn join(
     address: String,
 ) -> Result<u64> {
     let mut cluster = ClusterServiceClient::new(channel);
-    let proof = node_proof(first, (ControlPlanePorts::standard().clock)())?;
+    let proof = sign_node_invitation_proof(first, (ControlPlanePorts::production().clock)())?;
     let invited =
         cluster.invite_node(with_token(&proof, v1::InviteNodeRequest::default())?).await?;
     let joining = PendingJoin::new(dir)?;
-    let reply =
-        cluster.join_cluster(joining.request(&invited.into_inner().join_token, address)).await?;
-    Ok(joining.finish(&reply.into_inner())?)
+    let reply = cluster
+        .join_cluster(joining.build_request(&invited.into_inner().join_token, address))
+        .await?;
+    Ok(joining.save_keys_and_identity(&reply.into_inner())?)
 }
 
 /// Promotes node `id` to a voter once it has caught up.

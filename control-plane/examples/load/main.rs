@@ -96,7 +96,7 @@ impl ControlPlaneProcess {
 
 async fn serve(dir: &Path, port: u16) -> Result<()> {
     let running =
-        start(ControlPlaneConfig::loopback(dir.to_owned(), port), ControlPlanePorts::standard())
+        start(ControlPlaneConfig::loopback(dir.to_owned(), port), ControlPlanePorts::production())
             .await?;
     println!("{}", running.url("localhost"));
     let ended = || std::io::stdin().lines().for_each(drop);
@@ -296,7 +296,7 @@ async fn measure(
 async fn grow_log(dir: &Path) -> Result<()> {
     let store = Arc::new(RaftStore::open(&dir.join("raft"), Durability::Synced)?);
     let machine = EventStateMachine::open(Arc::clone(&store))?;
-    let state = machine.watch();
+    let state = machine.watch_state();
     let settings = Arc::new(openraft::Config::default().validate()?);
     let raft = Raft::new(1, settings, SingleNodeNetwork, LogStore::new(store), machine).await?;
     raft.wait(Some(Duration::from_secs(60))).current_leader(1, "leads").await?;

@@ -59,7 +59,8 @@ impl Caller {
     ) -> Result<Self, Status> {
         let text = bearer_token(metadata)?;
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
-        let verify = |asked| verifier.verify_cached(text, asked, leader.now(), leader.signatures());
+        let verify =
+            |asked| verifier.verify_cached(text, asked, leader.now(), leader.signature_cache());
         let own = verify(&Audience::ControlPlane);
         let token = match &own {
             Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
@@ -99,17 +100,18 @@ impl Caller {
 
     /// Returns the id of the caller's login, if it is a federated one.
     pub(crate) fn login_id(&self) -> Option<&str> {
-        self.authentication().map(|_| self.token.id())
+        self.authentication_facts().map(|_| self.token.id())
     }
 
     /// Returns the facts of the caller's login, if it is a federated one.
-    pub(crate) fn authentication(&self) -> Option<&AuthenticationFacts> {
+    pub(crate) fn authentication_facts(&self) -> Option<&AuthenticationFacts> {
         self.token.authentication()
     }
 
     /// Returns the time at which the caller authenticated at an identity provider, if it used one.
     pub(crate) fn authenticated_at(&self) -> Option<Timestamp> {
-        self.authentication().map(|facts| Timestamp(facts.auth_time.saturating_mul(1_000_000)))
+        self.authentication_facts()
+            .map(|facts| Timestamp(facts.auth_time.saturating_mul(1_000_000)))
     }
 
     pub(crate) fn token_id(&self) -> &str {

@@ -20,7 +20,7 @@ pub(crate) struct LoginCallLimit(Mutex<HashMap<(IpAddr, &'static str), Instant>>
 
 impl LoginCallLimit {
     /// Counts a call if it is a login call. Fails if the client has made too many.
-    pub(crate) fn admit(
+    pub(crate) fn check_rate_limit(
         &self,
         operation: &Operation,
         client: IpAddr,
@@ -63,7 +63,7 @@ mod tests {
             let operation = crate::operations::find(&format!("/writ.v1.AdminService/{method}"))
                 .expect("listed");
             limit
-                .admit(
+                .check_rate_limit(
                     operation,
                     client.parse().expect("address"),
                     start + Duration::from_secs(seconds),

@@ -17,7 +17,7 @@ const PLACEHOLDER_PRINCIPAL: &str = "service:backup";
 
 /// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
 /// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
-pub fn machine_proof(
+pub fn sign_user_invitation_proof(
     data_dir: &Path,
     invited: &PrincipalId,
     now: Timestamp,
@@ -27,18 +27,18 @@ pub fn machine_proof(
 
 /// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
 /// who can read the keys could read the log anyway.
-pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+pub fn sign_backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     sign_proof(data_dir, ProofPurpose::Backup, &PLACEHOLDER_PRINCIPAL.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes inviting another node. That node receives
 /// the keys, which the caller could copy anyway.
-pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+pub fn sign_node_invitation_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     sign_proof(data_dir, ProofPurpose::NodeInvitation, &PLACEHOLDER_PRINCIPAL.parse()?, now)
 }
 
 /// Returns a proof of access to the keys that authorizes turning off the two-administrator rule.
-pub fn recovery_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+pub fn sign_admin_recovery_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     sign_proof(data_dir, ProofPurpose::Recovery, &PLACEHOLDER_PRINCIPAL.parse()?, now)
 }
 
@@ -63,7 +63,7 @@ pub(super) fn verify(
     key_proof::verified_subject(
         bearer_token(metadata).ok()?,
         purpose,
-        &[keys.get().current.token.token_key()],
+        &[keys.current_key_set().current.token.token_key()],
         now,
     )
     .ok()

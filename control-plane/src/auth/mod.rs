@@ -127,7 +127,7 @@ impl Authenticator {
 
     /// Returns the size limit for a request whose body is still unread. `sender` is the result of [`Self::authenticate`].
     /// A follower refuses nobody, because it may not yet know a principal that the leader knows.
-    pub(crate) fn size_limit(
+    pub(crate) fn request_size_limit(
         &self,
         operation: &Operation,
         sender: Result<RequestSender, Status>,

@@ -6,7 +6,7 @@ use writ_control_core::{ControlState, EventHash, FleetNode};
 use writ_model::EdgeId;
 use writ_node::peer;
 
-use crate::convert::invalid;
+use crate::convert::invalid_argument;
 use crate::fleet::not_enrolled_error;
 use crate::pki::ca::CertificateSubject;
 
@@ -37,7 +37,7 @@ impl CallingNode {
                 "the certificate does not belong to an edge or a lake",
             ));
         };
-        let key = EventHash(peer::key_digest(certificate).map_err(invalid)?);
+        let key = EventHash(peer::key_digest(certificate).map_err(invalid_argument)?);
         match state.nodes.get(&name) {
             // C6: an unexpired certificate is not enough once the name has been bound to another key.
             Some(node) if node.kind == kind && node.is_bound_to_key(&key) => {

@@ -130,14 +130,14 @@ impl RecoveryKey {
         Some(Self { secret, recipient })
     }
 
-    pub(crate) fn recipient(&self) -> RecoveryPublicKey {
+    pub(crate) fn public_key(&self) -> RecoveryPublicKey {
         self.recipient
     }
 
     /// Returns the secret in text form, for the operator to keep. Every call site needs a security
     /// review.
     #[must_use]
-    pub fn expose(&self) -> String {
+    pub fn expose_secret_text(&self) -> String {
         let name = hex::encode(self.recipient.name().0);
         format!("{KEY_PREFIX}{name}-{}", hex::encode(self.secret.secret_bytes()))
     }
@@ -254,7 +254,7 @@ mod tests {
 
     fn encrypt_parts(key: &RecoveryKey, parts: &[&str]) -> Vec<u8> {
         let mut file = Vec::new();
-        let mut sealer = PartSealer::new(&mut file, &key.recipient()).expect("begun");
+        let mut sealer = PartSealer::new(&mut file, &key.public_key()).expect("begun");
         parts.iter().for_each(|part| sealer.write_part(&part.to_string()).expect("sealed"));
         file
     }
@@ -314,9 +314,10 @@ mod tests {
         let mut file = encrypt_parts(&key, &["one"]);
         let refused = decrypt_parts(&other, &file, 1).expect_err("another key").to_string();
         for key in [&key, &other] {
-            assert!(refused.contains(&key.recipient().name().to_string()), "{refused}");
+            assert!(refused.contains(&key.public_key().name().to_string()), "{refused}");
             assert!(
-                key.expose().starts_with(key.recipient().name().to_string().trim_end_matches('…'))
+                key.expose_secret_text()
+                    .starts_with(key.public_key().name().to_string().trim_end_matches('…'))
             );
         }
         file[MAGIC.len()] = FORMAT_VERSION + 1;
@@ -326,9 +327,9 @@ mod tests {
     #[test]
     fn recovery_key_text_round_trips_and_typos_are_rejected() {
         let key = RecoveryKey::generate().expect("a key");
-        let text = key.expose();
+        let text = key.expose_secret_text();
         let read: RecoveryKey = format!(" {text}\n").parse().expect("read");
-        assert_eq!(read.expose(), text);
+        assert_eq!(read.expose_secret_text(), text);
         assert!(!format!("{key:?}").contains(&text[KEY_PREFIX.len() + 2 * KEY_NAME_BYTES + 1..]));
         // In the middle: X25519 does not look at a few bits of either end.
         let place = text.len() - 20;

@@ -106,8 +106,9 @@ impl LakeEventReader {
         let request = v1::ReadBackRequest { source: source.to_owned(), after };
         let mut replies = logs.read_back(request).await?.into_inner();
         let first = replies.next().await.transpose()?;
-        let head =
-            first.and_then(|reply| log_head::verify(&reply.head?, &keys.get().current.config));
+        let head = first.and_then(|reply| {
+            log_head::verify(&reply.head?, &keys.current_key_set().current.config)
+        });
         Ok(Self { end, head: head.unwrap_or_default(), replies })
     }
 
@@ -124,7 +125,7 @@ impl LakeEventReader {
             if !records.is_empty() {
                 return records
                     .iter()
-                    .map_while(|record| self.proven_event(record).transpose())
+                    .map_while(|record| self.decode_event_if_proven(record).transpose())
                     .collect();
             }
         }
@@ -132,7 +133,7 @@ impl LakeEventReader {
     }
 
     /// Returns true if the stream's first event continues this log, whether or not it is proven.
-    async fn continues_log(&mut self) -> Result<bool, RecoveryStop> {
+    async fn is_continuation_of_log(&mut self) -> Result<bool, RecoveryStop> {
         while let Some(reply) = self.replies.next().await {
             if let Some(first) = reply?.records.first() {
                 return Ok(decode_next_event(self.end, first).is_some());
@@ -154,7 +155,10 @@ impl LakeEventReader {
 
     /// Returns the event in `record` in its stored form, or `None` if it lies beyond the signed
     /// head.
-    fn proven_event(&mut self, record: &v1::FramedRecord) -> Result<Option<String>, RecoveryStop> {
+    fn decode_event_if_proven(
+        &mut self,
+        record: &v1::FramedRecord,
+    ) -> Result<Option<String>, RecoveryStop> {
         if self.end.links.seq() >= self.head.0 {
             return Ok(None);
         }
@@ -211,7 +215,7 @@ pub(super) async fn recover_events(
             continue;
         }
         let mut later = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
-        let is_doubtful = later.head.0 < EventSeq(first) && later.continues_log().await?;
+        let is_doubtful = later.head.0 < EventSeq(first) && later.is_continuation_of_log().await?;
         if is_doubtful
             && LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys)
                 .await?

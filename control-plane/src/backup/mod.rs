@@ -12,7 +12,7 @@ use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
 
-use crate::pki::key_files::{KeysError, write_private};
+use crate::pki::key_files::{KeysError, write_owner_only_file};
 use crate::raft::StoreError;
 
 mod file_format;
@@ -124,7 +124,7 @@ pub(crate) fn encrypt_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, 
     let recipient = RecoveryPublicKey::from_hex(recipient)
         .ok_or("the public key to encrypt the keys to is invalid")?;
     // The new node's backups use the same recovery key.
-    let known = stored_recovery_key(data_dir);
+    let known = load_recovery_public_key(data_dir);
     let mut keys =
         read_key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
     keys.retain(|file| file.name != RECOVERY_PUBLIC_KEY_FILE || known.is_some());
@@ -170,7 +170,7 @@ fn read_key_files(
 }
 
 /// Returns the public recovery key that earlier backups were encrypted to, if any.
-fn stored_recovery_key(data_dir: &Path) -> Option<RecoveryPublicKey> {
+fn load_recovery_public_key(data_dir: &Path) -> Option<RecoveryPublicKey> {
     RecoveryPublicKey::from_hex(
         &fs::read_to_string(data_dir.join(KEYS_DIR).join(RECOVERY_PUBLIC_KEY_FILE)).ok()?,
     )
@@ -178,10 +178,10 @@ fn stored_recovery_key(data_dir: &Path) -> Option<RecoveryPublicKey> {
 
 /// Stores the public half of `key` for future backups. Call this only after the key has been shown
 /// to the operator, or nobody could decrypt them.
-pub fn store_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysError> {
-    write_private(
+pub fn store_recovery_public_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysError> {
+    write_owner_only_file(
         &data_dir.join(KEYS_DIR).join(RECOVERY_PUBLIC_KEY_FILE),
-        key.recipient().to_hex().as_bytes(),
+        key.public_key().to_hex().as_bytes(),
     )
 }
 
@@ -208,13 +208,14 @@ impl BackupWriter {
             return Err(BackupError::Exists(path.to_owned()));
         }
         let failed = |source| BackupError::Backup { path: path.to_owned(), source };
-        let (recipient, recovery_key) = match stored_recovery_key(data_dir).filter(|_| !renewed) {
-            Some(recipient) => (recipient, None),
-            None => {
-                let key = RecoveryKey::generate().map_err(failed)?;
-                (key.recipient(), Some(key))
-            }
-        };
+        let (recipient, recovery_key) =
+            match load_recovery_public_key(data_dir).filter(|_| !renewed) {
+                Some(recipient) => (recipient, None),
+                None => {
+                    let key = RecoveryKey::generate().map_err(failed)?;
+                    (key.public_key(), Some(key))
+                }
+            };
         let keys = read_key_files(data_dir, &recipient)?;
         let file = PendingFile::create(atomic_file::directory_of(path), FileAccess::Private);
         let file = file.map_err(|error| failed(error.into()))?;

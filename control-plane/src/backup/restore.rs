@@ -19,7 +19,7 @@ use super::{
     BackupError, BackupPart, KEYS_DIR, KeyFile, LakeEndpoint, RecoveryKey, SealError,
     UnprovenEvents,
 };
-use crate::pki::key_files::write_private;
+use crate::pki::key_files::write_owner_only_file;
 use crate::pki::keys::ControlPlaneKeys;
 use crate::ports::ControlPlanePorts;
 use crate::raft::member_identity::MemberIdentity;
@@ -106,13 +106,13 @@ impl ClaimedDataDir {
         let target = Self { dir: dir.to_owned(), marker };
         if resumes {
             // Discard the files of a restore that was killed.
-            target.clear().map_err(io_error_at(dir))?;
+            target.remove_restored_files().map_err(io_error_at(dir))?;
         }
         target.sync().map_err(io_error_at(dir))?;
         Ok(target)
     }
 
-    fn clear(&self) -> io::Result<()> {
+    fn remove_restored_files(&self) -> io::Result<()> {
         member_identity::remove_identity_file(&self.dir)?;
         remove_path(&self.dir.join(LOG_DIR))?;
         remove_path(&self.dir.join(KEYS_DIR))
@@ -132,7 +132,7 @@ impl ClaimedDataDir {
                 let source = io::Error::new(ErrorKind::InvalidData, "invalid key file name");
                 return Err(BackupError::File { path: dir.join(name), source });
             };
-            write_private(&dir.join(name), bytes)?;
+            write_owner_only_file(&dir.join(name), bytes)?;
         }
         Ok(())
     }
@@ -148,7 +148,7 @@ impl ClaimedDataDir {
 impl Drop for ClaimedDataDir {
     fn drop(&mut self) {
         // Remove the marker last, so that leftover files are not mistaken for a complete directory.
-        if is_unfinished(&self.dir) && self.clear().is_ok() {
+        if is_unfinished(&self.dir) && self.remove_restored_files().is_ok() {
             let _ = fs::remove_file(self.dir.join(RESTORE_MARKER_FILE));
         }
         let _ = self.marker.unlock();
@@ -162,7 +162,7 @@ fn replay_log(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, B
             ErrorKind::Unsupported => BackupError::TooOld(error),
             _ => io_error_at(log)(error),
         })?;
-    let state = Arc::clone(&machine.watch().borrow());
+    let state = Arc::clone(&machine.watch_state().borrow());
     Ok(state)
 }
 
@@ -216,7 +216,7 @@ pub async fn restore(
     let (mut unproven, now) = (None, (ports.clock)());
     let keys =
         Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS_DIR), now, &ports.random)?);
-    if !keys.matches_log(&state) {
+    if !keys.has_token_key_in_log(&state) {
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }
     if let Some(lake) = lake {

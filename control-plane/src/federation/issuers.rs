@@ -65,7 +65,10 @@ pub(crate) struct IssuerClients(Mutex<HashMap<TokenIssuer, Arc<IssuerClient>>>);
 
 impl IssuerClients {
     /// Returns the client for `issuer`, and creates it if needed.
-    pub(crate) fn get(&self, issuer: &TokenIssuer) -> Result<Arc<IssuerClient>, LoginError> {
+    pub(crate) fn get_or_create(
+        &self,
+        issuer: &TokenIssuer,
+    ) -> Result<Arc<IssuerClient>, LoginError> {
         let mut clients = self.0.lock();
         if let Some(client) = clients.get(issuer) {
             return Ok(Arc::clone(client));
@@ -126,7 +129,7 @@ impl IssuerClient {
     }
 
     /// Checks that `url` is safe for secrets: it uses TLS, or it and the issuer are on this machine.
-    pub(crate) fn check_endpoint(&self, url: &Url) -> Result<(), LoginError> {
+    pub(crate) fn check_endpoint_is_secure(&self, url: &Url) -> Result<(), LoginError> {
         if url.scheme() == "https" || (is_loopback_url(&self.url) && is_loopback_url(url.as_str()))
         {
             return Ok(());
@@ -135,7 +138,7 @@ impl IssuerClient {
     }
 
     async fn send(&self, request: reqwest::Request) -> Result<HttpResponse, LoginError> {
-        self.check_endpoint(request.url())?;
+        self.check_endpoint_is_secure(request.url())?;
         let failed = |error: reqwest::Error| self.unavailable_error(&error_chain(&error));
         let exchange = async {
             let _turn = self.request_permits.acquire().await;
@@ -152,7 +155,7 @@ impl IssuerClient {
     }
 
     /// Downloads a JSON document, optionally with a bearer token.
-    pub(crate) async fn get<T: DeserializeOwned>(
+    pub(crate) async fn fetch_json<T: DeserializeOwned>(
         &self,
         url: &str,
         bearer: Option<&str>,
@@ -174,12 +177,12 @@ impl IssuerClient {
         let cached = self.cached.lock().clone();
         match cached.filter(|cached| cached.downloaded_at.elapsed() < KEY_CACHE_TTL) {
             Some(cached) => Ok(cached),
-            None => self.reload().await,
+            None => self.reload_metadata().await,
         }
     }
 
     /// Returns the result of a download that finishes after this call began.
-    async fn reload(&self) -> Result<Arc<IssuerMetadata>, LoginError> {
+    async fn reload_metadata(&self) -> Result<Arc<IssuerMetadata>, LoginError> {
         let asked_at = Instant::now();
         let mut last = self.last_download.lock().await;
         match &*last {
@@ -189,7 +192,7 @@ impl IssuerClient {
             }
             None => {}
         }
-        let result = self.download().await.map(Arc::new);
+        let result = self.download_metadata().await.map(Arc::new);
         if let Ok(metadata) = &result {
             *self.cached.lock() = Some(Arc::clone(metadata));
         }
@@ -198,7 +201,7 @@ impl IssuerClient {
     }
 
     /// Returns the discovery document, and the bearer token that the download of the keys needs.
-    async fn discover(&self) -> Result<(Discovery, Option<String>), LoginError> {
+    async fn fetch_discovery_document(&self) -> Result<(Discovery, Option<String>), LoginError> {
         if let Some(api) = &self.kubernetes {
             let document = serde_json::json!({ "issuer": self.url, "jwks_uri": format!("{}/openid/v1/jwks", api.url) });
             let discovery = serde_json::from_value(document)
@@ -209,7 +212,7 @@ impl IssuerClient {
             ));
         }
         let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
-        let discovery: Discovery = self.get(&url, None).await?;
+        let discovery: Discovery = self.fetch_json(&url, None).await?;
         if discovery.issuer != self.url {
             let reason =
                 format!("its issuer URL is {:?}; configure exactly that", discovery.issuer);
@@ -218,20 +221,21 @@ impl IssuerClient {
         Ok((discovery, None))
     }
 
-    async fn download(&self) -> Result<IssuerMetadata, LoginError> {
+    async fn download_metadata(&self) -> Result<IssuerMetadata, LoginError> {
         #[derive(Deserialize)]
         struct KeySet {
             keys: Vec<serde_json::Value>,
         }
-        let (discovery, bearer) = self.discover().await?;
-        let KeySet { keys } = self.get(discovery.jwks_uri.as_str(), bearer.as_deref()).await?;
+        let (discovery, bearer) = self.fetch_discovery_document().await?;
+        let KeySet { keys } =
+            self.fetch_json(discovery.jwks_uri.as_str(), bearer.as_deref()).await?;
         // A key of an unknown type must not make the others unusable.
         let keys = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect();
         Ok(IssuerMetadata { discovery, keys, downloaded_at: Instant::now() })
     }
 
     /// Verifies a token of this issuer for `audience`, and returns its claims.
-    pub(crate) async fn verify(
+    pub(crate) async fn verify_token(
         &self,
         token: &str,
         audience: &str,
@@ -241,7 +245,7 @@ impl IssuerClient {
         let mut verified = jwt::verify(token, &self.metadata().await?.keys, expected, now);
         // The issuer may have rotated its key.
         if verified == Err(JwtError::Signature) {
-            verified = jwt::verify(token, &self.reload().await?.keys, expected, now);
+            verified = jwt::verify(token, &self.reload_metadata().await?.keys, expected, now);
         }
         Ok(verified?)
     }

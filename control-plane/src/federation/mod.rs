@@ -95,7 +95,7 @@ pub(crate) struct FederationService {
 
 /// Returns the purpose under which a client secret is sealed. A secret cannot be moved to another
 /// issuer.
-fn secret_purpose(settings: &ProviderSettings) -> String {
+fn client_secret_sealing_purpose(settings: &ProviderSettings) -> String {
     format!("client secret {} {}", settings.issuer.url, settings.client_id)
 }
 
@@ -122,35 +122,39 @@ impl FederationService {
             .values()
             .flat_map(|it| &it.settings.sealed_client_secret)
             .chain(state.proposed_secrets());
-        let sealed =
-            self.keys.get().stored_values.seal_or_reuse(&secret_purpose(settings), &secret, known);
+        let sealed = self.keys.current_key_set().stored_values.seal_or_reuse(
+            &client_secret_sealing_purpose(settings),
+            &secret,
+            known,
+        );
         sealed.map_err(|_| LoginError::Internal("could not encrypt a secret".to_owned()))
     }
 
     /// Downloads the metadata of a new trust's issuer, so that a mistyped URL is reported at once.
     /// Call this only for an administrator.
-    pub(crate) async fn check_issuer(&self, trust: &Trust) -> Result<(), LoginError> {
+    pub(crate) async fn probe_issuer_metadata(&self, trust: &Trust) -> Result<(), LoginError> {
         let issuer = match trust {
             Trust::Provider { settings, .. } => &settings.issuer,
             Trust::Workload { rule, .. } => &rule.issuer,
             Trust::Mapping { .. } | Trust::Link { .. } | Trust::ScimToken { .. } => return Ok(()),
         };
-        self.issuers.get(issuer)?.metadata().await.map(drop)
+        self.issuers.get_or_create(issuer)?.metadata().await.map(drop)
     }
 
     /// Exchanges a platform's JWT for a token of the service that its workload rule names.
     pub(crate) async fn log_in_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
-        self.record_if_refused("workload identity", self.verify_workload(jwt).await).await
+        self.record_if_login_refused("workload identity", self.exchange_workload_jwt(jwt).await)
+            .await
     }
 
-    async fn verify_workload(&self, jwt: &str) -> Result<LoginToken, LoginError> {
+    async fn exchange_workload_jwt(&self, jwt: &str) -> Result<LoginToken, LoginError> {
         let state = self.leader.state();
         // Only the issuer of a matching rule is contacted, never a URL from the token.
         let (name, rule) =
             state.credentials.federation.match_workload_rule(&jwt::unverified_claims(jwt)?)?;
-        let issuer = self.issuers.get(&rule.issuer)?;
-        let claims = issuer.verify(jwt, &rule.audience, self.leader.now()).await?;
-        let login = self.request_id("login");
+        let issuer = self.issuers.get_or_create(&rule.issuer)?;
+        let claims = issuer.verify_token(jwt, &rule.audience, self.leader.now()).await?;
+        let login = self.new_retry_stable_id("login");
         let rule_name = name.clone();
         let command =
             FederationCommand::LogInWorkload { rule: rule_name, claims, login: login.clone() };
@@ -164,21 +168,25 @@ impl FederationService {
         let provider = self.leader.state().credentials.federation.provider(name)?.clone();
         let settings = &provider.settings;
         let open = |sealed: &String| {
-            self.keys.get().stored_values.open(&secret_purpose(settings), sealed).ok_or_else(|| {
-                LoginError::Internal(format!(
-                    "the client secret of {name} cannot be decrypted; add the provider again"
-                ))
-            })
+            self.keys
+                .current_key_set()
+                .stored_values
+                .open(&client_secret_sealing_purpose(settings), sealed)
+                .ok_or_else(|| {
+                    LoginError::Internal(format!(
+                        "the client secret of {name} cannot be decrypted; add the provider again"
+                    ))
+                })
         };
         let secret = settings.sealed_client_secret.as_ref().map(open).transpose()?;
-        let issuer = self.issuers.get(&settings.issuer)?;
+        let issuer = self.issuers.get_or_create(&settings.issuer)?;
         OidcClient::discover(provider, issuer, secret).await
     }
 
     /// Returns a new id that is the same for each attempt of a retried request.
-    fn request_id(&self, prefix: &str) -> String {
+    fn new_retry_stable_id(&self, prefix: &str) -> String {
         self.keys
-            .derive_secret(prefix, &self.ids)
+            .derive_retry_stable_secret(prefix, &self.ids)
             .chars()
             .take(prefix.len() + 1 + ID_DIGITS)
             .collect()
@@ -190,8 +198,12 @@ impl FederationService {
     }
 
     /// Encrypts login state that the client holds.
-    fn seal(&self, purpose: &str, value: &impl Serialize) -> Result<String, LoginError> {
-        seal_with(&self.keys.get().client_values, purpose, value)
+    fn encrypt_login_state(
+        &self,
+        purpose: &str,
+        value: &impl Serialize,
+    ) -> Result<String, LoginError> {
+        encrypt_with_sealer(&self.keys.current_key_set().client_values, purpose, value)
     }
 
     fn sign_login_token(
@@ -206,7 +218,7 @@ impl FederationService {
             authentication: Some(authentication),
             ..TokenClaims::new(actor, None, Audience::ControlPlane, (now, expires_at), login)
         };
-        let key = &self.keys.get().current.token;
+        let key = &self.keys.current_key_set().current.token;
         let token = token::issue(&claims, &key.id, key.pkcs8.expose())
             .map_err(|error| LoginError::Internal(error.to_string()))?;
         Ok(LoginToken { principal: claims.sub, token, expires_at })
@@ -214,7 +226,7 @@ impl FederationService {
 
     /// Logs a failed login, and passes the result on. `via` must not be chosen by the caller,
     /// because each value has its own rate limit.
-    async fn record_if_refused<T>(
+    async fn record_if_login_refused<T>(
         &self,
         via: &str,
         result: Result<T, LoginError>,
@@ -228,7 +240,7 @@ impl FederationService {
     }
 }
 
-fn seal_with(
+fn encrypt_with_sealer(
     sealer: &ValueSealer,
     purpose: &str,
     value: &impl Serialize,

@@ -32,7 +32,7 @@ pub struct EnrollmentRule {
 pub(crate) struct NodeAdmission(Vec<(EnrollmentRule, Arc<IssuerClient>)>);
 
 /// Returns the client for the cluster that this node runs in. This pod's own token names the issuer.
-fn local_issuer(api: Option<&KubernetesApi>) -> Result<IssuerClient, String> {
+fn kubernetes_issuer_client(api: Option<&KubernetesApi>) -> Result<IssuerClient, String> {
     let api = api.ok_or("a rule without an issuer works only inside Kubernetes")?;
     let claims = jwt::unverified_claims(&api.read_credential("token")?)
         .map_err(|it| format!("this pod's token: {it}"))?;
@@ -53,7 +53,7 @@ impl NodeAdmission {
     ) -> Result<Self, String> {
         let with_client = |rule: &EnrollmentRule| {
             let client = match &rule.issuer {
-                None => local_issuer(api)?,
+                None => kubernetes_issuer_client(api)?,
                 Some(issuer) => {
                     issuer.check().map_err(|error| error.to_string())?;
                     IssuerClient::new(issuer, None).map_err(|error| error.to_string())?
@@ -65,7 +65,7 @@ impl NodeAdmission {
     }
 
     /// Verifies a pod's token against the rule for its service account.
-    pub(crate) async fn verify(
+    pub(crate) async fn verify_pod_token(
         &self,
         token: &str,
         now: Timestamp,
@@ -82,7 +82,7 @@ impl NodeAdmission {
                 "no enrollment rule matches {subject} from {issuer}; add one to the control plane's configuration"
             ))
         })?;
-        let claims = client.verify(token, AUDIENCE, now).await?;
+        let claims = client.verify_token(token, AUDIENCE, now).await?;
         let name =
             pod_name(&claims).and_then(|pod| format!("{}{pod}", rule.name_prefix).parse().ok());
         let name = name.ok_or_else(|| {

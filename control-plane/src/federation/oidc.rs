@@ -82,7 +82,7 @@ impl OidcClient {
         let endpoints = found.authorization_endpoint.clone().zip(found.token_endpoint.clone());
         let (authorize, token) =
             endpoints.ok_or_else(|| issuer.unavailable_error("it has no login for users"))?;
-        issuer.check_endpoint(&authorize)?;
+        issuer.check_endpoint_is_secure(&authorize)?;
         let device = found.device_authorization_endpoint.clone();
         let mut oauth = oauth2::Client::new(ClientId::new(provider.settings.client_id.clone()))
             .set_auth_uri(AuthUrl::from_url(authorize))
@@ -224,14 +224,14 @@ impl OidcClient {
     }
 
     /// Verifies the ID token in `tokens` and returns its claims, or `None` if there is none.
-    pub(crate) async fn id_claims(
+    pub(crate) async fn verified_id_token_claims(
         &self,
         tokens: &ProviderTokens,
         now: Timestamp,
     ) -> Result<Option<Claims>, LoginError> {
         let Some(token) = &tokens.extra_fields().id_token else { return Ok(None) };
         let client_id = &self.provider.settings.client_id;
-        let claims = self.issuer.verify(token, client_id, now).await?;
+        let claims = self.issuer.verify_token(token, client_id, now).await?;
         if claims.text("azp").is_some_and(|party| party != client_id) {
             return Err(super::jwt::JwtError::Audience.into());
         }
@@ -249,7 +249,7 @@ impl OidcClient {
             return Ok(claims);
         };
         let bearer = Some(tokens.access_token().secret().as_str());
-        let mut all: Claims = self.issuer.get(url.as_str(), bearer).await?;
+        let mut all: Claims = self.issuer.fetch_json(url.as_str(), bearer).await?;
         if all.subject()? != claims.subject()? {
             return Err(self
                 .issuer

@@ -42,7 +42,7 @@ impl RefreshGrant {
     ///
     /// A slow provider may have used up its refresh token in a request that timed out, and then
     /// refuses the next one. That must not end sessions before their token expires.
-    fn ends_on_refusal(&self, now: Timestamp) -> bool {
+    fn should_refusal_end_login(&self, now: Timestamp) -> bool {
         !self.was_interrupted || self.token_expires_at <= now
     }
 }
@@ -53,7 +53,7 @@ fn login_ended_error() -> LoginError {
 
 impl FederationService {
     /// Returns the refresh token for a new login, or `None` if the provider issued none.
-    pub(super) fn first_refresh_token(
+    pub(super) fn issue_initial_refresh_token(
         &self,
         (provider, issuer, subject): (ProviderName, String, String),
         actor: &Actor,
@@ -74,7 +74,7 @@ impl FederationService {
             token_expires_at: self.leader.now().plus(self.token_valid),
             was_interrupted: false,
         };
-        self.seal(GRANT_SEALING_PURPOSE, &grant).map(Some)
+        self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant).map(Some)
     }
 
     /// Issues a new token for a login. If the provider refuses, all tokens of the login are revoked
@@ -82,7 +82,7 @@ impl FederationService {
     pub(crate) async fn refresh(&self, refresh_token: &str) -> Result<LoginProgress, LoginError> {
         let mut grant: RefreshGrant = self
             .keys
-            .get()
+            .current_key_set()
             .client_values
             .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
@@ -90,18 +90,20 @@ impl FederationService {
         let via = format!("{} as {}", grant.provider, grant.principal);
         let generation = state.actor(&grant.principal).map(|actor| actor.token_generation());
         if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
-            return self.record_if_refused(&via, Err(login_ended_error())).await;
+            return self.record_if_login_refused(&via, Err(login_ended_error())).await;
         }
-        let renewed = self.renew(&mut grant).await;
-        match self.record_if_refused(&via, renewed).await {
+        let renewed = self.refresh_at_provider(&mut grant).await;
+        match self.record_if_login_refused(&via, renewed).await {
             Ok(token) => {
                 (grant.token_expires_at, grant.was_interrupted) = (token.expires_at, false);
                 Ok(LoginProgress::Done {
                     token,
-                    refresh_token: Some(self.seal(GRANT_SEALING_PURPOSE, &grant)?),
+                    refresh_token: Some(self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?),
                 })
             }
-            Err(refused @ LoginError::Refused(_)) if grant.ends_on_refusal(self.leader.now()) => {
+            Err(refused @ LoginError::Refused(_))
+                if grant.should_refusal_end_login(self.leader.now()) =>
+            {
                 let end = FederationCommand::EndLogin { login: grant.login, usable_until: None };
                 self.submit(end).await?;
                 Err(refused)
@@ -109,7 +111,7 @@ impl FederationService {
             Err(temporary) => {
                 grant.was_interrupted = true;
                 // The provider may have replaced its refresh token before a later step failed.
-                let refresh_token = self.seal(GRANT_SEALING_PURPOSE, &grant)?;
+                let refresh_token = self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?;
                 Ok(LoginProgress::Interrupted { refresh_token, problem: temporary.to_string() })
             }
         }
@@ -119,7 +121,7 @@ impl FederationService {
     pub(crate) async fn log_out(&self, refresh_token: &str) -> Result<(), LoginError> {
         let grant: RefreshGrant = self
             .keys
-            .get()
+            .current_key_set()
             .client_values
             .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
@@ -127,7 +129,10 @@ impl FederationService {
         self.submit(FederationCommand::EndLogin { login, usable_until }).await
     }
 
-    async fn renew(&self, grant: &mut RefreshGrant) -> Result<LoginToken, LoginError> {
+    async fn refresh_at_provider(
+        &self,
+        grant: &mut RefreshGrant,
+    ) -> Result<LoginToken, LoginError> {
         if grant.expires_at <= self.leader.now() {
             return Err(login_ended_error());
         }
@@ -150,7 +155,7 @@ impl FederationService {
         grant: &RefreshGrant,
         tokens: &ProviderTokens,
     ) -> Result<Claims, LoginError> {
-        match client.id_claims(tokens, self.leader.now()).await? {
+        match client.verified_id_token_claims(tokens, self.leader.now()).await? {
             Some(claims) if claims.subject()? == grant.subject => Ok(claims),
             Some(_) => Err(LoginError::Refused("the new ID token is for another user".to_owned())),
             // A refresh need not return an ID token. The other claims then come from UserInfo.

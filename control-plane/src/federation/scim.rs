@@ -81,7 +81,11 @@ fn response(status: u16, body: &Value) -> ScimResponse {
 
 impl FederationService {
     /// Answers a SCIM request. Refusals other than "not found" are recorded in the log.
-    pub(crate) async fn scim(&self, bearer: &str, request: ScimRequest) -> ScimResponse {
+    pub(crate) async fn handle_scim_request(
+        &self,
+        bearer: &str,
+        request: ScimRequest,
+    ) -> ScimResponse {
         let token = EventHash::digest(bearer.as_bytes());
         let provider = self
             .leader
@@ -91,7 +95,9 @@ impl FederationService {
             .scim_provider(token)
             .map(|(name, _)| name.clone());
         let (command, result) = match provider {
-            Some(name) => (format!("provision from {name}"), self.route(token, request).await),
+            Some(name) => {
+                (format!("provision from {name}"), self.route_scim_request(token, request).await)
+            }
             None => ("provision".to_owned(), Err(ScimError::unauthorized())),
         };
         if let Err(ScimError { status: 400 | 401 | 409, detail, .. }) = &result {
@@ -100,7 +106,7 @@ impl FederationService {
         result.unwrap_or_else(Into::into)
     }
 
-    async fn route(
+    async fn route_scim_request(
         &self,
         token: EventHash,
         request: ScimRequest,
@@ -136,8 +142,8 @@ impl FederationService {
             ("POST", ".search") => {
                 return Ok(response(200, &read(&[kind], "", parse_query(&body()?)).await?));
             }
-            ("POST", "") => (201, self.request_id("scim"), ScimWrite::Create(body()?)),
-            ("POST", _) | (_, "") => return Err(wrong_method()),
+            ("POST", "") => (201, self.new_retry_stable_id("scim"), ScimWrite::Create(body()?)),
+            ("POST", _) | (_, "") => return Err(method_not_allowed_error()),
             ("PUT", _) => (200, id.to_owned(), ScimWrite::Replace(body()?)),
             // Returning all members after each change would make a large sync quadratic.
             ("PATCH", _) if kind == ResourceKind::Group => {
@@ -145,7 +151,7 @@ impl FederationService {
             }
             ("PATCH", _) => (200, id.to_owned(), ScimWrite::Patch(body()?)),
             ("DELETE", _) => (204, id.to_owned(), ScimWrite::Delete),
-            _ => return Err(wrong_method()),
+            _ => return Err(method_not_allowed_error()),
         };
         let request = ScimCommand { token, kind, id: id.clone(), write };
         self.leader
@@ -186,7 +192,7 @@ impl FederationService {
     }
 }
 
-fn wrong_method() -> ScimError {
+fn method_not_allowed_error() -> ScimError {
     ScimError::new(405, "this endpoint does not support the method")
 }
 
@@ -240,7 +246,7 @@ fn serve_discovery(
     let (all, no) = (ResourceKind::ALL.map(describe), json!({ "supported": false }));
     match (endpoint, id) {
         ("ServiceProviderConfig" | "Schemas" | "ResourceTypes", _) if method != "GET" => {
-            Err(wrong_method())
+            Err(method_not_allowed_error())
         }
         ("ServiceProviderConfig", "") => Ok(json!({
             "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:ServiceProviderConfig")],

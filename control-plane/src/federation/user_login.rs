@@ -84,10 +84,10 @@ impl FederationService {
         let authenticated_after =
             is_fresh.then(|| self.leader.now().seconds() - FRESH_LOGIN_SKEW_SECONDS_MAX);
         let started =
-            self.record_if_refused(provider.as_str(), self.start_flow(&provider, flow).await);
+            self.record_if_login_refused(provider.as_str(), self.start_flow(&provider, flow).await);
         let (start, flow) = started.await?;
         let expires_at = self.leader.now().plus(ATTEMPT_LIFETIME);
-        let attempt = self.seal(
+        let attempt = self.encrypt_login_state(
             ATTEMPT_SEALING_PURPOSE,
             &LoginAttempt { provider, issuer, expires_at, authenticated_after, flow },
         )?;
@@ -148,17 +148,21 @@ impl FederationService {
         code: String,
         issuer: &str,
     ) -> Result<LoginProgress, LoginError> {
-        let attempt =
-            self.keys.get().client_values.open::<LoginAttempt>(ATTEMPT_SEALING_PURPOSE, attempt);
+        let attempt = self
+            .keys
+            .current_key_set()
+            .client_values
+            .open::<LoginAttempt>(ATTEMPT_SEALING_PURPOSE, attempt);
         let attempt = attempt.filter(|attempt| attempt.expires_at > self.leader.now());
         let attempt = attempt.ok_or_else(|| {
             LoginError::Refused("the login has expired; run `writ login` again".to_owned())
         })?;
         let via = attempt.provider.to_string();
-        self.record_if_refused(&via, self.redeem_attempt(attempt, code, issuer).await).await
+        self.record_if_login_refused(&via, self.complete_login_attempt(attempt, code, issuer).await)
+            .await
     }
 
-    async fn redeem_attempt(
+    async fn complete_login_attempt(
         &self,
         attempt: LoginAttempt,
         code: String,
@@ -182,13 +186,13 @@ impl FederationService {
                 }
             },
         };
-        let claims = client.id_claims(&tokens, self.leader.now()).await?;
+        let claims = client.verified_id_token_claims(&tokens, self.leader.now()).await?;
         let claims =
             claims.filter(|claims| nonce.is_none() || claims.text("nonce") == nonce.as_deref());
         let claims = claims.ok_or_else(|| {
             LoginError::Refused(format!("{provider} sent no ID token for this login"))
         })?;
-        let (login, authentication) = (self.request_id("login"), claims.authentication());
+        let (login, authentication) = (self.new_retry_stable_id("login"), claims.authentication());
         // The request for a fresh login passes through the browser, which can remove it.
         if authenticated_after.is_some_and(|earliest| authentication.auth_time < earliest) {
             return Err(LoginError::Refused(format!(
@@ -200,7 +204,7 @@ impl FederationService {
             self.upsert_user((&provider, &client), claims, &tokens, Some(login.clone())).await?;
         let account = (provider, issuer, subject);
         let refresh_token =
-            self.first_refresh_token(account, &actor, (&login, &authentication), &tokens)?;
+            self.issue_initial_refresh_token(account, &actor, (&login, &authentication), &tokens)?;
         Ok(LoginProgress::Done {
             token: self.sign_login_token(&actor, login, authentication)?,
             refresh_token,

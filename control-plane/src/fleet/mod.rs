@@ -18,7 +18,7 @@ use writ_node::NodeRemoval;
 use writ_node::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
 
-use crate::convert::wire_kind;
+use crate::convert::node_kind_to_proto;
 use crate::leader::refusal_log::truncate_reason;
 
 /// Maximum number of unreachable databases stored per node.
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const CERTIFICATE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the `host:port` at which an edge accepts PostgreSQL clients.
-fn client_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<String> {
+fn postgres_listener_address(node: &FleetNode, heartbeat: &v1::EdgeHeartbeat) -> Option<String> {
     let port = Some(heartbeat.port).filter(|port| *port != 0)?;
     node.host_names.first().map(|host| format!("{host}:{port}"))
 }
@@ -215,9 +215,9 @@ impl FleetTracker {
     pub(crate) fn edge_addresses(&self, state: &ControlState, environment: &str) -> Vec<String> {
         let address = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
             node.environment.as_ref().filter(|own| own.as_str() == environment)?;
-            client_address(node, &heartbeat)
+            postgres_listener_address(node, &heartbeat)
         };
-        self.accepting_edges(state).into_iter().filter_map(address).collect()
+        self.edges_accepting_sessions(state).into_iter().filter_map(address).collect()
     }
 
     /// Returns the MCP address of each connected edge that has one and accepts new sessions.
@@ -226,10 +226,10 @@ impl FleetTracker {
             let (environment, url) = (node.environment.as_ref()?.to_string(), heartbeat.mcp_url);
             (!url.is_empty()).then_some(v1::McpEndpoint { environment, url })
         };
-        self.accepting_edges(state).into_iter().filter_map(endpoint).collect()
+        self.edges_accepting_sessions(state).into_iter().filter_map(endpoint).collect()
     }
 
-    fn accepting_edges<'s>(
+    fn edges_accepting_sessions<'s>(
         &self,
         state: &'s ControlState,
     ) -> Vec<(&'s FleetNode, v1::EdgeHeartbeat)> {
@@ -262,7 +262,7 @@ impl FleetTracker {
 
     /// Returns the names of the nodes that reported in the last few seconds, including those that
     /// are reconnecting.
-    pub(crate) fn recent_nodes(&self, now: Timestamp) -> Vec<EdgeId> {
+    pub(crate) fn recently_reporting_nodes(&self, now: Timestamp) -> Vec<EdgeId> {
         let all = self.reports.lock();
         let recent =
             all.iter().filter(|(_, live)| now.since(live.last_seen).0 <= PROCESS_SILENCE_MS_MAX);
@@ -270,7 +270,7 @@ impl FleetTracker {
     }
 
     /// Returns the time of a node's last report, and the time of its last audit gap by its own clock.
-    pub(crate) fn last_report_and_gap(
+    pub(crate) fn last_report_and_audit_gap_times(
         &self,
         name: &EdgeId,
     ) -> (Option<Timestamp>, Option<Timestamp>) {
@@ -289,7 +289,7 @@ impl FleetTracker {
 
     /// Waits until all of `nodes` have a certificate with this key version, or for
     /// [`CERTIFICATE_RENEWAL_TIMEOUT`].
-    pub(crate) async fn wait_for_keys(&self, nodes: &[EdgeId], version: u64) {
+    pub(crate) async fn wait_for_certificate_renewals(&self, nodes: &[EdgeId], version: u64) {
         let deadline = Instant::now() + CERTIFICATE_RENEWAL_TIMEOUT;
         while Instant::now() < deadline
             && !nodes.iter().all(|name| self.has_key_version(name, version))
@@ -308,10 +308,10 @@ impl FleetTracker {
             let said = live.map(NodeReports::merged_report).unwrap_or_default();
             v1::EdgeStatus {
                 id: name.to_string(),
-                address: client_address(node, &said.heartbeat).unwrap_or_default(),
+                address: postgres_listener_address(node, &said.heartbeat).unwrap_or_default(),
                 clock_ahead_ms: said.clock_ahead_ms,
                 audit_lag_ms: said.heartbeat.audit_lag_ms,
-                kind: wire_kind(node.kind).into(),
+                kind: node_kind_to_proto(node.kind).into(),
                 environment: node.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
                 connected: live.is_some_and(|live| !live.connections.is_empty()),
                 epoch_acknowledged: said.acknowledged_epoch,
@@ -365,7 +365,7 @@ impl NodeReporter<'_> {
         });
     }
 
-    pub(crate) fn record_ack(&self, epoch: u64, now: Timestamp) {
+    pub(crate) fn record_epoch_ack(&self, epoch: u64, now: Timestamp) {
         self.update_report(now, |said| {
             said.acknowledged_epoch = epoch;
             // An acknowledgement supersedes any earlier rejection.
@@ -374,7 +374,7 @@ impl NodeReporter<'_> {
         });
     }
 
-    pub(crate) fn record_rejection(&self, reject: v1::EpochReject, now: Timestamp) {
+    pub(crate) fn record_epoch_rejection(&self, reject: v1::EpochReject, now: Timestamp) {
         let v1::EpochReject { epoch, reason } = reject;
         self.update_report(now, |said| {
             said.rejected_epoch = epoch;

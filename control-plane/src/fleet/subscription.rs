@@ -132,7 +132,7 @@ impl Subscription {
             feed: service.publisher.subscribe(subscriber.environment.as_ref()),
             subscriber,
             sender,
-            key_version: service.keys.get().version(),
+            key_version: service.keys.current_key_set().version(),
             progress: SubscriptionProgress { min_epoch, ..SubscriptionProgress::default() },
         }
     }
@@ -199,7 +199,7 @@ impl Subscription {
     async fn handle_hello(&mut self, hello: &v1::EdgeHello) {
         let v1::EdgeHello { software_version: _, epoch, held, says_all, key_version: _ } = hello;
         self.progress.hello_received = true;
-        let proven = held.as_ref().and_then(|held| self.publisher.verify_held_epoch(held).ok());
+        let proven = held.as_ref().and_then(|held| self.publisher.verify_signed_epoch(held).ok());
         self.progress.held_version = proven.map(ConfigSetVersion::from);
         let (node, known) = (&self.subscriber.name, self.leader.state().epoch);
         let Some(proven) = proven else {
@@ -221,7 +221,7 @@ impl Subscription {
         }
         self.progress.ahead_version = Some(ahead);
         // Epoch 0 prompts the node to upload its configuration.
-        let _ = self.send_alive(Epoch(0)).await;
+        let _ = self.send_keepalive(Epoch(0)).await;
     }
 
     /// Returns false if the node's newer configuration must wait until an operator declares a restore.
@@ -257,8 +257,9 @@ impl Subscription {
 
     /// Handles the configuration uploaded by a node that is ahead of the log.
     async fn adopt_uploaded_config(&mut self, known: v1::Snapshot) {
-        let keys = self.keys.get();
-        let signer = keys.config_key(known.signed.as_ref().map_or("", |it| &it.key_id));
+        let keys = self.keys.current_key_set();
+        let signer =
+            keys.config_verification_key(known.signed.as_ref().map_or("", |it| &it.key_id));
         let mut store = ConfigStore::new(
             self.subscriber.environment.as_ref(),
             &signer.id,
@@ -310,10 +311,10 @@ impl Subscription {
         match message {
             // Handled in `handle_message`.
             FromEdge::Hello(_) | FromEdge::Known(_) => {}
-            FromEdge::Ack(v1::EpochAck { epoch }) => connected.record_ack(epoch, now),
+            FromEdge::Ack(v1::EpochAck { epoch }) => connected.record_epoch_ack(epoch, now),
             FromEdge::Reject(reject) => {
                 tracing::warn!(node = %name, epoch = reject.epoch, reason = %reject.reason, "configuration rejected");
-                connected.record_rejection(reject, now);
+                connected.record_epoch_rejection(reject, now);
                 // The node lacks the base for the next delta, so it needs a snapshot.
                 self.progress.held_version = None;
                 self.progress.offer_again_at = Some(now.plus(REJECTED_CONFIG_RETRY_DELAY));
@@ -325,13 +326,13 @@ impl Subscription {
                 self.connections.deliver_reply(name, answer.number, FromEdge::SessionEnded(answer));
             }
             FromEdge::Heartbeat(heartbeat) => connected.record_heartbeat(heartbeat, now),
-            FromEdge::Usage(report) => self.handle_usage(report, now),
+            FromEdge::Usage(report) => self.handle_budget_usage(report, now),
         }
     }
 
     /// Records an edge's usage. Most of it reaches the other edges with their next heartbeat. A
     /// delegation's reads go out at once, because they decide its next write.
-    fn handle_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
+    fn handle_budget_usage(&self, report: v1::UsageReport, now: writ_model::Timestamp) {
         let Some(environment) = &self.subscriber.environment else { return };
         let Some(reads) =
             self.fleet.record_usage((environment, &self.subscriber.name), report, now)
@@ -369,7 +370,7 @@ impl Subscription {
             let every = if is_small { KEEPALIVE_INTERVAL } else { LARGE_FLEET_KEEPALIVE_INTERVAL };
             silence.reset(now + every + KEEPALIVE_LEEWAY);
             // E5: a node with another history must not take an equal epoch for a confirmation.
-            self.send_alive(if self.progress.ahead_version.is_some() {
+            self.send_keepalive(if self.progress.ahead_version.is_some() {
                 Epoch(0)
             } else {
                 state.epoch
@@ -454,12 +455,12 @@ impl Subscription {
             let _ = self.sender.send(Err(refused)).await;
             return None;
         }
-        self.push_drain(&state).await?;
+        self.push_drain_status(&state).await?;
         let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
         let Some(set) = set.filter(|set| set.version().epoch >= self.progress.min_epoch) else {
             return Some(());
         };
-        self.push_changes(changes).await?;
+        self.push_approved_changes(changes).await?;
         let is_told =
             self.progress.config_sent && self.progress.held_version == Some(set.version());
         if is_told || !self.progress.hello_received || self.progress.ahead_version.is_some() {
@@ -469,7 +470,7 @@ impl Subscription {
         // is current.
         let held = self.progress.held_version.replace(set.version());
         self.progress.config_sent = true;
-        for message in set.update_messages(held, &self.keys, self.leader.now()).await?.iter() {
+        for message in set.encoded_update_since(held, &self.keys, self.leader.now()).await?.iter() {
             self.sender.send(Ok(message.clone())).await.ok()?;
         }
         for principal in held.iter().flat_map(|held| set.principals_revoked_since(held)) {
@@ -480,7 +481,7 @@ impl Subscription {
     }
 
     /// Sends an edge its drain status, unless that is unchanged since it was last sent.
-    async fn push_drain(&mut self, state: &ControlState) -> Option<()> {
+    async fn push_drain_status(&mut self, state: &ControlState) -> Option<()> {
         let edge =
             state.nodes.get(&self.subscriber.name).filter(|node| node.kind == NodeKind::Edge);
         let Some(node) = edge else { return Some(()) };
@@ -501,7 +502,7 @@ impl Subscription {
     }
 
     /// Sends an edge the pre-approved changes, unless they are unchanged since they were last sent.
-    async fn push_changes(&mut self, changes: Arc<v1::ApprovedChanges>) -> Option<()> {
+    async fn push_approved_changes(&mut self, changes: Arc<v1::ApprovedChanges>) -> Option<()> {
         let is_told =
             self.progress.sent_changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
         if self.subscriber.kind != NodeKind::Edge || is_told {
@@ -514,8 +515,8 @@ impl Subscription {
 
     /// Sends `Alive`. Returns `None` if the keys have changed since the node subscribed. That ends
     /// the subscription, so the node renews its certificate and authenticates again (C6).
-    async fn send_alive(&self, Epoch(epoch): Epoch) -> Option<()> {
-        let (nodes, key_version) = (self.leader.node_urls(), self.keys.get().version());
+    async fn send_keepalive(&self, Epoch(epoch): Epoch) -> Option<()> {
+        let (nodes, key_version) = (self.leader.node_urls(), self.keys.current_key_set().version());
         self.send_message(ToEdge::Alive(v1::Alive { epoch, nodes, key_version })).await?;
         (key_version == self.key_version).then_some(())
     }

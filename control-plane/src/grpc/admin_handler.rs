@@ -47,7 +47,7 @@ pub(crate) struct AdminHandler {
 
 impl AdminHandler {
     /// Lists the credentials to replace, because their holder is `named` or was disabled by the command.
-    pub(super) fn credential_reminders(
+    pub(super) fn credential_rotation_reminders(
         &self,
         outcome: &CommandOutcome,
         named: Option<&PrincipalId>,
@@ -66,7 +66,7 @@ pub(crate) fn not_found_error(what: &str, name: &impl std::fmt::Display, list: &
 }
 
 /// Returns the reply that reports a command's events and epoch.
-pub(crate) fn submit_reply(outcome: &CommandOutcome) -> v1::SubmitReply {
+pub(crate) fn outcome_to_submit_reply(outcome: &CommandOutcome) -> v1::SubmitReply {
     let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
     v1::SubmitReply {
         first_event: if count == 0 { 0 } else { outcome.last.0.saturating_sub(count - 1) },

@@ -15,7 +15,7 @@ use crate::auth;
 use crate::auth::caller::bearer_token;
 use crate::convert::{self, parse_id, to_status};
 use crate::federation::LoginProgress;
-use crate::grpc::admin_handler::{AdminHandler, not_found_error, submit_reply};
+use crate::grpc::admin_handler::{AdminHandler, not_found_error, outcome_to_submit_reply};
 use crate::grpc::approvals::is_listed_for;
 use crate::grpc::federation;
 use crate::grpc::leader_forwarding::NoLeaderMarker;
@@ -42,7 +42,8 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let caller = auth::caller(&request)?;
         let seal = |id: &PrincipalId, salt, keys: &_| {
-            let sealed = self.keys.get().password_sealer.seal(id, salt, keys, &self.ids.random);
+            let sealed =
+                self.keys.current_key_set().password_sealer.seal(id, salt, keys, &self.ids.random);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
         let fresh: ApprovalId = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
@@ -59,10 +60,10 @@ impl AdminService for AdminRpcs {
             }
             _ => None,
         };
-        let outcome = self.submit_change(&caller, command, plan).await?;
+        let outcome = self.submit_or_request_approval(&caller, command, plan).await?;
         Ok(Response::new(v1::SubmitReply {
-            next_steps: self.credential_reminders(&outcome, named.as_ref()),
-            ..submit_reply(&outcome)
+            next_steps: self.credential_rotation_reminders(&outcome, named.as_ref()),
+            ..outcome_to_submit_reply(&outcome)
         }))
     }
 
@@ -115,7 +116,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::StartDelegationRequest>,
     ) -> Result<Response<v1::StartDelegationReply>, Status> {
         let caller = auth::caller(&request)?;
-        self.delegate(&caller, request.into_inner()).await.map(Response::new)
+        self.delegate_to_agent(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_delegations(
@@ -204,7 +205,7 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::ScimResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let token = bearer_token(&metadata).unwrap_or_default();
-        Ok(Response::new(self.sso.scim(token, request).await))
+        Ok(Response::new(self.sso.handle_scim_request(token, request).await))
     }
 
     async fn list_providers(
@@ -221,14 +222,14 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::ConsoleLink>, Status> {
         let caller = auth::caller(&request)?;
-        self.console_link(&caller, bearer_token(request.metadata())?).map(Response::new)
+        self.issue_sign_in_link(&caller, bearer_token(request.metadata())?).map(Response::new)
     }
 
     async fn redeem_console_link(
         &self,
         request: Request<v1::RedeemConsoleLinkRequest>,
     ) -> Result<Response<v1::LogInReply>, Status> {
-        self.redeem_link(request.get_ref()).map(Response::new)
+        self.redeem_sign_in_link(request.get_ref()).map(Response::new)
     }
 
     async fn add_channel(
@@ -259,7 +260,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ChannelRequest>,
     ) -> Result<Response<v1::ChannelSecret>, Status> {
         let caller = auth::caller(&request)?;
-        self.channel_secret(&caller, &request.get_ref().name).map(Response::new)
+        self.reveal_webhook_secret(&caller, &request.get_ref().name).map(Response::new)
     }
 
     async fn test_channel(
@@ -267,7 +268,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::ChannelRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
         let caller = auth::caller(&request)?;
-        self.send_test(&caller, &request.get_ref().name).await.map(Response::new)
+        self.send_test_notification(&caller, &request.get_ref().name).await.map(Response::new)
     }
 
     async fn find_edges(
@@ -328,7 +329,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::RunDeploymentRequest>,
     ) -> Result<Response<v1::RunDeploymentReply>, Status> {
         let caller = auth::caller(&request)?;
-        self.advance_deployment(&caller, request.into_inner()).await.map(Response::new)
+        self.start_renew_or_end_deployment(&caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn observe_service(
@@ -354,7 +355,7 @@ impl AdminService for AdminRpcs {
         let right = self.stream_authorization(caller, &[]);
         let stop = self.stop.clone();
         Ok(Response::new(watch_streams::stream_approvals(
-            self.leader.watch(),
+            self.leader.watch_state(),
             visible,
             right,
             stop,
@@ -381,7 +382,7 @@ impl AdminService for AdminRpcs {
             permit,
         };
         let stop = self.stop.clone();
-        Ok(Response::new(watch_streams::stream_events(log, self.leader.watch(), right, stop)))
+        Ok(Response::new(watch_streams::stream_events(log, self.leader.watch_state(), right, stop)))
     }
 
     async fn list_edges(
@@ -534,7 +535,7 @@ impl AdminService for AdminRpcs {
         request: Request<v1::SetAdministratorRuleRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let command = ClusterCommand::SetAdministratorRule {
-            enabled: convert::required("enabled", request.get_ref().enabled)?,
+            enabled: convert::require_field("enabled", request.get_ref().enabled)?,
         }
         .into();
         let outcome = match request.extensions().get() {
@@ -543,9 +544,12 @@ impl AdminService for AdminRpcs {
                 .submit(ActorName::System, command)
                 .await
                 .map_err(|error| to_status(&error))?,
-            _ => self.submit_change(&auth::caller(&request)?, command, String::new()).await?,
+            _ => {
+                self.submit_or_request_approval(&auth::caller(&request)?, command, String::new())
+                    .await?
+            }
         };
-        Ok(Response::new(submit_reply(&outcome)))
+        Ok(Response::new(outcome_to_submit_reply(&outcome)))
     }
 
     type BackupStream = WatchStream<v1::StoredEvents>;

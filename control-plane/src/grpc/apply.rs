@@ -10,7 +10,7 @@ use writ_proto::v1::change::Change;
 
 use crate::auth::caller::Caller;
 use crate::convert;
-use crate::convert::{invalid, parse_id, required, to_status};
+use crate::convert::{invalid_argument, parse_id, require_field, to_status};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::notifications::ChannelTarget;
 
@@ -29,14 +29,16 @@ impl AdminHandler {
     ) -> Result<v1::ApplyReply, Status> {
         let v1::ApplyRequest { changes, dry_run } = request;
         if changes.len() > CHANGES_MAX {
-            return Err(invalid(format!("more than {CHANGES_MAX} changes; apply them in parts")));
+            return Err(invalid_argument(format!(
+                "more than {CHANGES_MAX} changes; apply them in parts"
+            )));
         }
         let (mut commands, mut checks, mut plan) = (Vec::new(), Vec::new(), String::new());
         for v1::Change { label, change } in changes {
             if let Some(Change::Command(command)) = &change {
                 plan += &convert::policy_plan(command);
             }
-            let parsed = self.parse_change(required("change", change)?);
+            let parsed = self.parse_change(require_field("change", change)?);
             let (command, target) = parsed.map_err(|error| prefix_error(&label, &error))?;
             commands.push(command);
             checks.push((label, target));
@@ -59,7 +61,7 @@ impl AdminHandler {
         };
         for ((command, (label, target)), result) in commands.iter().zip(&checks).zip(&results) {
             if result.has_effect {
-                let checked = self.check_remote_server(command, target.as_ref()).await;
+                let checked = self.probe_server_named_by_command(command, target.as_ref()).await;
                 checked.map_err(|error| prefix_error(label, &error))?;
             }
         }
@@ -74,10 +76,11 @@ impl AdminHandler {
                 .await
                 .map_err(|error| to_status(&error))?
                 .transpose()
-                .map_err(invalid)?;
+                .map_err(invalid_argument)?;
             return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
         }
-        let outcome = self.submit_change(caller, Command::Batch(commands), plan).await?;
+        let outcome =
+            self.submit_or_request_approval(caller, Command::Batch(commands), plan).await?;
         Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })
     }
 
@@ -85,7 +88,7 @@ impl AdminHandler {
     fn parse_change(&self, change: Change) -> Result<(Command, Option<ChannelTarget>), Status> {
         let command = match change {
             Change::Command(command) => {
-                convert::parse_declarative(required("command", command.command)?)?
+                convert::parse_declarative_command(require_field("command", command.command)?)?
             }
             Change::Federation(request) => self.parse_trust_change(request)?.into(),
             Change::RemoveChannel(v1::ChannelRequest { name }) => {
@@ -101,19 +104,19 @@ impl AdminHandler {
     }
 
     /// Checks the server that an authorized command names, so that a mistyped URL is reported at once.
-    pub(crate) async fn check_remote_server(
+    pub(crate) async fn probe_server_named_by_command(
         &self,
         command: &Command,
         target: Option<&ChannelTarget>,
     ) -> Result<(), Status> {
         match (command, target) {
             (Command::Federation(FederationCommand::AddTrust { trust }), _) => {
-                Ok(self.sso.check_issuer(trust).await?)
+                Ok(self.sso.probe_issuer_metadata(trust).await?)
             }
             (
                 Command::Notifications(NotificationCommand::AddChannel { channel, .. }),
                 Some(target),
-            ) => target.check_address(channel.allow_private).await.map_err(invalid),
+            ) => target.check_address(channel.allow_private).await.map_err(invalid_argument),
             _ => Ok(()),
         }
     }

@@ -11,14 +11,16 @@ use writ_model::{Actor, ApprovalId, DurationMs, EdgeId};
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
-use crate::convert::{parse_id, required, to_model, to_status, to_strings};
-use crate::convert_approvals::{wire_listed_approval, wire_waiter_view, wire_whole_approval};
+use crate::convert::{parse_id, require_field, to_model, to_status, to_strings};
+use crate::convert_approvals::{
+    approval_with_sessions_to_proto, session_approval_to_proto, truncated_approval_to_proto,
+};
 use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 use crate::operations::{APPROVAL_READERS, READERS};
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
 /// approver, the requester, involved in the request, or a user of its template.
-pub(crate) fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
+pub(crate) fn can_view_approval(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
     let id = &actor.principal.id;
     let request = &approval.request;
 
@@ -37,13 +39,13 @@ pub(crate) fn is_listed_for(state: &ControlState, actor: &Actor, approval: &Appr
     let (id, request) = (&actor.principal.id, &approval.request);
     match approval.is_unconfirmed() {
         true => request.principal == *id || approval.involved.contains(id),
-        false => may_see(state, actor, approval),
+        false => can_view_approval(state, actor, approval),
     }
 }
 
 /// Returns the approvals of one session of a delegation, oldest first, for an edge of the same
 /// environment. They have no SQL.
-pub(crate) fn session_approvals(
+pub(crate) fn delegation_session_approvals(
     state: &ControlState,
     edge: &EdgeId,
     wanted: &v1::FindApprovalsRequest,
@@ -57,7 +59,7 @@ pub(crate) fn session_approvals(
     let seats = seats.filter(|(_, seat)| seat.who.session.as_str() == wanted.session);
     let mut found = Vec::new();
     for (approval, seat) in seats {
-        let mut wire = wire_waiter_view(approval, seat);
+        let mut wire = session_approval_to_proto(approval, seat);
         let request = wire.request.get_or_insert_default();
         (request.statement_text, request.bind_summary, request.columns) = Default::default();
         wire.sessions
@@ -79,12 +81,12 @@ impl AdminHandler {
         let state = self.leader.state();
         let is_pending = |approval: &Approval| approval.status == ApprovalStatus::Pending;
         let candidates = state.approvals.values().filter(|a| all || recent > 0 || is_pending(a));
-        let is_shown = if all { may_see } else { is_listed_for };
+        let is_shown = if all { can_view_approval } else { is_listed_for };
         let mut seen: Vec<_> = candidates.filter(|a| is_shown(&state, caller.actor(), a)).collect();
         seen.sort_by_key(|approval| approval.requested_at);
         let mut is_recent = || recent.checked_sub(1).map(|left| recent = left).is_some();
         let selected = seen.into_iter().rev().filter(|a| all || is_pending(a) || is_recent());
-        let wire = |a| self.add_display_fields(&state, caller, a, wire_listed_approval(a));
+        let wire = |a| self.add_display_fields(&state, caller, a, truncated_approval_to_proto(a));
         let mut approvals: Vec<_> = selected.map(wire).collect();
         approvals.reverse();
         v1::ListApprovalsReply { approvals }
@@ -97,7 +99,7 @@ impl AdminHandler {
         request: v1::RequestAccessRequest,
     ) -> Result<v1::Approval, Status> {
         let (access, state, now) = (
-            to_model(required("access", request.access)?)?,
+            to_model(require_field("access", request.access)?)?,
             self.leader.state(),
             self.leader.now(),
         );
@@ -106,7 +108,7 @@ impl AdminHandler {
             .map_err(|error| Status::permission_denied(error.to_string()))?
             .principal;
         let amr: Vec<String> =
-            caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
+            caller.authentication_facts().iter().flat_map(|it| it.amr.iter().cloned()).collect();
         let permitted = self.visibility.compiled_policies(&state)?.decide_access_request(
             &user,
             &access,
@@ -165,16 +167,18 @@ impl AdminHandler {
         let state = self.leader.state();
         // The same error for a missing approval and a hidden one, so that its existence is not
         // leaked.
-        let approval = state.approvals.get(&id).filter(|a| may_see(&state, caller.actor(), a));
+        let approval =
+            state.approvals.get(&id).filter(|a| can_view_approval(&state, caller.actor(), a));
         let approval =
             approval.ok_or_else(|| not_found_error("approval", &id, "writ approvals list"))?;
-        let mut wire = wire_whole_approval(approval);
+        let mut wire = approval_with_sessions_to_proto(approval);
         let may_see_values = approval.request.principal == *caller.id()
             || state.is_member(caller.id(), &[GROUP_ADMINS]);
         if let Some(change) =
             wire.request.as_mut().and_then(|it| it.config.as_mut()).filter(|_| may_see_values)
         {
-            let values = self.proposed_command(approval).into_iter().flat_map(|it| it.values);
+            let values =
+                self.decrypt_proposed_command(approval).into_iter().flat_map(|it| it.values);
             change.values = values
                 .map(|ChangedValue { object, setting, old, new }| v1::ChangedValue {
                     object,

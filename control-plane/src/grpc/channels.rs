@@ -10,8 +10,8 @@ use writ_proto::v1;
 use writ_proto::v1::add_channel_request::Target;
 
 use crate::auth::caller::Caller;
-use crate::convert::{invalid, parse_id, parse_ids, required, to_status, to_strings};
-use crate::grpc::admin_handler::{AdminHandler, submit_reply};
+use crate::convert::{invalid_argument, parse_id, parse_ids, require_field, to_status, to_strings};
+use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
 use crate::notifications::{ChannelTarget, MailTarget};
 
 fn parse_target(wire: Target) -> ChannelTarget {
@@ -35,7 +35,7 @@ fn parse_channel_filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status
             .iter()
             .map(|name| name.parse())
             .collect::<Result<_, _>>()
-            .map_err(invalid)?,
+            .map_err(invalid_argument)?,
     })
 }
 
@@ -55,7 +55,7 @@ impl AdminHandler {
             replace,
         } = request;
         let (name, mut target) =
-            (parse_id("name", &name)?, parse_target(required("target", wire)?));
+            (parse_id("name", &name)?, parse_target(require_field("target", wire)?));
         if let (ChannelTarget::Webhook { secret, issued_to, .. }, Some(author)) =
             (&mut target, author)
             && secret.is_empty()
@@ -63,7 +63,12 @@ impl AdminHandler {
             // A repeated command must find its request.
             let state = self.leader.state();
             let own = |sealed: &String| {
-                Some(self.notifier.decrypt_target(&name, sealed)?.secret_for(author)?.to_vec())
+                Some(
+                    self.notifier
+                        .decrypt_target(&name, sealed)?
+                        .signing_secret_for(author)?
+                        .to_vec(),
+                )
             };
             let in_use = state.channel(&name).ok().and_then(|it| own(&it.channel.sealed_target));
             let proposed =
@@ -73,7 +78,7 @@ impl AdminHandler {
         }
         let channel = Channel {
             kind: target.kind(),
-            destination: target.validate(allow_private).map_err(invalid)?,
+            destination: target.validate_and_describe(allow_private).map_err(invalid_argument)?,
             sealed_target: self
                 .notifier
                 .encrypt_target(&name, &target)
@@ -93,12 +98,14 @@ impl AdminHandler {
         let (command, target) = self.parse_channel(Some(caller.id()), request)?;
         // Decide first, so that only an administrator can make this node resolve a name.
         if self.can_run_command(caller, &command) {
-            self.check_remote_server(&command, Some(&target)).await?;
+            self.probe_server_named_by_command(&command, Some(&target)).await?;
         }
-        Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
+        Ok(outcome_to_submit_reply(
+            &self.submit_or_request_approval(caller, command, String::new()).await?,
+        ))
     }
 
-    pub(crate) fn channel_secret(
+    pub(crate) fn reveal_webhook_secret(
         &self,
         caller: &Caller,
         name: &str,
@@ -108,14 +115,14 @@ impl AdminHandler {
         let secret = self
             .notifier
             .decrypt_target(&name, &channel.sealed_target)
-            .and_then(|it| Some(it.secret_for(caller.id())?.to_vec()));
+            .and_then(|it| Some(it.signing_secret_for(caller.id())?.to_vec()));
         secret.map(|secret| v1::ChannelSecret { secret }).ok_or_else(|| {
             Status::failed_precondition(format!("{name} has no signing secret that Writ issued to you; to get a new one, add the webhook with --replace"))
         })
     }
 
     /// Tells an approver which channels get another URL from `sealed` targets. The URLs themselves are secret.
-    pub(super) fn changed_urls(&self, sealed: &[String]) -> Vec<ChangedValue> {
+    pub(super) fn describe_url_changes(&self, sealed: &[String]) -> Vec<ChangedValue> {
         let changed = |Channel { name, sealed_target, .. }: &Channel| {
             let url = |sealed: &String| self.notifier.decrypt_target(name, sealed)?.url().ok();
             sealed.iter().filter_map(url).any(|new| Some(new) != url(sealed_target)).then(|| {
@@ -143,7 +150,9 @@ impl AdminHandler {
         name: &str,
     ) -> Result<v1::SubmitReply, Status> {
         let command = NotificationCommand::RemoveChannel { name: parse_id("name", name)? };
-        Ok(submit_reply(&self.submit_change(caller, command.into(), String::new()).await?))
+        Ok(outcome_to_submit_reply(
+            &self.submit_or_request_approval(caller, command.into(), String::new()).await?,
+        ))
     }
 
     pub(crate) fn channel_list(&self) -> v1::ListChannelsReply {
@@ -167,7 +176,11 @@ impl AdminHandler {
         v1::ListChannelsReply { channels: channels.collect() }
     }
 
-    pub(crate) async fn send_test(&self, caller: &Caller, name: &str) -> Result<v1::Empty, Status> {
+    pub(crate) async fn send_test_notification(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<v1::Empty, Status> {
         let (state, name): (_, ChannelName) = (self.leader.state(), parse_id("name", name)?);
         let cursor = state.channel(&name).map_err(|refusal| to_status(&refusal.into()))?;
         let (now, summary) =

@@ -12,7 +12,7 @@ use writ_model::DurationMs;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_server::ClusterService;
 
-use crate::convert::{invalid, to_status};
+use crate::convert::{invalid_argument, to_status};
 use crate::federation::node_admission::NodeAdmission;
 use crate::ids::IdGenerator;
 use crate::leader::{CommandOutcome, LeaderHandle};
@@ -132,7 +132,7 @@ impl ClusterService for ClusterHandler {
     ) -> Result<Response<v1::InviteNodeReply>, Status> {
         let v1::InviteNodeRequest { valid_ms } = request.into_inner();
         let valid = if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
-        let join_token = self.keys.derive_secret("writ-join", &self.ids);
+        let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let hash = EventHash::digest(join_token.as_bytes());
         let command = Command::Cluster(cluster::ClusterCommand::InviteNode { hash, expires_at });
@@ -147,20 +147,26 @@ impl ClusterService for ClusterHandler {
 
     async fn show_ca(&self, _: Request<v1::Empty>) -> Result<Response<v1::ShowCaReply>, Status> {
         let urls = self.local.cluster_address(&self.leader, &self.keys).urls;
-        Ok(Response::new(v1::ShowCaReply { ca_pem: self.keys.get().trusted_pem.clone(), urls }))
+        Ok(Response::new(v1::ShowCaReply {
+            ca_pem: self.keys.current_key_set().trusted_pem.clone(),
+            urls,
+        }))
     }
 
     async fn admit_workload(
         &self,
         request: Request<v1::AdmitWorkloadRequest>,
     ) -> Result<Response<v1::AdmitWorkloadReply>, Status> {
-        let verified =
-            self.admission.verify(request.get_ref().token.trim(), self.leader.now()).await;
+        let verified = self
+            .admission
+            .verify_pod_token(request.get_ref().token.trim(), self.leader.now())
+            .await;
         if let Err(error) = &verified {
             let command = "enroll with workload identity".to_owned();
             self.leader.record_anonymous_refusal(command, &error.to_string()).await;
         }
-        let (workload, join_token) = (verified?, self.keys.derive_secret("writ-join", &self.ids));
+        let (workload, join_token) =
+            (verified?, self.keys.derive_retry_stable_secret("writ-join", &self.ids));
         let hash = EventHash::digest(join_token.as_bytes());
         // A join that is in progress finishes first, so that its node is among the members.
         let _turn = self.membership_lock.lock().await;
@@ -193,7 +199,8 @@ impl ClusterService for ClusterHandler {
             ));
         }
         // Encrypt the keys first, so that a failure here does not consume the token.
-        let keys = backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid)?;
+        let keys =
+            backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
         let taken = nodes.iter().find(|(_, known)| **known == address);
         if let Some((id, _)) = taken.filter(|_| again.is_none()) {
@@ -283,7 +290,7 @@ impl ClusterService for ClusterHandler {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::KeyStatus>, Status> {
         let caller = auth::caller(&request)?;
-        Ok(Response::new(self.rotator.retire(caller.actor_name()).await?))
+        Ok(Response::new(self.rotator.retire_previous_keys(caller.actor_name()).await?))
     }
 
     async fn lead_by_node(

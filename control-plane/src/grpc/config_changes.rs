@@ -69,13 +69,13 @@ fn request_status_error(
 impl AdminHandler {
     /// Submits a command. If it needs an approval that it lacks, requests that approval and fails.
     /// `plan` is the caller's plan for a new policy.
-    pub(crate) async fn submit_change(
+    pub(crate) async fn submit_or_request_approval(
         &self,
         caller: &Caller,
         command: Command,
         plan: String,
     ) -> Result<CommandOutcome, Status> {
-        let command = self.with_approved_change(command)?;
+        let command = self.attach_proposed_command_to_vote(command)?;
         // The diff must start from the set that the digest covers, which cannot be older than this one.
         let in_force = self.leader.state().policies.clone();
         let mut needed = loop {
@@ -83,7 +83,7 @@ impl AdminHandler {
                 Err(SubmitError::Refused(Refusal::NeedsApproval(needed))) => break needed,
                 Err(error) => return Err(to_status(&error)),
                 Ok(outcome) => {
-                    if let Some(outcome) = self.current_outcome(outcome)? {
+                    if let Some(outcome) = self.resolve_retried_outcome(outcome)? {
                         return Ok(outcome);
                     }
                 }
@@ -107,7 +107,7 @@ impl AdminHandler {
             (needed.change.diff, needed.change.plan) =
                 (self.policy_diff(in_force.to_vec(), proposed).await?, plan);
         }
-        let id = self.request_change(caller, command, needed).await?;
+        let id = self.request_change_approval(caller, command, needed).await?;
         let new = id.and_then(|id| self.leader.state().approvals.get(&id).map(requested));
         Err(new.unwrap_or_else(|| {
             Status::aborted("the request was just decided; see `writ approvals list --all`")
@@ -116,7 +116,10 @@ impl AdminHandler {
 
     /// Returns the result of a command. If this is the retry of a call that made a request, that depends on the request's state.
     /// `None` means that the command must run again, to collect its secret.
-    fn current_outcome(&self, outcome: CommandOutcome) -> Result<Option<CommandOutcome>, Status> {
+    fn resolve_retried_outcome(
+        &self,
+        outcome: CommandOutcome,
+    ) -> Result<Option<CommandOutcome>, Status> {
         let Some(id) = &outcome.awaited_approval else { return Ok(Some(outcome)) };
         let state = self.leader.state();
         let ended = || {
@@ -174,7 +177,7 @@ impl AdminHandler {
     }
 
     /// Makes the request. Returns its id, or that of an equal request that is pending.
-    async fn request_change(
+    async fn request_change_approval(
         &self,
         caller: &Caller,
         command: Command,
@@ -182,10 +185,18 @@ impl AdminHandler {
     ) -> Result<Option<ApprovalId>, Status> {
         let mut values = std::mem::take(&mut change.values);
         values.extend(
-            change.change.proposal.iter().flat_map(|it| self.changed_urls(&it.sealed_settings)),
+            change
+                .change
+                .proposal
+                .iter()
+                .flat_map(|it| self.describe_url_changes(&it.sealed_settings)),
         );
         let proposed = ProposedCommand { command, values };
-        let sealed = self.keys.get().stored_values.seal(&sealing_purpose(change.digest), &proposed);
+        let sealed = self
+            .keys
+            .current_key_set()
+            .stored_values
+            .seal(&sealing_purpose(change.digest), &proposed);
         change.change.proposal.get_or_insert_default().sealed =
             sealed.map_err(|_| Status::internal("could not encrypt the change"))?;
         let request = ApprovalCommand::RequestChange {
@@ -193,7 +204,7 @@ impl AdminHandler {
             change,
         };
         // A retry of the command must find this request, and not run the command again after its approval.
-        let _ = REQUEST.try_with(RequestId::reuse_key);
+        let _ = REQUEST.try_with(RequestId::reuse_last_dedup_key);
         let outcome = self
             .leader
             .submit(caller.actor_name(), request.into())
@@ -203,16 +214,16 @@ impl AdminHandler {
     }
 
     /// Decrypts the command of a request, if it has one that this version can read.
-    pub(super) fn proposed_command(&self, approval: &Approval) -> Option<ProposedCommand> {
+    pub(super) fn decrypt_proposed_command(&self, approval: &Approval) -> Option<ProposedCommand> {
         let proposal = approval.request.config.as_ref()?.proposal.as_ref()?;
         self.keys
-            .get()
+            .current_key_set()
             .stored_values
             .open(&sealing_purpose(approval.request.binding_digest), &proposal.sealed)
     }
 
     /// Adds the proposed command to a vote that approves a change. Returns any other command as it is.
-    fn with_approved_change(&self, command: Command) -> Result<Command, Status> {
+    fn attach_proposed_command_to_vote(&self, command: Command) -> Result<Command, Status> {
         let Command::Approvals(vote @ ApprovalCommand::Vote { id, approve: true, .. }) = &command
         else {
             return Ok(command);
@@ -222,7 +233,7 @@ impl AdminHandler {
         else {
             return Ok(command);
         };
-        let proposed = self.proposed_command(approval).ok_or_else(|| {
+        let proposed = self.decrypt_proposed_command(approval).ok_or_else(|| {
             Status::failed_precondition(format!("{id} is from another version of Writ; deny it, and ask its author for a new request"))
         })?;
         Ok(Command::ApproveChange { vote: vote.clone(), change: Box::new(proposed.command) })

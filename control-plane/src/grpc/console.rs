@@ -22,18 +22,18 @@ const LINK_LIFETIME: DurationMs = DurationMs::from_seconds(2 * 60);
 const LINKS_PER_USER_MAX: usize = 16;
 
 /// Returns the proof for the console at `url`. It is empty, and so invalid, if encryption fails.
-pub(crate) fn make_proof(keys: &ControlPlaneKeys, url: &str) -> String {
-    keys.get().client_values.seal(PROOF_SEALING_PURPOSE, &url).unwrap_or_default()
+pub(crate) fn create_console_proof(keys: &ControlPlaneKeys, url: &str) -> String {
+    keys.current_key_set().client_values.seal(PROOF_SEALING_PURPOSE, &url).unwrap_or_default()
 }
 
 impl AdminHandler {
     /// Returns the URL of the console that made `proof`.
     pub(crate) fn verify_console_proof(&self, proof: &str) -> Result<String, Status> {
-        let url = self.keys.get().client_values.open(PROOF_SEALING_PURPOSE, proof);
+        let url = self.keys.current_key_set().client_values.open(PROOF_SEALING_PURPOSE, proof);
         url.ok_or_else(|| Status::permission_denied("only the console may make this call"))
     }
 
-    pub(crate) fn console_link(
+    pub(crate) fn issue_sign_in_link(
         &self,
         caller: &Caller,
         token: &str,
@@ -50,13 +50,13 @@ impl AdminHandler {
             )));
         }
         let token = (token, caller.token_expires_at());
-        let (code, expires_at) = self.one_time_code(caller, token, String::new())?;
+        let (code, expires_at) = self.issue_one_time_code(caller, token, String::new())?;
         let url = format!("{console}/login/link?code={code}");
         Ok(v1::ConsoleLink { url, expires_at_micros: expires_at.0 })
     }
 
     /// Returns a code that the console can exchange once for `token`, and the code's expiry time.
-    pub(super) fn one_time_code(
+    pub(super) fn issue_one_time_code(
         &self,
         caller: &Caller,
         (token, token_expires_at): (&str, Timestamp),
@@ -77,7 +77,7 @@ impl AdminHandler {
         Ok((code, expires_at))
     }
 
-    pub(crate) fn redeem_link(
+    pub(crate) fn redeem_sign_in_link(
         &self,
         request: &v1::RedeemConsoleLinkRequest,
     ) -> Result<v1::LogInReply, Status> {

@@ -15,7 +15,7 @@ use writ_proto::v1;
 use writ_proto::v1::edge_service_server::EdgeService;
 
 use crate::auth::nodes::CallingNode;
-use crate::convert::{invalid, parse_id, to_status};
+use crate::convert::{invalid_argument, parse_id, to_status};
 use crate::fleet::edge_connections::EdgeConnections;
 use crate::fleet::subscription::{Subscriber, Subscription, SubscriptionServices};
 use crate::fleet::{FleetTracker, not_enrolled_error};
@@ -51,7 +51,7 @@ fn client_certificate<T>(request: &Request<T>) -> Option<&CertificateDer<'static
 
 fn certificate_error(error: &CaError) -> Status {
     match error {
-        CaError::Request(_) => invalid(error),
+        CaError::Request(_) => invalid_argument(error),
         CaError::Authority(_) => Status::internal(error.to_string()),
     }
 }
@@ -143,7 +143,7 @@ impl EdgeHandler {
 
     /// Validates the host names that a node requests and returns them in canonical form.
     fn validate_host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
-        let names = host_names::validate(asked).map_err(|refusal| invalid(&refusal))?;
+        let names = host_names::validate(asked).map_err(|refusal| invalid_argument(&refusal))?;
         match names.iter().find(|name| self.is_own_host_name(name)) {
             None => Ok(names),
             Some(name) => Err(Status::permission_denied(format!(
@@ -188,8 +188,8 @@ impl EdgeService for EdgeHandler {
         // Signed first: a request that cannot be signed must not use up the token.
         let signing = SigningRequest::from_pem(&csr_pem).map_err(|e| certificate_error(&e))?;
         let subject = CertificateSubject::Node(kind, name.clone());
-        let keys = self.keys.get();
-        let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
+        let keys = self.keys.current_key_set();
+        let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_lifetime());
         let command = Command::Fleet(fleet::FleetCommand::Enroll {
@@ -220,8 +220,8 @@ impl EdgeService for EdgeHandler {
         // Earlier versions stored host names without canonicalizing them.
         let kept = node.host_names.iter().map(|name| host_names::canonicalize(name));
         let host_names: Vec<String> = kept.filter(|name| !self.is_own_host_name(name)).collect();
-        let keys = self.keys.get();
-        let signed = keys.current.ca.sign(&signing, &subject, &host_names, now);
+        let keys = self.keys.current_key_set();
+        let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_lifetime());
         let command = Command::Fleet(fleet::FleetCommand::RenewNode {
@@ -308,7 +308,7 @@ impl EdgeService for EdgeHandler {
         let place = watch_streams::WaiterKey { edge: name, key, id };
         Ok(Response::new(watch_streams::stream_waiter_status(
             place,
-            self.leader.watch(),
+            self.leader.watch_state(),
             self.stop.clone(),
         )))
     }
@@ -374,8 +374,8 @@ impl EdgeService for EdgeHandler {
     ) -> Result<Response<v1::ReportDeploymentReply>, Status> {
         let (name, id) =
             (auth::calling_node(&request)?.name, convert::parse_id("id", &request.get_ref().id)?);
-        let report =
-            serde_json::from_str(&request.get_ref().report_json).map_err(convert::invalid)?;
+        let report = serde_json::from_str(&request.get_ref().report_json)
+            .map_err(convert::invalid_argument)?;
         let command = approvals::deployments::DeploymentCommand::Report(report);
         self.submit(name, approvals::ApprovalCommand::Deployment { id, command }.into()).await?;
         Ok(Response::new(v1::ReportDeploymentReply {}))
@@ -396,7 +396,8 @@ impl EdgeService for EdgeHandler {
         request: Request<v1::FindApprovalsRequest>,
     ) -> Result<Response<v1::FindApprovalsReply>, Status> {
         let (edge, state) = (auth::calling_node(&request)?.name, self.leader.state());
-        let approvals = grpc::approvals::session_approvals(&state, &edge, request.get_ref());
+        let approvals =
+            grpc::approvals::delegation_session_approvals(&state, &edge, request.get_ref());
         Ok(Response::new(v1::FindApprovalsReply { approvals }))
     }
 }

@@ -14,9 +14,9 @@ use writ_proto::v1::federation_change::Change;
 use writ_proto::v1::federation_setting::Kind;
 
 use crate::auth::caller::Caller;
-use crate::convert::{invalid, parse_id, required};
+use crate::convert::{invalid_argument, parse_id, require_field};
 use crate::federation::{LoginError, LoginFlow, LoginProgress, LoginStart, LoginToken};
-use crate::grpc::admin_handler::{AdminHandler, submit_reply};
+use crate::grpc::admin_handler::{AdminHandler, outcome_to_submit_reply};
 
 impl From<LoginError> for Status {
     fn from(error: LoginError) -> Self {
@@ -59,7 +59,7 @@ impl AdminHandler {
     ) -> Result<v1::StartLoginReply, Status> {
         let v1::StartLoginRequest { provider, callback_port, fresh, console } = request;
         let provider = non_empty(provider).map(|name| parse_id("provider", &name)).transpose()?;
-        let flow = match u16::try_from(callback_port).map_err(invalid)? {
+        let flow = match u16::try_from(callback_port).map_err(invalid_argument)? {
             _ if !console.is_empty() => {
                 let redirect = format!("{}/login/callback", self.verify_console_proof(&console)?);
                 LoginFlow::Browser { redirect, fresh }
@@ -98,9 +98,11 @@ impl AdminHandler {
         let command = self.parse_trust_change(request)?.into();
         // Decide first, so that only an administrator can make this node contact a URL.
         if self.can_run_command(caller, &command) {
-            self.check_remote_server(&command, None).await?;
+            self.probe_server_named_by_command(&command, None).await?;
         }
-        Ok(submit_reply(&self.submit_change(caller, command, String::new()).await?))
+        Ok(outcome_to_submit_reply(
+            &self.submit_or_request_approval(caller, command, String::new()).await?,
+        ))
     }
 
     pub(crate) fn parse_trust_change(
@@ -108,7 +110,7 @@ impl AdminHandler {
         request: v1::FederationChange,
     ) -> Result<FederationCommand, Status> {
         let remove = |removal| FederationCommand::RemoveTrust { removal };
-        Ok(match required("change", request.change)? {
+        Ok(match require_field("change", request.change)? {
             Change::Add(trust) => {
                 FederationCommand::AddTrust { trust: Box::new(self.parse_trust(trust)?) }
             }
@@ -129,7 +131,7 @@ impl AdminHandler {
     }
 
     fn parse_trust(&self, wire: v1::FederationSetting) -> Result<Trust, Status> {
-        Ok(match required("trust", wire.kind)? {
+        Ok(match require_field("trust", wire.kind)? {
             Kind::Provider(provider) => self.parse_provider(provider)?,
             Kind::Mapping(wire) => {
                 let (provider, mapping) = parse_mapping(wire)?;
@@ -142,7 +144,8 @@ impl AdminHandler {
                 Trust::Workload { name: parse_id("name", &name)?, rule }
             }
             Kind::ScimToken(v1::ScimToken { provider, sha256 }) => {
-                let hash = sha256.try_into().map_err(|_| invalid("sha256 must be 32 bytes"))?;
+                let hash =
+                    sha256.try_into().map_err(|_| invalid_argument("sha256 must be 32 bytes"))?;
                 Trust::ScimToken {
                     provider: parse_id("provider", &provider)?,
                     hash: EventHash(hash),
@@ -194,11 +197,12 @@ fn non_empty(text: String) -> Option<String> {
 }
 
 fn parse_issuer(wire: Option<v1::TokenIssuer>) -> Result<TokenIssuer, Status> {
-    let v1::TokenIssuer { url, ca_pem } = required("issuer", wire)?;
+    let v1::TokenIssuer { url, ca_pem } = require_field("issuer", wire)?;
     let ca_pem = non_empty(ca_pem);
     if let Some(pem) = &ca_pem {
         // This also keeps a private key in the same file out of the log.
-        crate::pki::client_ca::check(pem).map_err(|why| invalid(format!("invalid CA: {why}")))?;
+        crate::pki::client_ca::check(pem)
+            .map_err(|why| invalid_argument(format!("invalid CA: {why}")))?;
     }
     Ok(TokenIssuer { url, ca_pem })
 }
@@ -223,11 +227,11 @@ pub(crate) fn list_trusts(federation: &Federation) -> v1::FederationSettings {
     }
     let workloads = federation.workloads.to_map().into_iter();
     trusts.extend(workloads.map(|(name, rule)| Trust::Workload { name, rule }));
-    let trusts = trusts.into_iter().map(wire_trust).collect();
+    let trusts = trusts.into_iter().map(trust_to_proto).collect();
     v1::FederationSettings { settings: trusts }
 }
 
-fn wire_trust(trust: Trust) -> v1::FederationSetting {
+fn trust_to_proto(trust: Trust) -> v1::FederationSetting {
     let wire_issuer = |TokenIssuer { url, ca_pem }| {
         Some(v1::TokenIssuer { url, ca_pem: ca_pem.unwrap_or_default() })
     };

@@ -66,7 +66,7 @@ fn refuse(status: Status) -> GrpcResponseFuture {
 }
 
 impl CallGuard {
-    fn admit_request(
+    fn admit_and_route_request(
         &self,
         mut request: http::Request<Body>,
     ) -> Result<GrpcResponseFuture, Status> {
@@ -87,7 +87,7 @@ impl CallGuard {
             .or_else(writ_node::client_address::current_http_client)
             .filter(|_| !is_forwarded)
         {
-            self.login_limit.admit(operation, client, std::time::Instant::now())?;
+            self.login_limit.check_rate_limit(operation, client, std::time::Instant::now())?;
         }
         if let Some(address) = peer.filter(|it| self.unauthenticated.contains(*it)) {
             // Only an authenticated connection may stay open.
@@ -103,7 +103,7 @@ impl CallGuard {
         let size = if is_local || operation.size == SizeLimit::Small {
             operation.size
         } else {
-            authenticator.size_limit(operation, sender())?
+            authenticator.request_size_limit(operation, sender())?
         };
         let mut call = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
         Ok(match is_local {
@@ -127,7 +127,7 @@ impl Service<http::Request<Body>> for CallGuard {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> GrpcResponseFuture {
-        self.admit_request(request).unwrap_or_else(refuse)
+        self.admit_and_route_request(request).unwrap_or_else(refuse)
     }
 }
 

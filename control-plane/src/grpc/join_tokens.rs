@@ -24,7 +24,7 @@ impl AdminHandler {
         let replaces =
             (!replaces.is_empty()).then(|| parse_id("replaces", &replaces)).transpose()?;
         let valid = if valid_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME } else { DurationMs(valid_ms) };
-        let join_token = self.keys.derive_secret("writ-join", &self.ids);
+        let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let command = FleetCommand::IssueJoinToken {
             hash: EventHash::digest(join_token.as_bytes()),
@@ -33,8 +33,9 @@ impl AdminHandler {
             expires_at,
             replaces,
         };
-        let outcome = self.submit_change(caller, command.into(), String::new()).await?;
-        let expires_at = outcome.secret_expiry().unwrap_or(expires_at);
+        let outcome =
+            self.submit_or_request_approval(caller, command.into(), String::new()).await?;
+        let expires_at = outcome.invitation_or_token_expiry().unwrap_or(expires_at);
         let cluster = Some(self.local.cluster_address(&self.leader, &self.keys));
         Ok(v1::IssueJoinTokenReply { join_token, expires_at_micros: expires_at.0, cluster })
     }

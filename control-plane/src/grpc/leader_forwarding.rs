@@ -143,7 +143,7 @@ enum ForwardedBody {
 }
 
 impl ForwardedBody {
-    fn body(&mut self) -> Body {
+    fn clone_or_take_body(&mut self) -> Body {
         match self {
             Self::Whole(bytes) => Body::new(Full::new(bytes.clone())),
             Self::Stream(body) => body.take().unwrap_or_default(),
@@ -190,7 +190,7 @@ fn has_recent_quorum(raft: &Raft) -> bool {
 /// Returns the deduplication key of a request: a hash of the sender's request id, the path, the
 /// credentials and the body. C6: the result of one request must never be returned for a different
 /// request that was not decided.
-fn request_digest(
+fn request_dedup_key(
     parts: &http::request::Parts,
     client: &OriginalClient,
     body: &[u8],
@@ -298,24 +298,25 @@ impl LeaderForwarder {
             );
         }
         let id = match &asked {
-            ForwardedBody::Whole(body) => request_digest(&parts, &client, body),
+            ForwardedBody::Whole(body) => request_dedup_key(&parts, &client, body),
             // A stream is never retried.
             ForwardedBody::Stream(_) => {
                 RequestDigest::from_hasher(Sha256::new_with_prefix(self.ids.new_secret("stream")))
             }
         };
-        let answer =
-            self.try_leaders(&mut service, (&parts, &mut asked, &id), &client, give_up).await;
+        let answer = self
+            .retry_until_leader_replies(&mut service, (&parts, &mut asked, &id), &client, give_up)
+            .await;
         if !is_status || !is_retryable(&answer) {
             return Ok(answer);
         }
         parts.extensions.insert(NoLeaderMarker);
-        let request = http::Request::from_parts(parts, asked.body());
+        let request = http::Request::from_parts(parts, asked.clone_or_take_body());
         Ok(self.serve_locally(&mut service, request, &id).await)
     }
 
     /// Tries successive leaders until one replies or `give_up` is reached.
-    async fn try_leaders<S>(
+    async fn retry_until_leader_replies<S>(
         &self,
         service: &mut S,
         (parts, asked, id): (&http::request::Parts, &mut ForwardedBody, &RequestDigest),
@@ -331,7 +332,7 @@ impl LeaderForwarder {
                 Ok(leader) => leader,
                 Err(status) => return fate.final_response(status.into_http()),
             };
-            let request = http::Request::from_parts(parts.clone(), asked.body());
+            let request = http::Request::from_parts(parts.clone(), asked.clone_or_take_body());
             let answer = async {
                 match leader == self.connector.identity.id {
                     true => self.serve_as_leader(service, request, id).await,
@@ -421,12 +422,12 @@ impl LeaderForwarder {
         let (parts, body) = request.into_parts();
         let client = parts.extensions.get::<OriginalClient>().cloned().unwrap_or_default();
         let body = read_body(body, bytes_max).await?;
-        let id = request_digest(&parts, &client, &body);
+        let id = request_dedup_key(&parts, &client, &body);
         let request = http::Request::from_parts(parts, Body::new(Full::new(body)));
         Ok(self.serve_locally(service, request, &id).await)
     }
 
-    /// Serves a request locally. `id` is its deduplication key from [`request_digest`].
+    /// Serves a request locally. `id` is its deduplication key from [`request_dedup_key`].
     async fn serve_locally<S>(
         &self,
         service: &mut S,
@@ -454,7 +455,7 @@ impl LeaderForwarder {
         let term = self.caught_up_term.load(Ordering::Relaxed);
         let id = RequestId::new(id);
         let Ok(response) = REQUEST.scope(id.clone(), service.call(request)).await;
-        let is_certain = id.has_written() || is_retryable(&response);
+        let is_certain = id.has_committed_events() || is_retryable(&response);
         match is_certain || self.confirm_leadership().await == Some(term) {
             true => Ok(response),
             false => {
@@ -490,7 +491,7 @@ impl LeaderForwarder {
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
         let mut open = self.channels.lock();
         // Requests in flight keep using the connections that are dropped here.
-        open.retain(|known| self.connector.is_fresh(&known.stamp));
+        open.retain(|known| self.connector.is_certificate_stamp_current(&known.stamp));
         let has_room = |known: &&ForwardingChannel| {
             let is_there = known.node_id == id && known.address == address;
             is_there && Arc::strong_count(&known.in_flight) <= REQUESTS_PER_CONNECTION
@@ -498,7 +499,7 @@ impl LeaderForwarder {
         if let Some(known) = open.iter().find(has_room) {
             return Ok((known.channel.clone(), Arc::clone(&known.in_flight)));
         }
-        let stamp = self.connector.stamp();
+        let stamp = self.connector.current_certificate_stamp();
         let channel = self.connector.channel(id, &address).map_err(Status::unavailable)?;
         let in_flight = Arc::new(());
         let place = Arc::clone(&in_flight);

@@ -48,7 +48,8 @@ impl ListenerTls {
     /// certificate, and rejects clients with an invalid one.
     pub(crate) fn new(connector: PeerConnector, host_names: Vec<String>) -> Result<Self, CaError> {
         let failed = |e: rustls::Error| CaError::Authority(e.to_string());
-        let (stamp, keys) = (connector.stamp(), connector.keys.get());
+        let (stamp, keys) =
+            (connector.current_certificate_stamp(), connector.keys.current_key_set());
         let subject = CertificateSubject::ControlPlane(connector.identity.id);
         let own =
             keys.own_issuer.ca.issue_own_certificate(&subject, &host_names, (connector.clock)())?;
@@ -66,7 +67,7 @@ impl ListenerTls {
     }
 
     fn acceptor(&mut self) -> &TlsAcceptor {
-        if !self.connector.is_fresh(&self.stamp) {
+        if !self.connector.is_certificate_stamp_current(&self.stamp) {
             match Self::new(self.connector.clone(), self.host_names.clone()) {
                 Ok(renewed) => *self = renewed,
                 Err(error) => tracing::error!(%error, "could not renew this node's certificate"),
@@ -77,7 +78,7 @@ impl ListenerTls {
 }
 
 /// Creates the tracker of unauthenticated connections, which closes each one after `lifetime`.
-pub(crate) fn unauthenticated_tracker(lifetime: Duration) -> Arc<UnauthenticatedConnections> {
+pub(crate) fn new_unauthenticated_tracker(lifetime: Duration) -> Arc<UnauthenticatedConnections> {
     UnauthenticatedConnections::new(
         UNAUTHENTICATED_CONNECTIONS_MAX,
         lifetime,
@@ -101,7 +102,7 @@ fn admit_connection(
 ) -> Option<AcceptedTlsStream> {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let stream = PrefaceTimeout::new(stream, preface_timeout);
-    if keys.get().trusts(&chain) {
+    if keys.current_key_set().is_chain_trusted(&chain) {
         return Some(EvictableConnection::new_authenticated(
             stream.with_shutdown(keys.wait_until_distrusted(chain)),
         ));

@@ -32,7 +32,7 @@ impl AdminHandler {
             Some(RequestSender::Machine(invited)) if *invited == principal => None,
             _ => Some(auth::caller(&request)?),
         };
-        let invitation = self.keys.derive_secret("writ-invitation", &self.ids);
+        let invitation = self.keys.derive_retry_stable_secret("writ-invitation", &self.ids);
         let hash = EventHash::digest(invitation.as_bytes());
         let valid = if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
         let expires_at = self.leader.log_time().plus(valid);
@@ -42,7 +42,9 @@ impl AdminHandler {
             expires_at,
         });
         let outcome = match caller {
-            Some(caller) => self.submit_change(&caller, command, String::new()).await?,
+            Some(caller) => {
+                self.submit_or_request_approval(&caller, command, String::new()).await?
+            }
             None => {
                 self.leader.submit(ActorName::System, command).await.map_err(|e| to_status(&e))?
             }
@@ -51,7 +53,7 @@ impl AdminHandler {
             invitation,
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             name: invitation_name(&hash),
-            expires_at_micros: outcome.secret_expiry().unwrap_or(expires_at).0,
+            expires_at_micros: outcome.invitation_or_token_expiry().unwrap_or(expires_at).0,
         })
     }
 

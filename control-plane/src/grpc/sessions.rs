@@ -28,7 +28,7 @@ struct SessionVisibility {
 
 impl SessionVisibility {
     /// Returns the names of the principal's own databases among those that `edge` serves.
-    fn owned_at_edge(&self, state: &ControlState, edge: &EdgeId) -> &[String] {
+    fn owned_databases_at_edge(&self, state: &ControlState, edge: &EdgeId) -> &[String] {
         let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
         environment.and_then(|name| self.owned_databases.get(name)).map_or(&[], Vec::as_slice)
     }
@@ -83,7 +83,7 @@ fn merge_edge_replies(
         }) = answer
         {
             let seen = |s: &v1::LiveSession| {
-                sight.sees_all || sight.owned_at_edge(state, edge).contains(&s.database)
+                sight.sees_all || sight.owned_databases_at_edge(state, edge).contains(&s.database)
             };
             let seen = |s: &v1::LiveSession| seen(s) && can_edge_have_session(state, edge, s);
             all.sessions.extend(sessions.into_iter().filter(seen));
@@ -104,7 +104,7 @@ impl AdminHandler {
         let asked = edges.iter().map(|edge| async move {
             let ask = |number| {
                 let (session, texts_of) =
-                    (session.to_owned(), sight.owned_at_edge(state, edge).to_vec());
+                    (session.to_owned(), sight.owned_databases_at_edge(state, edge).to_vec());
                 ToEdge::ListSessions(v1::ListSessions { number, session, texts_of })
             };
             merge_edge_replies(state, edge, self.connections.query_edge(edge, ask).await, sight)

@@ -14,7 +14,7 @@ use writ_node::token::{Audience, TokenClaims, TokenError};
 use writ_proto::v1;
 
 use crate::auth::caller::{Caller, require_member};
-use crate::convert::{invalid, parse_id};
+use crate::convert::{invalid_argument, parse_id};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::grpc::watch_streams::StreamAuthorization;
 use crate::operations::READERS;
@@ -72,7 +72,7 @@ impl AdminHandler {
         };
         if expires_at > end {
             let minutes = end.since(now).0 / 60_000;
-            return Err(invalid(format!(
+            return Err(invalid_argument(format!(
                 "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
             )));
         }
@@ -86,11 +86,11 @@ impl AdminHandler {
         let (issued, state) =
             if own { (issued, state) } else { self.record_token(caller, issued).await? };
         let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
-        let audience: Audience = audience.parse().map_err(invalid)?;
+        let audience: Audience = audience.parse().map_err(invalid_argument)?;
         let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
         let by = (!own).then(|| caller.actor());
         let mut claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
-        if let Some(authentication) = caller.authentication().filter(|_| own) {
+        if let Some(authentication) = caller.authentication_facts().filter(|_| own) {
             // The shared id lets one revocation end everything that a federated login opened.
             caller.token_id().clone_into(&mut claims.jti);
             claims.authentication = Some(authentication.clone());
@@ -107,7 +107,7 @@ impl AdminHandler {
         token: IssuedToken,
     ) -> Result<(IssuedToken, Arc<ControlState>), Status> {
         let command = Command::Identity(identity::IdentityCommand::IssueToken { token });
-        let outcome = self.submit_change(caller, command, String::new()).await?;
+        let outcome = self.submit_or_request_approval(caller, command, String::new()).await?;
         // Sign the token as it was recorded in the log, which also holds for a retried request.
         let given = outcome.events.into_iter().find_map(|e| match e {
             Event::TokenIssued { token } => Some(token),
@@ -134,7 +134,7 @@ impl AdminHandler {
         caller: &Caller,
         claims: &TokenClaims,
     ) -> Result<String, TokenError> {
-        let keys = self.keys.get();
+        let keys = self.keys.current_key_set();
         match claims.by.is_some() && claims.sub.kind() == PrincipalKind::Service {
             true => sign_claims(&keys.current.token, claims),
             false => {
@@ -148,7 +148,7 @@ impl AdminHandler {
 /// Other services and agents are issued their tokens by someone else.
 fn check_token_exchange(caller: &Caller, audience: &Audience) -> Result<(), Status> {
     let own = caller.id();
-    if own.kind() != PrincipalKind::User && caller.authentication().is_none() {
+    if own.kind() != PrincipalKind::User && caller.authentication_facts().is_none() {
         return Err(Status::permission_denied(format!(
             "{own} cannot issue tokens to itself; a user who is responsible for it can, with `writ token issue {own}`"
         )));
@@ -163,12 +163,14 @@ fn check_token_exchange(caller: &Caller, audience: &Audience) -> Result<(), Stat
 
 fn parse_audience(state: &ControlState, text: &str) -> Result<Audience, Status> {
     if !text.is_empty() {
-        return text.parse().map_err(invalid);
+        return text.parse().map_err(invalid_argument);
     }
     let mut environments = state.environments.keys();
     match (environments.next(), environments.next()) {
         (Some(only), None) => Ok(Audience::Edge(only.clone())),
-        _ => Err(invalid("specify the token's audience: edge/ENVIRONMENT, lake or control-plane")),
+        _ => Err(invalid_argument(
+            "specify the token's audience: edge/ENVIRONMENT, lake or control-plane",
+        )),
     }
 }
 

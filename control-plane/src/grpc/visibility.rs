@@ -42,7 +42,7 @@ impl DatabaseVisibility {
             now,
             client_address: None,
             application_name: String::new(),
-            authentication: caller.authentication().cloned().map(Arc::new),
+            authentication: caller.authentication_facts().cloned().map(Arc::new),
             delegated: caller
                 .delegation()
                 .cloned()
@@ -90,7 +90,7 @@ impl DatabaseVisibility {
 
 /// Returns an event's payload for a non-administrator: as stored, but without the locations of
 /// databases and their credentials.
-pub(crate) fn redacted_payload(envelope: &EventEnvelope) -> String {
+pub(crate) fn redacted_event_payload(envelope: &EventEnvelope) -> String {
     let stored = envelope.payload_json();
     match envelope.event {
         Event::DatabaseSet { .. } => redaction::redact_connection_details(stored),

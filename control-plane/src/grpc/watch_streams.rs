@@ -13,8 +13,8 @@ use writ_control_core::{Approval, ApprovalStatus, ControlState, GROUP_ADMINS};
 use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
 use writ_proto::v1;
 
-use crate::convert::wire_event;
-use crate::convert_approvals::{wire_approval, wire_waiter_view};
+use crate::convert::event_to_proto;
+use crate::convert_approvals::{approval_to_proto, session_approval_to_proto};
 use crate::grpc::stream_limits::EventStreamPermit;
 use crate::grpc::visibility;
 use crate::raft::RaftStore;
@@ -96,9 +96,9 @@ pub(crate) fn stream_waiter_status(
             else {
                 return;
             };
-            let mark = (approval.id.clone(), seat.status, count_responses(approval));
+            let mark = (approval.id.clone(), seat.status, count_votes_and_confirmations(approval));
             if sent.as_ref() != Some(&mark) {
-                if sender.send(Ok(wire_waiter_view(approval, seat))).await.is_err()
+                if sender.send(Ok(session_approval_to_proto(approval, seat))).await.is_err()
                     || seat.status.is_final()
                 {
                     return;
@@ -137,10 +137,10 @@ pub(crate) fn stream_approvals(
                 // When many sessions join, report each doubling of their number rather than each
                 // session.
                 let many = waiting.checked_ilog2().unwrap_or_default();
-                let mark = (approval.status, count_responses(approval), many);
+                let mark = (approval.status, count_votes_and_confirmations(approval), many);
                 let known = seen.insert(approval.id.clone(), mark) == Some(mark);
                 if !known && (!first || approval.status == ApprovalStatus::Pending) {
-                    news.push(wire_approval(approval));
+                    news.push(approval_to_proto(approval));
                 }
             }
             for approval in news {
@@ -188,7 +188,7 @@ pub(crate) fn stream_events(
                 let _ = sender.send(Err(gone)).await;
                 return;
             }
-            let mut page = match store.events(next, PAGE_EVENTS) {
+            let mut page = match store.read_events(next, PAGE_EVENTS) {
                 Ok(page) => page,
                 Err(error) => {
                     let _ = sender.send(Err(Status::internal(error.to_string()))).await;
@@ -199,9 +199,9 @@ pub(crate) fn stream_events(
             page.retain(|envelope| envelope.seq <= now.last);
             let administers = now.is_member(&reader, &[GROUP_ADMINS]);
             for envelope in &page {
-                let mut event = wire_event(envelope);
+                let mut event = event_to_proto(envelope);
                 if !administers {
-                    event.payload_json = visibility::redacted_payload(envelope);
+                    event.payload_json = visibility::redacted_event_payload(envelope);
                 }
                 if sender.send(Ok(event)).await.is_err() {
                     return;
@@ -229,7 +229,7 @@ pub(crate) fn stream_stored_events(
     tokio::spawn(async move {
         let mut sent = EventSeq(0);
         while sent < end {
-            let page = store.stored_events(sent, end, EVENT_BATCH_BYTES_MAX);
+            let page = store.read_raw_events(sent, end, EVENT_BATCH_BYTES_MAX);
             let page = page.map_err(|error| Status::internal(error.to_string()));
             let page = page.map(|events| v1::StoredEvents { events, end: end.0 });
             sent.0 += page.as_ref().map_or(0, |page| page.events.len() as u64);
@@ -247,6 +247,6 @@ pub(crate) fn stream_stored_events(
 }
 
 /// Returns the number of votes and confirmations that a request has received.
-fn count_responses(approval: &Approval) -> usize {
+fn count_votes_and_confirmations(approval: &Approval) -> usize {
     approval.votes.len() + usize::from(approval.confirmed_at.is_some())
 }

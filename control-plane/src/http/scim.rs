@@ -37,7 +37,7 @@ pub(crate) fn router(admin: Routes, leader: Arc<LeaderHandle>, scheme: &'static 
 
 async fn handle_request(State(gateway): State<ScimGateway>, request: Request) -> Response {
     let v1::ScimResponse { status, body, location } =
-        gateway.call(request).await.unwrap_or_else(Into::into);
+        gateway.forward_to_grpc(request).await.unwrap_or_else(Into::into);
     let status = u16::try_from(status).ok().and_then(|code| StatusCode::from_u16(code).ok());
     let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response =
@@ -52,7 +52,7 @@ async fn handle_request(State(gateway): State<ScimGateway>, request: Request) ->
 }
 
 impl ScimGateway {
-    async fn call(self, request: Request) -> Result<v1::ScimResponse, ScimError> {
+    async fn forward_to_grpc(self, request: Request) -> Result<v1::ScimResponse, ScimError> {
         let (head, body) = request.into_parts();
         // Only the token is passed on, so that a client cannot set this cluster's own headers.
         let token = head.headers.get(header::AUTHORIZATION).cloned();

@@ -16,7 +16,7 @@ use writ_control_core::{
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
 
-use crate::ids::idempotency_scope;
+use crate::ids::split_dedup_key;
 use crate::leader::log_clock::LogClock;
 use crate::leader::outcome::{CommandOutcome, SubmitError};
 use crate::raft::feature_level::PeerFeatureLevel;
@@ -77,11 +77,11 @@ struct DecidedBatch {
 impl DecidedBatch {
     /// Returns the result of an earlier attempt of `request`, from this batch or an earlier one.
     fn previous_result(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
-        if let Some((scope, digest)) = idempotency_scope(request) {
+        if let Some((scope, digest)) = split_dedup_key(request) {
             let applied = remembered.dedup.key_starting_with(scope);
             let earlier = self.batch.answered.iter().map(|it| &it.request).chain(&applied);
             if earlier
-                .filter_map(|it| idempotency_scope(it))
+                .filter_map(|it| split_dedup_key(it))
                 .any(|it| it.0 == scope && it.1 != digest)
             {
                 let reason = "an earlier request with this idempotency key had another path, body or token; use a new key for a new request";
@@ -109,7 +109,7 @@ impl OutcomeLookup {
     fn outcome(&self, request: &str) -> Option<CommandOutcome> {
         let DedupEntry { events, last, epoch, awaited, .. } = self.dedup.get(request)?;
         let first = EventSeq(last.0.saturating_sub(events as u64).saturating_add(1));
-        let events = self.store.events(first, events).ok()?;
+        let events = self.store.read_events(first, events).ok()?;
         let events = events.into_iter().map(|envelope| envelope.event.clone()).collect();
         Some(CommandOutcome { events, last, epoch, awaited_approval: awaited })
     }
@@ -192,7 +192,7 @@ fn decide_batch(
         && let Some(mut next) = waiting.pop_front()
     {
         next.submission.at = clock.time(decided.head.log.at);
-        let is_keyed = next.dedup_key.as_deref().and_then(idempotency_scope).is_some();
+        let is_keyed = next.dedup_key.as_deref().and_then(split_dedup_key).is_some();
         if decided.batch.events.is_empty()
             && !is_keyed
             && decided.independent_count == decided.commands.len()
@@ -212,7 +212,7 @@ fn decide_batch(
                 bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
                 // A client may retry much later, when a command that changed nothing would change something.
                 let request =
-                    request.filter(|it| !events.is_empty() || idempotency_scope(it).is_some());
+                    request.filter(|it| !events.is_empty() || split_dedup_key(it).is_some());
                 decided.batch.answered.extend(request.map(|request| DedupEntry {
                     request,
                     events: outcome.events.len(),

@@ -90,7 +90,7 @@ impl LeaderHandle {
     }
 
     /// Returns the cache of recently verified token signatures.
-    pub(crate) fn signatures(&self) -> &SignatureCache {
+    pub(crate) fn signature_cache(&self) -> &SignatureCache {
         &self.signatures
     }
 
@@ -125,7 +125,7 @@ impl LeaderHandle {
 
     /// Returns a receiver of the current state and its changes.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
+    pub fn watch_state(&self) -> watch::Receiver<Arc<ControlState>> {
         self.state.clone()
     }
 
@@ -205,9 +205,11 @@ impl LeaderHandle {
         command: String,
         reason: String,
     ) {
-        if let Some(note) =
-            self.refusal_limiter.refusal_command(limited_by, (command, reason), self.log_time())
-            && let Err(error) = self.enqueue_and_wait(actor, note).await
+        if let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(
+            limited_by,
+            (command, reason),
+            self.log_time(),
+        ) && let Err(error) = self.enqueue_and_wait(actor, note).await
         {
             tracing::warn!(who = limited_by, %error, "could not record a refused command");
         }
@@ -237,7 +239,7 @@ impl LeaderHandle {
         };
         let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
         if !outcome.events.is_empty() {
-            let _ = REQUEST.try_with(RequestId::mark_written);
+            let _ = REQUEST.try_with(RequestId::mark_events_committed);
         }
         Ok(outcome)
     }

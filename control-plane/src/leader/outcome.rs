@@ -35,7 +35,7 @@ pub enum SubmitError {
 
 impl CommandOutcome {
     /// Returns the logged expiry of a new invitation or join token. A retried call must report that of its first attempt.
-    pub(crate) fn secret_expiry(&self) -> Option<writ_model::Timestamp> {
+    pub(crate) fn invitation_or_token_expiry(&self) -> Option<writ_model::Timestamp> {
         self.events.iter().find_map(|event| match event {
             Event::InvitationIssued { expires_at, .. }
             | Event::JoinTokenIssued { expires_at, .. } => Some(*expires_at),

@@ -59,7 +59,7 @@ pub(crate) fn command_name(command: &Command) -> String {
 
 impl RefusalRateLimiter {
     /// Returns the command that records a refusal, or `None` if `who` has reached the rate limit.
-    pub(crate) fn refusal_command(
+    pub(crate) fn refusal_command_if_under_limit(
         &self,
         who: &str,
         (command, reason): (String, String),
@@ -99,7 +99,11 @@ mod tests {
         assert_eq!(name, "set groups");
         let refused = RefusalRateLimiter::default();
         let note = |at: i64| {
-            refused.refusal_command("user:dana", (name.clone(), "no".to_owned()), Timestamp(at))
+            refused.refusal_command_if_under_limit(
+                "user:dana",
+                (name.clone(), "no".to_owned()),
+                Timestamp(at),
+            )
         };
         assert_eq!((0..100).filter_map(note).count(), 10);
         let later = note(3_600_000_001).expect("noted");

@@ -18,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until a different process answers as this node at its registered address, and returns that
 /// address.
-pub(crate) async fn wait_for_clone(
+pub(crate) async fn wait_for_duplicate_node(
     leader: &LeaderHandle,
     nodes: &PeerConnector,
     process: &[u8],

@@ -50,13 +50,13 @@ impl PendingJoin {
     /// Builds the join request. `address` is the `host:port` at which the other nodes reach this
     /// one.
     #[must_use]
-    pub fn request(&self, join_token: &str, address: String) -> v1::JoinClusterRequest {
+    pub fn build_request(&self, join_token: &str, address: String) -> v1::JoinClusterRequest {
         let join_token = writ_node::token_secret(join_token).to_owned();
-        v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().to_hex() }
+        v1::JoinClusterRequest { join_token, address, recipient: self.key.public_key().to_hex() }
     }
 
     /// Writes the keys and the node's identity into the data directory. Returns the node's id.
-    pub fn finish(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
+    pub fn save_keys_and_identity(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
         let Self { key, data_dir, target } = self;
         let v1::JoinClusterReply { id, log, recorded_as, keys } = reply;
         target.write_keys(&decrypt_keys(&key, keys)?)?;

@@ -22,7 +22,7 @@ pub(super) enum AddressError {
 }
 
 /// Returns the addresses of `url`'s host. Fails if any of them is not allowed.
-pub(super) async fn resolve(
+pub(super) async fn resolve_allowed_addresses(
     url: &Url,
     default_port: u16,
     allow_private: bool,
@@ -85,7 +85,7 @@ mod tests {
     async fn only_public_addresses_are_allowed_by_default() {
         let allowed = async |host: &str, allow_private| {
             let url = format!("https://{host}/").parse().expect("a URL");
-            resolve(&url, 443, allow_private).await.is_ok()
+            resolve_allowed_addresses(&url, 443, allow_private).await.is_ok()
         };
         let private = "localhost 127.0.0.1 2130706433 0x7f.1 0.0.0.0 10.1.2.3 172.16.0.1 192.168.1.1 \
             100.64.0.1 [::1] [::] [fd00::1] [::ffff:10.0.0.1] [64:ff9b::a00:1] [2002:a00:1::]";

@@ -59,7 +59,7 @@ impl MailTarget {
     }
 
     /// Checks the settings, and returns the recipients and the server.
-    pub(super) fn validate(&self, url: &Url) -> Result<String, String> {
+    pub(super) fn validate_and_describe(&self, url: &Url) -> Result<String, String> {
         let has_password = !self.password.is_empty();
         let problems = [
             (
@@ -100,7 +100,7 @@ impl MailTarget {
         for recipient in self.recipients(message) {
             mail = mail.to(recipient);
         }
-        mail.body(payload::plain_text(message, link)).map_err(|error| error.to_string())
+        mail.body(payload::plain_text_body(message, link)).map_err(|error| error.to_string())
     }
 
     /// Sends the message to the recipients that are not `finished`, and adds those that need no further attempt.
@@ -116,7 +116,7 @@ impl MailTarget {
         }
         let mail = self.compose(message, link).map_err(DeliveryError::Refused)?;
         let mut server = self.connect(url, allow_private).await?;
-        let outcome = run_transaction(&mut server, &mail, finished).await;
+        let outcome = run_smtp_transaction(&mut server, &mail, finished).await;
         tokio::spawn(tokio::time::timeout(CONNECT_TIMEOUT, async move { server.abort().await }));
         outcome?;
         finished
@@ -129,8 +129,9 @@ impl MailTarget {
     async fn connect(&self, url: &Url, allow_private: bool) -> Result<AsyncSmtpConnection, String> {
         let is_implicit = url.scheme() == "smtps";
         let port = if is_implicit { IMPLICIT_TLS_PORT } else { STARTTLS_PORT };
-        let mut addresses =
-            address::resolve(url, port, allow_private).await.map_err(|e| e.to_string())?;
+        let mut addresses = address::resolve_allowed_addresses(url, port, allow_private)
+            .await
+            .map_err(|e| e.to_string())?;
         // Many networks have no IPv6 route.
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
         let tls = || TlsParameters::new(url.host_str().unwrap_or_default().to_owned());
@@ -181,7 +182,7 @@ fn is_permanent_rejection(error: &SmtpError) -> bool {
 }
 
 /// Runs one mail transaction. The answer for one recipient does not affect the others (RFC 5321, section 3.3).
-async fn run_transaction(
+async fn run_smtp_transaction(
     server: &mut AsyncSmtpConnection,
     mail: &Message,
     finished: &mut FinishedRecipients,

@@ -77,14 +77,17 @@ impl Notifier {
         let state = self.leader.state();
         let known = state.channel(name).map(|cursor| &cursor.channel.sealed_target);
         let known = known.into_iter().chain(state.proposed_secrets());
-        let sealed =
-            self.keys.get().stored_values.seal_or_reuse(&sealing_purpose(name), target, known);
+        let sealed = self.keys.current_key_set().stored_values.seal_or_reuse(
+            &sealing_purpose(name),
+            target,
+            known,
+        );
         sealed.map_err(|_| "could not encrypt the channel's settings".to_owned())
     }
 
     /// Decrypts a target of the channel `name`.
     pub(crate) fn decrypt_target(&self, name: &ChannelName, sealed: &str) -> Option<ChannelTarget> {
-        self.keys.get().stored_values.open(&sealing_purpose(name), sealed)
+        self.keys.current_key_set().stored_values.open(&sealing_purpose(name), sealed)
     }
 
     /// Returns the time of a channel's waiting message and the latest error, if it is failing.
@@ -136,7 +139,7 @@ impl Notifier {
     /// Keeps one task running for each channel, and restarts it when the channel changes.
     async fn supervise_channels(self: &Arc<Self>) {
         let mut tasks: BTreeMap<ChannelName, (Channel, AbortOnDropHandle<()>)> = BTreeMap::new();
-        let mut changes = self.leader.watch();
+        let mut changes = self.leader.watch_state();
         loop {
             let channels = changes.borrow_and_update().log.notifications.channels.clone();
             tasks.retain(|name, (own, _)| channels.get(name).is_some_and(|it| it.channel == *own));
@@ -167,13 +170,14 @@ impl Notifier {
         channel: &Channel,
         delivered: &mut EventSeq,
     ) -> Result<Infallible, String> {
-        let (mut changes, mut saved) = (self.leader.watch(), *delivered);
+        let (mut changes, mut saved) = (self.leader.watch_state(), *delivered);
         loop {
             let state =
                 changes.wait_for(|state| state.last > *delivered).await.map(|it| Arc::clone(&it));
             let state = state.map_err(|error| error.to_string())?;
             let (store, from) = (Arc::clone(&self.store), EventSeq(delivered.0 + 1));
-            let page = tokio::task::spawn_blocking(move || store.events(from, PAGE_EVENTS)).await;
+            let page =
+                tokio::task::spawn_blocking(move || store.read_events(from, PAGE_EVENTS)).await;
             let page = page.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
             if page.is_empty() {
                 return Err(format!("event {from} could not be read"));

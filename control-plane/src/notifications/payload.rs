@@ -20,7 +20,7 @@ pub(super) fn headline(message: &Notification) -> String {
 }
 
 /// Returns labelled details, such as "Database: shop".
-fn details(message: &Notification) -> Vec<String> {
+fn detail_lines(message: &Notification) -> Vec<String> {
     let facts = &message.facts;
     let groups: Vec<&str> = facts.approvers.iter().map(|group| group.as_str()).collect();
     let details = [
@@ -55,7 +55,7 @@ pub(super) fn slack_body(message: &Notification, link: Option<&str>) -> Value {
         markup(format!("*{}*", escaped(&message.title))),
         json!({ "type": "section", "text": plain(&message.summary) }),
     ];
-    let details = details(message).join("  ·  ");
+    let details = detail_lines(message).join("  ·  ");
     blocks.extend(
         (!details.is_empty()).then(|| json!({ "type": "context", "elements": [plain(&details)] })),
     );
@@ -64,9 +64,9 @@ pub(super) fn slack_body(message: &Notification, link: Option<&str>) -> Value {
     json!({ "text": text, "mrkdwn": false, "unfurl_links": false, "blocks": blocks })
 }
 
-pub(super) fn plain_text(message: &Notification, link: Option<&str>) -> String {
+pub(super) fn plain_text_body(message: &Notification, link: Option<&str>) -> String {
     let link = link.map(|link| format!("Open in Writ: {link}")).unwrap_or_default();
-    let paragraphs = [headline(message), link, details(message).join("\n")];
+    let paragraphs = [headline(message), link, detail_lines(message).join("\n")];
     let paragraphs: Vec<String> = paragraphs.into_iter().filter(|it| !it.is_empty()).collect();
     paragraphs.join("\n\n") + "\n"
 }

@@ -49,7 +49,7 @@ impl ChannelTarget {
     }
 
     /// Returns the signing key, if Writ generated it for `reader`.
-    pub(crate) fn secret_for(&self, reader: &PrincipalId) -> Option<&[u8]> {
+    pub(crate) fn signing_secret_for(&self, reader: &PrincipalId) -> Option<&[u8]> {
         match self {
             Self::Webhook { secret, issued_to, .. } => {
                 (issued_to.as_ref() == Some(reader)).then_some(secret)
@@ -68,10 +68,10 @@ impl ChannelTarget {
     }
 
     /// Checks the settings, and returns a description of the destination without secrets.
-    pub(crate) fn validate(&self, allow_private: bool) -> Result<String, String> {
+    pub(crate) fn validate_and_describe(&self, allow_private: bool) -> Result<String, String> {
         let url = self.url()?;
         match (self, url.scheme()) {
-            (Self::Email(mail), _) => mail.validate(&url),
+            (Self::Email(mail), _) => mail.validate_and_describe(&url),
             (Self::Webhook { secret, .. }, _) if !SECRET_BYTES.contains(&secret.len()) => {
                 Err("the signing key must have 24 to 64 bytes".to_owned())
             }
@@ -83,7 +83,7 @@ impl ChannelTarget {
 
     /// Fails if the host has an address that is not allowed. A failed lookup may be temporary.
     pub(crate) async fn check_address(&self, allow_private: bool) -> Result<(), String> {
-        match address::resolve(&self.url()?, 0, allow_private).await {
+        match address::resolve_allowed_addresses(&self.url()?, 0, allow_private).await {
             Ok(_) | Err(AddressError::Unresolved(_)) => Ok(()),
             Err(refused) => Err(refused.to_string()),
         }
@@ -134,7 +134,7 @@ async fn post(
     let has_proxy = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]
         .iter()
         .any(|it| std::env::var_os(it).is_some());
-    let addresses = match address::resolve(&url, port, allow_private).await {
+    let addresses = match address::resolve_allowed_addresses(&url, port, allow_private).await {
         // Only the proxy may know outside names. Without addresses, a direct connection fails.
         Err(AddressError::Unresolved(_)) if has_proxy && url.scheme() == "https" => Vec::new(),
         resolved => resolved.map_err(|e| e.to_string())?,

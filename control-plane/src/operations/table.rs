@@ -79,96 +79,96 @@ pub fn find(path: &str) -> Option<&'static Operation> {
 #[rustfmt::skip]
 pub static OPERATIONS: &[Operation] = &[
     // Configuration. `decide` authorizes each command.
-    admin_rpc("Submit", Token, ANY_GROUP).size(Medium).http(&[
+    admin_rpc("Submit", Token, ANY_GROUP).with_size_limit(Medium).with_http_routes(&[
         route("POST", "/principals", "add_principal", "Add a user, a service or an agent. For `admins`.")
-            .into_field("add_principal.principal"),
+            .with_request_field("add_principal.principal"),
         route("POST", "/principals/{id}/disable", "disable_principal", "Disable a principal and end its sessions. For `admins`.")
-            .into_field("disable_principal"),
+            .with_request_field("disable_principal"),
         route("POST", "/principals/{id}/enable", "enable_principal", "Enable a principal. For `admins`.")
-            .into_field("enable_principal"),
-        route("PUT", "/principals/{id}/groups", "set_groups", "Replace a principal's groups. For `admins`.").into_field("set_groups"),
+            .with_request_field("enable_principal"),
+        route("PUT", "/principals/{id}/groups", "set_groups", "Replace a principal's groups. For `admins`.").with_request_field("set_groups"),
         route("POST", "/principals/{id}/passwords", "add_password", "Add a service's password as SCRAM keys. For `admins`.")
-            .into_field("set_password"),
+            .with_request_field("set_password"),
         route("DELETE", "/principals/{id}/passwords/{number}", "remove_password", "Remove a service's password. For `admins`.")
-            .into_field("remove_password"),
+            .with_request_field("remove_password"),
         route("DELETE", "/principals/{principal}/tokens", "revoke_all_tokens", "Revoke all tokens of a principal.")
-            .into_field("revoke_all_tokens"),
-        route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").into_field("revoke_token"),
+            .with_request_field("revoke_all_tokens"),
+        route("DELETE", "/tokens/{id}", "revoke_token", "Revoke a token, or stop a delegation.").with_request_field("revoke_token"),
         route("POST", "/cluster/two-administrators/options", "set_rule_options", "Change the open groups or step-up. For `admins`.")
-            .into_field("set_rule_options"),
-        route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").into_field("review_access"),
+            .with_request_field("set_rule_options"),
+        route("POST", "/access-reviews", "review_access", "Record an access review. For `admins`.").with_request_field("review_access"),
         route("PUT", "/environments/{name}", "set_environment", "Add or replace an environment. For `admins`.")
-            .into_field("add_environment.environment"),
-        route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").into_field("add_database.database"),
-        route("DELETE", "/databases/{name}", "remove_database", "Remove a database. For `admins`.").into_field("remove_database"),
+            .with_request_field("add_environment.environment"),
+        route("POST", "/databases", "add_database", "Add or replace a database. For `admins`.").with_request_field("add_database.database"),
+        route("DELETE", "/databases/{name}", "remove_database", "Remove a database. For `admins`.").with_request_field("remove_database"),
         route("PUT", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "set_column_tag", "Tag a column. For `admins` and `dba`.")
-            .into_field("override_classification"),
+            .with_request_field("override_classification"),
         route("DELETE", "/databases/{database}/columns/{schema}/{relation}/{column}/tag", "reset_column_tag", "Remove a manual tag. For `admins` and `dba`.")
-            .into_field("reset_classification"),
-        route("PUT", "/policy", "apply_policy", "Replace the policy. For `admins`.").into_field("apply_policies"),
-        route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").into_field("vote_approval"),
+            .with_request_field("reset_classification"),
+        route("PUT", "/policy", "apply_policy", "Replace the policy. For `admins`.").with_request_field("apply_policies"),
+        route("POST", "/approvals/{id}/votes", "vote", "Approve or deny a request. For its approvers.").with_request_field("vote_approval"),
         route("POST", "/approvals/{id}/confirm", "confirm_approval", "Confirm a held statement of your agent.")
-            .into_field("confirm_approval"),
+            .with_request_field("confirm_approval"),
         route("POST", "/approvals/{id}/revoke", "revoke_approval", "Revoke an approval, and stop what runs under it.")
-            .into_field("revoke_approval"),
-        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. For `admins`.").into_field("remove_edge"),
+            .with_request_field("revoke_approval"),
+        route("DELETE", "/edges/{id}", "remove_edge", "Remove an edge or a lake. For `admins`.").with_request_field("remove_edge"),
         route("POST", "/edges/{id}/drain", "drain_edge", "Stop an edge from accepting sessions. For `admins`.")
-            .into_field("drain_edge"),
+            .with_request_field("drain_edge"),
         route("POST", "/edges/{id}/resume", "resume_edge", "Let a drained edge accept sessions. For `admins`.")
-            .into_field("resume_edge"),
+            .with_request_field("resume_edge"),
     ]),
-    admin_rpc("Apply", Token, ADMINS).size(Medium).http(&[
+    admin_rpc("Apply", Token, ADMINS).with_size_limit(Medium).with_http_routes(&[
         route("POST", "/changes", "apply_changes", "Make several changes at once, or none of them."),
     ]),
-    admin_rpc("ListEnvironments", Token, ANY_GROUP).http(&[
+    admin_rpc("ListEnvironments", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/environments", "list_environments", "List the environments that you can see.")
-            .paginate("environments", &["name"]),
+            .with_pagination("environments", &["name"]),
     ]),
-    admin_rpc("ListDatabases", TokenOrDelegation, ANY_GROUP).http(&[
+    admin_rpc("ListDatabases", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/databases", "list_databases", "List the databases that you can see.")
-            .paginate("databases", &["environment", "name"]),
+            .with_pagination("databases", &["environment", "name"]),
     ]),
-    admin_rpc("FindEdges", TokenOrDelegation, ANY_GROUP).http(&[
+    admin_rpc("FindEdges", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/databases/{database}/edges", "find_edges", "Get the addresses at which a database is served."),
     ]),
-    admin_rpc("ShowClassification", Token, Some(&APPROVAL_READERS)).http(&[
+    admin_rpc("ShowClassification", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
         route("GET", "/databases/{database}/columns", "list_columns", "List a database's columns with their tags.")
-            .paginate("columns", &["schema", "relation", "column"]),
+            .with_pagination("columns", &["schema", "relation", "column"]),
     ]),
-    admin_rpc("ShowPolicies", Token, Some(&READERS)).http(&[
+    admin_rpc("ShowPolicies", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/policy", "get_policy", "Get the policy's files."),
     ]),
-    admin_rpc("ListRules", Token, Some(&APPROVAL_READERS)).http(&[
-        route("GET", "/policy/rules", "list_rules", "List the rules in force.").paginate("rules", &["id"]),
+    admin_rpc("ListRules", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
+        route("GET", "/policy/rules", "list_rules", "List the rules in force.").with_pagination("rules", &["id"]),
     ]),
-    admin_rpc("ListEvents", Token, Some(&READERS)).http(&[
+    admin_rpc("ListEvents", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/events", "stream_events", "Read the event log."),
     ]),
 
     // Identities and logins.
-    admin_rpc("WhoAmI", TokenOrDelegation, ANY_GROUP).http(&[
+    admin_rpc("WhoAmI", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
         route("GET", "/whoami", "whoami", "Get the principal of your token."),
     ]),
-    admin_rpc("ListIdentities", Token, Some(&READERS)).http(&[
-        route("GET", "/principals", "list_principals", "List users, services and agents.").paginate("principals", &["id"]),
+    admin_rpc("ListIdentities", Token, Some(&READERS)).with_http_routes(&[
+        route("GET", "/principals", "list_principals", "List users, services and agents.").with_pagination("principals", &["id"]),
     ]),
-    admin_rpc("ListPasswords", Token, Some(&READERS)).http(&[
+    admin_rpc("ListPasswords", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/principals/{id}/passwords", "list_passwords", "List a service's passwords.")
-            .paginate("passwords", &["number"]),
+            .with_pagination("passwords", &["number"]),
     ]),
-    admin_rpc("IssueToken", Token, ANY_GROUP).http(&[
+    admin_rpc("IssueToken", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/tokens", "issue_token", "Issue a token for yourself, your agent or a service."),
     ]),
-    admin_rpc("ListTokens", Token, ANY_GROUP).http(&[
-        route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").paginate("tokens", &["id"]),
+    admin_rpc("ListTokens", Token, ANY_GROUP).with_http_routes(&[
+        route("GET", "/tokens", "list_tokens", "List the valid tokens of agents and services.").with_pagination("tokens", &["id"]),
     ]),
-    admin_rpc("StartDelegation", Token, ANY_GROUP).http(&[
+    admin_rpc("StartDelegation", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/delegations", "start_delegation", "Let an agent act for you."),
     ]),
-    admin_rpc("ListDelegations", TokenOrDelegation, ANY_GROUP).http(&[
-        route("GET", "/delegations", "list_delegations", "List the running delegations.").paginate("delegations", &["id"]),
+    admin_rpc("ListDelegations", TokenOrDelegation, ANY_GROUP).with_http_routes(&[
+        route("GET", "/delegations", "list_delegations", "List the running delegations.").with_pagination("delegations", &["id"]),
     ]),
-    admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).http(&[
+    admin_rpc("Invite", TokenOrMachine(ControlPlaneMachine), ADMINS).with_http_routes(&[
         route("POST", "/invitations", "invite", "Invite a user."),
     ]),
     admin_rpc("UseInvitation", InMessage, NO_GROUPS),
@@ -178,127 +178,127 @@ pub static OPERATIONS: &[Operation] = &[
     admin_rpc("FinishLogin", InMessage, NO_GROUPS),
     admin_rpc("RefreshLogin", InMessage, NO_GROUPS),
     admin_rpc("LogOut", InMessage, NO_GROUPS),
-    admin_rpc("LogInWorkload", InMessage, NO_GROUPS).http(&[
+    admin_rpc("LogInWorkload", InMessage, NO_GROUPS).with_http_routes(&[
         route("POST", "/workload-logins", "log_in_workload", "Exchange a platform's JWT for a service's token."),
     ]),
     admin_rpc("CreateConsoleLink", Token, ANY_GROUP),
     admin_rpc("RedeemConsoleLink", InMessage, NO_GROUPS),
-    admin_rpc("Scim", ScimToken, NO_GROUPS).size(Medium),
-    admin_rpc("ListTrusts", Token, Some(&READERS)).http(&[
+    admin_rpc("Scim", ScimToken, NO_GROUPS).with_size_limit(Medium),
+    admin_rpc("ListTrusts", Token, Some(&READERS)).with_http_routes(&[
         route("GET", "/federation", "list_federation_settings", "List providers, mappings, SCIM tokens and workload rules.")
-            .paginate("settings", &[]),
+            .with_pagination("settings", &[]),
     ]),
-    admin_rpc("ChangeTrust", Token, ADMINS).http(&[
-        route("POST", "/identity-providers", "add_provider", "Add or replace an identity provider.").into_field("add.provider"),
-        route("DELETE", "/identity-providers/{name}", "remove_provider", "Remove an identity provider.").into_field("remove_provider"),
-        route("POST", "/scim-tokens", "add_scim_token", "Set a provider's SCIM token by its hash.").into_field("add.scim_token"),
-        route("DELETE", "/scim-tokens/{provider}", "remove_scim_token", "Revoke a provider's SCIM token.").into_field("remove_scim_token"),
-        route("POST", "/group-mappings", "add_mapping", "Map a provider's group to a group in Writ.").into_field("add.mapping"),
+    admin_rpc("ChangeTrust", Token, ADMINS).with_http_routes(&[
+        route("POST", "/identity-providers", "add_provider", "Add or replace an identity provider.").with_request_field("add.provider"),
+        route("DELETE", "/identity-providers/{name}", "remove_provider", "Remove an identity provider.").with_request_field("remove_provider"),
+        route("POST", "/scim-tokens", "add_scim_token", "Set a provider's SCIM token by its hash.").with_request_field("add.scim_token"),
+        route("DELETE", "/scim-tokens/{provider}", "remove_scim_token", "Revoke a provider's SCIM token.").with_request_field("remove_scim_token"),
+        route("POST", "/group-mappings", "add_mapping", "Map a provider's group to a group in Writ.").with_request_field("add.mapping"),
         route("DELETE", "/group-mappings/{provider}/{provider_group}/{group}", "remove_mapping", "Remove a group mapping.")
-            .into_field("remove_mapping"),
-        route("POST", "/account-links", "link_account", "Link a user to an account at a provider.").into_field("add.link"),
-        route("POST", "/workload-rules", "add_workload", "Add or replace a workload rule.").into_field("add.workload"),
-        route("DELETE", "/workload-rules/{name}", "remove_workload", "Remove a workload rule.").into_field("remove_workload"),
+            .with_request_field("remove_mapping"),
+        route("POST", "/account-links", "link_account", "Link a user to an account at a provider.").with_request_field("add.link"),
+        route("POST", "/workload-rules", "add_workload", "Add or replace a workload rule.").with_request_field("add.workload"),
+        route("DELETE", "/workload-rules/{name}", "remove_workload", "Remove a workload rule.").with_request_field("remove_workload"),
     ]),
 
     // Approvals and notifications.
-    admin_rpc("ListApprovals", Token, ANY_GROUP).http(&[
-        route("GET", "/approvals", "list_approvals", "List the requests that you can see.").paginate("approvals", &["id"]),
+    admin_rpc("ListApprovals", Token, ANY_GROUP).with_http_routes(&[
+        route("GET", "/approvals", "list_approvals", "List the requests that you can see.").with_pagination("approvals", &["id"]),
     ]),
-    admin_rpc("ShowApproval", Token, ANY_GROUP).http(&[
+    admin_rpc("ShowApproval", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/approvals/{id}", "get_approval", "Get one request."),
     ]),
-    admin_rpc("WatchApprovals", Token, ANY_GROUP).http(&[
+    admin_rpc("WatchApprovals", Token, ANY_GROUP).with_http_routes(&[
         route("GET", "/approval-updates", "watch_approvals", "Stream the pending requests, and then each change."),
     ]),
-    admin_rpc("RequestAccess", Token, ANY_GROUP).http(&[
+    admin_rpc("RequestAccess", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/access-requests", "request_access", "Request temporary membership of a group."),
     ]),
-    admin_rpc("RequestDeployment", Token, ANY_GROUP).http(&[
+    admin_rpc("RequestDeployment", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/deployments", "request_deployment", "Request approval for a run of a migration tool."),
     ]),
-    admin_rpc("RunDeployment", Token, ANY_GROUP).http(&[
+    admin_rpc("RunDeployment", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/deployments/{id}/run", "run_deployment", "Start, keep alive or end a deployment. Repeat it within a minute."),
     ]),
-    admin_rpc("ObserveService", Token, ADMINS).http(&[
+    admin_rpc("ObserveService", Token, ADMINS).with_http_routes(&[
         route("POST", "/principals/{service}/observe", "observe_service", "Request observe mode for a service."),
     ]),
-    admin_rpc("ListChannels", Token, Some(&READERS)).http(&[
-        route("GET", "/channels", "list_channels", "List the notification channels.").paginate("channels", &["name"]),
+    admin_rpc("ListChannels", Token, Some(&READERS)).with_http_routes(&[
+        route("GET", "/channels", "list_channels", "List the notification channels.").with_pagination("channels", &["name"]),
     ]),
-    admin_rpc("AddChannel", Token, ADMINS).http(&[
+    admin_rpc("AddChannel", Token, ADMINS).with_http_routes(&[
         route("POST", "/channels", "add_channel", "Add a notification channel."),
     ]),
-    admin_rpc("RemoveChannel", Token, ADMINS).http(&[
+    admin_rpc("RemoveChannel", Token, ADMINS).with_http_routes(&[
         route("DELETE", "/channels/{name}", "remove_channel", "Remove a notification channel."),
     ]),
-    admin_rpc("ShowChannelSecret", Token, ADMINS).http(&[
+    admin_rpc("ShowChannelSecret", Token, ADMINS).with_http_routes(&[
         route("GET", "/channels/{name}/secret", "get_channel_secret", "Get the signing key that Writ generated for your webhook."),
     ]),
-    admin_rpc("TestChannel", Token, ADMINS).http(&[
+    admin_rpc("TestChannel", Token, ADMINS).with_http_routes(&[
         route("POST", "/channels/{name}/test", "test_channel", "Send a test message."),
     ]),
 
     // The fleet and the cluster.
-    admin_rpc("IssueJoinToken", Token, ADMINS).http(&[
+    admin_rpc("IssueJoinToken", Token, ADMINS).with_http_routes(&[
         route("POST", "/join-tokens", "issue_join_token", "Issue a join token for an edge or a lake."),
     ]),
-    admin_rpc("ListEdges", Token, Some(&APPROVAL_READERS)).http(&[
-        route("GET", "/edges", "list_edges", "List edges and lakes.").paginate("edges", &["id"]),
+    admin_rpc("ListEdges", Token, Some(&APPROVAL_READERS)).with_http_routes(&[
+        route("GET", "/edges", "list_edges", "List edges and lakes.").with_pagination("edges", &["id"]),
     ]),
-    admin_rpc("ListSessions", Token, ANY_GROUP).http(&[
-        route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").paginate("edges", &["edge"]),
+    admin_rpc("ListSessions", Token, ANY_GROUP).with_http_routes(&[
+        route("GET", "/sessions", "list_sessions", "List the open sessions that you can see, by edge.").with_pagination("edges", &["edge"]),
     ]),
-    admin_rpc("KillSession", Token, ANY_GROUP).http(&[
+    admin_rpc("KillSession", Token, ANY_GROUP).with_http_routes(&[
         route("POST", "/sessions/{session}/kill", "kill_session", "End a session."),
     ]),
-    admin_rpc("ClusterStatus", Token, Some(&READERS)).routing(LeaderOrLocal).http(&[
+    admin_rpc("ClusterStatus", Token, Some(&READERS)).with_routing(LeaderOrLocal).with_http_routes(&[
         route("GET", "/cluster", "get_cluster", "Get the status of the control plane."),
     ]),
-    admin_rpc("SetAdministratorRule", TokenOrMachine(Recovery), ADMINS).http(&[
+    admin_rpc("SetAdministratorRule", TokenOrMachine(Recovery), ADMINS).with_http_routes(&[
         route("PUT", "/cluster/two-administrators", "set_administrator_rule", "Turn the two-administrator rule on or off."),
     ]),
-    admin_rpc("Backup", Machine(Backup), NO_GROUPS).routing(Local),
+    admin_rpc("Backup", Machine(Backup), NO_GROUPS).with_routing(Local),
     cluster_rpc("ShowCa", Public, NO_GROUPS),
     cluster_rpc("InviteNode", Machine(NodeInvitation), NO_GROUPS),
     cluster_rpc("JoinCluster", InMessage, NO_GROUPS),
     cluster_rpc("AdmitWorkload", InMessage, NO_GROUPS),
-    cluster_rpc("PromoteNode", TokenOrMachine(NodeInvitation), ADMINS).http(&[
+    cluster_rpc("PromoteNode", TokenOrMachine(NodeInvitation), ADMINS).with_http_routes(&[
         route("POST", "/cluster/nodes/{id}/promote", "promote_node", "Make a node a voter."),
     ]),
-    cluster_rpc("RemoveNode", Token, ADMINS).http(&[
+    cluster_rpc("RemoveNode", Token, ADMINS).with_http_routes(&[
         route("DELETE", "/cluster/nodes/{id}", "remove_node", "Remove a control plane node."),
     ]),
-    cluster_rpc("LeadByNode", Token, ADMINS).http(&[
+    cluster_rpc("LeadByNode", Token, ADMINS).with_http_routes(&[
         route("POST", "/cluster/nodes/{id}/lead", "transfer_leadership", "Make a node the leader."),
     ]),
-    cluster_rpc("FinalizeUpgrade", Token, ADMINS).http(&[
+    cluster_rpc("FinalizeUpgrade", Token, ADMINS).with_http_routes(&[
         route("POST", "/cluster/finalize", "finalize_upgrade", "Finalize an upgrade."),
     ]),
-    cluster_rpc("RotateKeys", Token, ADMINS).http(&[
+    cluster_rpc("RotateKeys", Token, ADMINS).with_http_routes(&[
         route("POST", "/cluster/keys/rotate", "rotate_keys", "Rotate the cluster's keys."),
     ]),
-    cluster_rpc("RetireKeys", Token, ADMINS).http(&[
+    cluster_rpc("RetireKeys", Token, ADMINS).with_http_routes(&[
         route("POST", "/cluster/keys/retire", "retire_keys", "Stop trusting the previous keys."),
     ]),
 
     // Calls of edges, lakes and other control plane nodes.
     edge_rpc("Enroll", InMessage),
     edge_rpc("Renew", InMessage),
-    edge_rpc("Subscribe", Node).size(Large).routing(LeaderStream),
-    edge_rpc("ReportClassification", Edge).size(Large),
-    edge_rpc("RequestApproval", Edge).size(Large),
+    edge_rpc("Subscribe", Node).with_size_limit(Large).with_routing(LeaderStream),
+    edge_rpc("ReportClassification", Edge).with_size_limit(Large),
+    edge_rpc("RequestApproval", Edge).with_size_limit(Large),
     edge_rpc("WatchApproval", Edge),
     edge_rpc("UseGrant", Edge),
     edge_rpc("CancelApproval", Edge),
     edge_rpc("FinishApproval", Edge),
     edge_rpc("FindApprovals", Edge),
     edge_rpc("SuspendTemplate", Edge),
-    edge_rpc("ReportDeployment", Edge).size(Large),
-    replication_rpc("Append").size(Large),
+    edge_rpc("ReportDeployment", Edge).with_size_limit(Large),
+    replication_rpc("Append").with_size_limit(Large),
     replication_rpc("Elect"),
     replication_rpc("HandOver"),
     replication_rpc("EventsHeld"),
-    replication_rpc("Install").size(Large),
+    replication_rpc("Install").with_size_limit(Large),
     replication_rpc("InstallKeys"),
 ];

@@ -91,15 +91,15 @@ impl Operation {
         format!("/writ.v1.{}/{}", self.service, self.method)
     }
 
-    pub(super) const fn size(self, size: SizeLimit) -> Self {
+    pub(super) const fn with_size_limit(self, size: SizeLimit) -> Self {
         Self { size, ..self }
     }
 
-    pub(super) const fn routing(self, routing: Routing) -> Self {
+    pub(super) const fn with_routing(self, routing: Routing) -> Self {
         Self { routing, ..self }
     }
 
-    pub(super) const fn http(self, routes: &'static [HttpRoute]) -> Self {
+    pub(super) const fn with_http_routes(self, routes: &'static [HttpRoute]) -> Self {
         Self { routes, ..self }
     }
 }
@@ -122,11 +122,15 @@ pub struct HttpRoute {
 }
 
 impl HttpRoute {
-    pub(super) const fn into_field(self, field: &'static str) -> Self {
+    pub(super) const fn with_request_field(self, field: &'static str) -> Self {
         Self { field, ..self }
     }
 
-    pub(super) const fn paginate(self, list: &'static str, key: &'static [&'static str]) -> Self {
+    pub(super) const fn with_pagination(
+        self,
+        list: &'static str,
+        key: &'static [&'static str],
+    ) -> Self {
         Self { list: Some((list, key)), ..self }
     }
 }

@@ -158,7 +158,7 @@ fn to_datetime(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
 ///
 /// All CAs of a cluster have the same name. A cross certificate is then self-issued, and does not
 /// count against the path length limit that CAs from earlier versions have (RFC 5280, 4.2.1.9).
-fn authority_params(cluster: &str, now: Timestamp) -> Result<CertificateParams, CaError> {
+fn ca_certificate_params(cluster: &str, now: Timestamp) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
@@ -174,7 +174,7 @@ impl CertificateAuthority {
     pub fn generate(cluster: &str, now: Timestamp) -> Result<(String, String), CaError> {
         let key = KeyPair::generate().map_err(authority_error)?;
         let certificate =
-            authority_params(cluster, now)?.self_signed(&key).map_err(authority_error)?;
+            ca_certificate_params(cluster, now)?.self_signed(&key).map_err(authority_error)?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
 
@@ -202,9 +202,9 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<Vec<String>, CaError> {
         let key = KeyPair::from_pem(successor_key_pem).map_err(authority_error)?;
-        let mut params = authority_params(cluster, now)?;
+        let mut params = ca_certificate_params(cluster, now)?;
         params.use_authority_key_identifier_extension = true;
-        params.serial_number = Some(self.serial_number());
+        params.serial_number = Some(self.random_serial_number());
         let newest = params.signed_by(&key, &self.issuer).map_err(authority_error)?.pem();
         let all = std::iter::once(newest).chain(self.cross_certificates.iter().cloned());
         Ok(all.take(CROSS_CERTIFICATES_MAX).collect())
@@ -224,7 +224,7 @@ impl CertificateAuthority {
         constraints.is_some_and(|constraints| constraints.value.path_len_constraint.is_some())
     }
 
-    fn serial_number(&self) -> SerialNumber {
+    fn random_serial_number(&self) -> SerialNumber {
         let mut serial = [0; 16];
         (self.random)(&mut serial);
         serial[0] &= 0x7f; // a serial number is positive
@@ -264,13 +264,13 @@ impl CertificateAuthority {
         params.use_authority_key_identifier_extension = true;
         params.not_before = to_datetime(Timestamp(now.0 - BACKDATE_MICROS))?;
         params.not_after = to_datetime(now.plus(subject.certificate_lifetime()))?;
-        params.serial_number = Some(self.serial_number());
+        params.serial_number = Some(self.random_serial_number());
         Ok(params)
     }
 
     /// Issues a certificate chain for the key in `request`. Only the key is taken from the request; the
     /// control plane chooses the subject and the host names.
-    pub fn sign(
+    pub fn issue_certificate(
         &self,
         request: &SigningRequest,
         subject: &CertificateSubject,
@@ -329,7 +329,8 @@ mod tests {
         let csr = asked.serialize_request(&key).expect("a request").pem().expect("pem");
         let csr = SigningRequest::from_pem(&csr).expect("signed by its key");
         let subject = CertificateSubject::Node(NodeKind::Edge, "edge-1".parse().expect("id"));
-        let signed = ca().sign(&csr, &subject, &["localhost".to_owned()], NOW).expect("signed");
+        let signed =
+            ca().issue_certificate(&csr, &subject, &["localhost".to_owned()], NOW).expect("signed");
         let der = CertificateDer::from_pem_slice(signed.as_bytes()).expect("pem");
         assert_eq!(writ_node::peer::key_digest(&der), Ok(csr.key_digest().0));
         assert_eq!(CertificateSubject::from_certificate(&der), Some(subject));

@@ -137,7 +137,7 @@ impl KeysInUse {
     pub(super) fn save(&self, dir: &Path) -> Result<(), KeysError> {
         let path = dir.join(KEYS_IN_USE_FILE);
         let bytes = serde_json::to_vec(self).map_err(|_| KeysError::Damaged(path.clone()))?;
-        write_private(&path, &bytes)
+        write_owner_only_file(&path, &bytes)
     }
 }
 
@@ -228,8 +228,8 @@ impl KeyGeneration {
                 // The certificate is written last: a key without one was never used.
                 (None, _) => {
                     let (certificate, key) = CertificateAuthority::generate(CA_NAME, now)?;
-                    write_private(&key_path, key.as_bytes())?;
-                    write_private(&certificate_path, certificate.as_bytes())?;
+                    write_owner_only_file(&key_path, key.as_bytes())?;
+                    write_owner_only_file(&certificate_path, certificate.as_bytes())?;
                     (certificate, key)
                 }
             };
@@ -243,12 +243,12 @@ impl KeyGeneration {
 }
 
 /// Returns the path of the generation whose token key has `id`.
-pub(super) fn generation_file(dir: &Path, id: &str) -> PathBuf {
+pub(super) fn key_generation_path(dir: &Path, id: &str) -> PathBuf {
     dir.join(format!("{id}.json"))
 }
 
 /// Atomically writes a file that only its owner may read.
-pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeysError> {
+pub(crate) fn write_owner_only_file(path: &Path, bytes: &[u8]) -> Result<(), KeysError> {
     atomic_file::write(path, bytes, FileAccess::Private)
         .map_err(|source| KeysError::File { path: path.to_owned(), source })
 }
@@ -265,7 +265,7 @@ fn decode_utf8(path: &Path, bytes: Vec<u8>) -> Result<String, KeysError> {
     String::from_utf8(bytes).map_err(|_| KeysError::Damaged(path.to_owned()))
 }
 
-fn seed_file(dir: &Path, purpose: &str) -> PathBuf {
+fn seed_file_path(dir: &Path, purpose: &str) -> PathBuf {
     dir.join(format!("{purpose}.seed"))
 }
 
@@ -293,12 +293,12 @@ fn load_or_create_seed(
     purpose: &str,
     random: &RandomSource,
 ) -> Result<KeySeed, KeysError> {
-    let path = seed_file(dir, purpose);
+    let path = seed_file_path(dir, purpose);
     if let Some(seed) = read_seed(&path)? {
         return Ok(seed);
     }
     let seed = new_seed(random);
-    write_private(&path, hex::encode(seed).as_bytes())?;
+    write_owner_only_file(&path, hex::encode(seed).as_bytes())?;
     Ok(seed)
 }
 
@@ -308,15 +308,19 @@ fn load_or_create_key(
     purpose: &str,
     random: &RandomSource,
 ) -> Result<SigningKey, KeysError> {
-    SigningKey::new(purpose, &load_or_create_seed(dir, purpose, random)?, &seed_file(dir, purpose))
+    SigningKey::new(
+        purpose,
+        &load_or_create_seed(dir, purpose, random)?,
+        &seed_file_path(dir, purpose),
+    )
 }
 
 /// Loads the current token-signing key. Fails if no control plane has generated it yet.
 pub(crate) fn load_token_key(dir: &Path) -> Result<SigningKey, KeysError> {
     let (path, seed) = match KeysInUse::load(dir)?.current {
-        None => (seed_file(dir, "token"), read_seed(&seed_file(dir, "token"))?),
+        None => (seed_file_path(dir, "token"), read_seed(&seed_file_path(dir, "token"))?),
         Some(id) => {
-            let path = generation_file(dir, &id);
+            let path = key_generation_path(dir, &id);
             let stored =
                 read_if_exists(&path)?.map(|bytes| parse::<StoredGeneration>(&path, &bytes));
             (path, stored.transpose()?.map(|stored| stored.token_seed))

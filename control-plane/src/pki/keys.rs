@@ -18,7 +18,7 @@ use writ_model::{Secret, Timestamp};
 use crate::ids::{IdGenerator, REQUEST, RandomSource, RequestId};
 use crate::pki::ca::{CaError, CertificateSubject};
 use crate::pki::key_files::{
-    KeyGeneration, KeysError, KeysInUse, SigningKey, generation_file, write_private,
+    KeyGeneration, KeysError, KeysInUse, SigningKey, key_generation_path, write_owner_only_file,
 };
 use crate::pki::sealing::PasswordSealer;
 use crate::pki::value_sealer::ValueSealer;
@@ -106,7 +106,7 @@ impl KeySet {
 
     /// Returns true if a trusted CA issued `chain`. C6: a control plane node needs the current CA or
     /// a successor, and gets no overlap.
-    pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+    pub(crate) fn is_chain_trusted(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((leaf, intermediates)) = chain.split_first() else { return false };
         let verifier = match CertificateSubject::from_certificate(leaf) {
             Some(CertificateSubject::Node(..)) => &self.fleet_verifier,
@@ -118,7 +118,7 @@ impl KeySet {
     }
 
     /// Returns the key with which to verify a configuration that names the key `id`. A retired key is never returned.
-    pub(crate) fn config_key(&self, id: &str) -> &SigningKey {
+    pub(crate) fn config_verification_key(&self, id: &str) -> &SigningKey {
         let mut overlapping =
             self.generations.iter().filter(|keys| self.in_use.overlapping.contains(&keys.token.id));
         &overlapping.find(|keys| keys.config.id == id).unwrap_or(&self.current).config
@@ -156,11 +156,11 @@ impl ControlPlaneKeys {
     }
 
     /// Returns the keys that are in use now.
-    pub(crate) fn get(&self) -> Arc<KeySet> {
+    pub(crate) fn current_key_set(&self) -> Arc<KeySet> {
         Arc::clone(&self.set.borrow())
     }
 
-    /// Returns true if `set` is still the result of [`Self::get`].
+    /// Returns true if `set` is still the result of [`Self::current_key_set`].
     pub(crate) fn is_latest(&self, set: &Arc<KeySet>) -> bool {
         Arc::ptr_eq(&self.set.borrow(), set)
     }
@@ -171,41 +171,44 @@ impl ControlPlaneKeys {
         chain: Vec<CertificateDer<'static>>,
     ) -> impl Future<Output = ()> + use<> {
         let mut set = self.set.subscribe();
-        async move { _ = set.wait_for(|set| !set.trusts(&chain)).await }
+        async move { _ = set.wait_for(|set| !set.is_chain_trusted(&chain)).await }
     }
 
     /// Returns true if the log in `state` has the token key of any generation on disk.
-    pub(crate) fn matches_log(&self, state: &ControlState) -> bool {
-        self.get().generations.iter().any(|keys| state.token_keys.contains(&keys.token.token_key()))
+    pub(crate) fn has_token_key_in_log(&self, state: &ControlState) -> bool {
+        self.current_key_set()
+            .generations
+            .iter()
+            .any(|keys| state.token_keys.contains(&keys.token.token_key()))
     }
 
     /// Returns `prefix-` followed by 256 unguessable bits. A retried request gets the same secret
     /// on every node, so that it matches what the first attempt wrote to the log.
-    pub(crate) fn derive_secret(&self, prefix: &str, ids: &IdGenerator) -> String {
+    pub(crate) fn derive_retry_stable_secret(&self, prefix: &str, ids: &IdGenerator) -> String {
         let of_request = |request: &RequestId| {
             // Ed25519 signatures are deterministic and require the private key.
             let message = [prefix.as_bytes(), b" ", request.secret_seed()].concat();
-            let signature = self.get().current.token.pair.sign(&message);
+            let signature = self.current_key_set().current.token.pair.sign(&message);
             format!("{prefix}-{}", hex::encode(Sha256::digest(signature.as_ref())))
         };
         REQUEST.try_with(of_request).unwrap_or_else(|_| ids.new_secret(prefix))
     }
 
     /// Generates the keys of the next rotation, in their storage format.
-    pub(crate) fn generate(&self, now: Timestamp) -> Result<Secret<Vec<u8>>, KeysError> {
-        Ok(self.get().current.generate_successor(now, &self.random)?)
+    pub(crate) fn generate_next_keys(&self, now: Timestamp) -> Result<Secret<Vec<u8>>, KeysError> {
+        Ok(self.current_key_set().current.generate_successor(now, &self.random)?)
     }
 
-    /// Parses the output of [`Self::generate`].
-    pub(crate) fn parse(&self, stored: &[u8]) -> Result<KeyGeneration, KeysError> {
+    /// Parses the output of [`Self::generate_next_keys`].
+    pub(crate) fn parse_key_generation(&self, stored: &[u8]) -> Result<KeyGeneration, KeysError> {
         KeyGeneration::parse((&self.dir, &self.dir), stored, &self.random)
     }
 
-    /// Durably stores the output of [`Self::generate`] as the staged generation.
-    pub(crate) fn stage(&self, stored: &[u8]) -> Result<(), KeysError> {
+    /// Durably stores the output of [`Self::generate_next_keys`] as the staged generation.
+    pub(crate) fn store_staged_keys(&self, stored: &[u8]) -> Result<(), KeysError> {
         let _changing = self.change_lock.lock();
-        let (keys, before) = (Arc::new(self.parse(stored)?), self.get());
-        write_private(&generation_file(&self.dir, &keys.token.id), stored)?;
+        let (keys, before) = (Arc::new(self.parse_key_generation(stored)?), self.current_key_set());
+        write_owner_only_file(&key_generation_path(&self.dir, &keys.token.id), stored)?;
         let in_use = KeysInUse { staged: Some(keys.token.id.clone()), ..before.in_use.clone() };
         self.replace_key_set(
             in_use,
@@ -217,7 +220,7 @@ impl ControlPlaneKeys {
     /// the keys on disk, as that of a new node is.
     pub(crate) fn apply_rotations(&self, state: &ControlState) -> Result<(), KeysError> {
         let _changing = self.change_lock.lock();
-        let (log, before) = (&state.log.keys, self.get());
+        let (log, before) = (&state.log.keys, self.current_key_set());
         if log.version <= before.version() {
             return Ok(());
         }

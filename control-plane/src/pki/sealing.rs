@@ -79,7 +79,7 @@ impl PasswordSealer {
 
     /// Returns the secret from which mock salts are derived. A key rotation does not change it,
     /// because that would reveal which salts are real.
-    pub(crate) fn mock_salts(&self) -> Secret<[u8; KEY_BYTES]> {
+    pub(crate) fn mock_salt_secret(&self) -> Secret<[u8; KEY_BYTES]> {
         self.mock_salts.clone()
     }
 
@@ -175,6 +175,6 @@ mod tests {
         ] {
             assert!(passwords(vault, principal, salt, keys).is_empty());
         }
-        assert_ne!(vault.mock_salts(), other.mock_salts());
+        assert_ne!(vault.mock_salt_secret(), other.mock_salt_secret());
     }
 }

@@ -30,11 +30,11 @@ pub(crate) async fn install_staged_keys(
     mut state: watch::Receiver<Arc<ControlState>>,
     stored: &[u8],
 ) -> Result<(), StagingError> {
-    let new = keys.parse(stored)?;
+    let new = keys.parse_key_generation(stored)?;
     let expected = Some(StagedKeys { ca: new.ca_digest(), token_key_id: new.token.id });
     let announced = state.wait_for(|state| state.log.keys.staged == expected);
     let announced = tokio::time::timeout(STAGED_EVENT_TIMEOUT, announced).await;
     let announced = announced.ok().and_then(Result::ok).map(|state| Arc::clone(&state));
     keys.apply_rotations(announced.as_deref().ok_or(StagingError::NotAnnounced)?)?;
-    Ok(keys.stage(stored)?)
+    Ok(keys.store_staged_keys(stored)?)
 }

@@ -19,7 +19,7 @@ pub(crate) fn sign(
     (now, expires_at): (Timestamp, Timestamp),
 ) -> Result<String, TokenError> {
     let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.new_id("tok", now));
-    sign_claims(&keys.get().current.token, &claims)
+    sign_claims(&keys.current_key_set().current.token, &claims)
 }
 
 pub(crate) fn sign_claims(key: &SigningKey, claims: &TokenClaims) -> Result<String, TokenError> {

@@ -178,7 +178,7 @@ impl ConfigSet {
 
     /// Returns the messages that update a node of this environment from version `held` to this set.
     /// They are encoded once for all nodes that hold the same version.
-    pub(crate) async fn update_messages(
+    pub(crate) async fn encoded_update_since(
         self: &Arc<Self>,
         held: Option<ConfigSetVersion>,
         keys: &Arc<ControlPlaneKeys>,
@@ -186,11 +186,11 @@ impl ConfigSet {
     ) -> Option<EncodedFrames> {
         let from = held.filter(|held| self.deltas_since(held).is_some());
         let mut issued = self.message_cache.lock().await;
-        let signer = &keys.get().current.config;
+        let signer = &keys.current_key_set().current.config;
         let young = issued.take().filter(|known| {
             known.signed.key_id == signer.id && now.since(known.at) <= SIGNATURE_AGE_MAX
         });
-        let signed = || self.sign(signer, now);
+        let signed = || self.sign_epoch(signer, now);
         let new = || SignedMessageCache { at: now, signed: signed(), messages: HashMap::new() };
         let issued = issued.insert(young.unwrap_or_else(new));
         if let Some(known) = issued.messages.get(&from) {
@@ -198,12 +198,14 @@ impl ConfigSet {
         }
         let (set, signed) = (Arc::clone(self), issued.signed.clone());
         // Encoding a large set is slow, and Raft needs the runtime's threads.
-        let made = tokio::task::spawn_blocking(move || set.encode(from, signed)).await.ok()?;
+        let made = tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(from, signed))
+            .await
+            .ok()?;
         issued.messages.insert(from, Arc::clone(&made));
         Some(made)
     }
 
-    fn sign(&self, signer: &SigningKey, now: Timestamp) -> v1::SignedEpoch {
+    fn sign_epoch(&self, signer: &SigningKey, now: Timestamp) -> v1::SignedEpoch {
         let environment = self.environment.as_ref().map(ToString::to_string).unwrap_or_default();
         let ConfigSetVersion { epoch, root } = self.version;
         let statement = v1::EpochStatement {
@@ -218,7 +220,11 @@ impl ConfigSet {
         sign_statement(&statement, &signer.id, &signer.pair)
     }
 
-    fn encode(&self, from: Option<ConfigSetVersion>, signed: v1::SignedEpoch) -> EncodedFrames {
+    fn encode_snapshot_or_delta(
+        &self,
+        from: Option<ConfigSetVersion>,
+        signed: v1::SignedEpoch,
+    ) -> EncodedFrames {
         let keyed = |key: &str, bytes: &Bytes| v1::KeyedResource {
             key: key.to_owned(),
             resource: bytes.to_vec(),
@@ -317,14 +323,14 @@ fn encode_resources(
                 },
             );
         }
-        let vault = &keys.get().password_sealer;
+        let vault = &keys.current_key_set().password_sealer;
         let here =
             |known: &ServicePasswords| known.list.iter().any(|p| p.is_for_environment(environment));
         let with = state.passwords.iter().filter(|(_, known)| here(known));
         config.passwords = with
             .map(|(id, known)| (id.clone(), vault.decrypt_verifiers(id, known, environment)))
             .collect();
-        config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salts());
+        config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salt_secret());
     }
     put_base_resources(&mut all, &config);
     all.resources

@@ -81,7 +81,7 @@ impl ConfigFeed {
         }
         if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
-                let changes = convert_approvals::wire_approved_changes(state, environment);
+                let changes = convert_approvals::approved_changes_to_proto(state, environment);
                 if *self.changes != changes {
                     self.changes = Arc::new(changes);
                     is_news = true;
@@ -92,7 +92,7 @@ impl ConfigFeed {
         is_news
     }
 
-    fn replace_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
+    fn replace_config_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
         let named = ControlState::allowed_peers(&set.state().nodes, environment);
         self.outdated = !named.eq(ControlState::allowed_peers(&self.nodes, environment))
             || ControlState::recent_departures(&set.state().departures)
@@ -120,12 +120,12 @@ impl ConfigPublisher {
 
     /// Verifies a node's claim to hold a configuration set. Only a signature by this control plane
     /// is accepted.
-    pub(crate) fn verify_held_epoch(
+    pub(crate) fn verify_signed_epoch(
         &self,
         held: &v1::SignedEpoch,
     ) -> Result<VerifiedEpoch, StoreError> {
-        let keys = self.keys.get();
-        let signer = keys.config_key(&held.key_id);
+        let keys = self.keys.current_key_set();
+        let signer = keys.config_verification_key(&held.key_id);
         verify_epoch(held, &signer.id, &signer.public_key())
     }
 
@@ -226,7 +226,7 @@ impl ConfigPublisher {
             }
         };
         if let Some(feed) = self.feeds.lock().get(&environment) {
-            feed.send_modify(|feed| feed.replace_set(set, environment.as_ref()));
+            feed.send_modify(|feed| feed.replace_config_set(set, environment.as_ref()));
         }
         if is_sync {
             // The feeds take turns, so they share the pause.

@@ -42,12 +42,12 @@ fn person(id: &str) -> Principal {
 impl World {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let random = ControlPlanePorts::standard().random;
+        let random = ControlPlanePorts::production().random;
         let keys = ControlPlaneKeys::load_or_generate(&dir.path().join("keys"), NOW, &random)
             .expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let (cluster, admin) = ("c".to_owned(), person("user:admin"));
-        let token_key = world.keys.get().current.token.token_key();
+        let token_key = world.keys.current_key_set().current.token.token_key();
         world.run(ActorName::System, Command::Bootstrap { cluster, admin, token_key });
         let environment = Environment {
             name: prod(),
@@ -117,7 +117,7 @@ impl World {
     }
 
     fn store(&self) -> ConfigStore {
-        let signer = &self.keys.get().current.config;
+        let signer = &self.keys.current_key_set().current.config;
         ConfigStore::new(Some(&prod()), &signer.id, &signer.public_key())
     }
 }
@@ -165,12 +165,14 @@ async fn node_reaches_the_newest_config_by_delta_or_snapshot_from_any_version() 
     assert_eq!(newest.version(), world.build_set(None).version(), "whatever was there before it");
     for set in &sets {
         let mut store = world.store();
-        let first = set.update_messages(None, &world.keys, NOW).await.expect("encoded");
+        let first = set.encoded_update_since(None, &world.keys, NOW).await.expect("encoded");
         let (_, was_all) = apply_frames(&mut store, &first);
         assert!(was_all);
         let held = set.version();
-        let messages = newest.update_messages(Some(held), &world.keys, NOW).await.expect("encoded");
-        let again = newest.update_messages(Some(held), &world.keys, NOW).await.expect("encoded");
+        let messages =
+            newest.encoded_update_since(Some(held), &world.keys, NOW).await.expect("encoded");
+        let again =
+            newest.encoded_update_since(Some(held), &world.keys, NOW).await.expect("encoded");
         assert!(Arc::ptr_eq(&messages, &again), "encoded once for all that hold it");
         let (config, was_all) = apply_frames(&mut store, &messages);
         assert_eq!((config, was_all), (world.state.edge_config(Some(&prod())), false));
@@ -178,7 +180,8 @@ async fn node_reaches_the_newest_config_by_delta_or_snapshot_from_any_version() 
         assert_eq!(newest.principals_revoked_since(&held).len(), usize::from(is_over), "{held:?}");
     }
     let unknown = ConfigSetVersion { root: [0; 32], ..sets[0].version() };
-    let messages = newest.update_messages(Some(unknown), &world.keys, NOW).await.expect("encoded");
+    let messages =
+        newest.encoded_update_since(Some(unknown), &world.keys, NOW).await.expect("encoded");
     assert!(
         apply_frames(&mut world.store(), &messages).1,
         "control: who holds something else gets all"
@@ -193,7 +196,7 @@ async fn config_signature_is_cached_briefly_and_then_renewed() {
         let mut store = world.store();
         apply_frames(
             &mut store,
-            &set.update_messages(None, &world.keys, at).await.expect("encoded"),
+            &set.encoded_update_since(None, &world.keys, at).await.expect("encoded"),
         );
         store.signed().expect("held").clone()
     };
@@ -209,7 +212,7 @@ fn feed_notifies_nodes_only_of_changes_that_affect_them() {
     let prod = prod();
     let mut feed = ConfigFeed::default();
     assert!(feed.refresh(&world.state, Some(&prod)));
-    feed.replace_set(world.build_set(None), Some(&prod));
+    feed.replace_config_set(world.build_set(None), Some(&prod));
     assert!(!feed.refresh(&world.state, Some(&prod)) && !feed.is_outdated(&world.state));
     let mut look =
         |world: &World| (feed.refresh(&world.state, Some(&prod)), feed.is_outdated(&world.state));

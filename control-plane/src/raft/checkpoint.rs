@@ -69,7 +69,7 @@ impl StateCheckpoint {
     }
 
     /// Records that the stored checkpoint is the state at event `last`.
-    pub(super) fn set_position(&self, last: EventSeq) {
+    pub(super) fn set_checkpointed_event(&self, last: EventSeq) {
         self.last.store(last.0, Ordering::Relaxed);
     }
 
@@ -86,7 +86,7 @@ impl StateCheckpoint {
     }
 
     /// Returns true if a checkpoint is due after event `last`. The caller must then write it.
-    pub(super) fn claim_if_due(&self, last: EventSeq) -> bool {
+    pub(super) fn claim_write_if_due(&self, last: EventSeq) -> bool {
         let known = self.last.load(Ordering::Relaxed);
         last.0.saturating_sub(known) >= CHECKPOINT_INTERVAL_EVENTS
             && self

@@ -44,7 +44,7 @@ impl ClusterView {
         let is_cut_off = |leader: u64| match leader == own_id {
             true => !decides_alone && time_since_quorum_ack(raft) > Some(LEADER_LOSS_TIMEOUT),
             // Raft still names it as the leader, but requests forwarded to it would hang.
-            false => contact.time_since_append(leader) > LEADER_LOSS_TIMEOUT,
+            false => contact.time_since_leader_contact(leader) > LEADER_LOSS_TIMEOUT,
         };
         Self {
             own_id,

@@ -177,7 +177,7 @@ pub(super) fn decode_entry(bytes: &[u8]) -> io::Result<RaftEntry> {
     Ok(RaftEntry { log_id: log_id.into(), payload })
 }
 
-pub(super) fn encode_applied(
+pub(super) fn encode_applied_position(
     last: Option<LogId>,
     membership: &StoredMembership,
     event: Option<EventSeq>,
@@ -194,7 +194,7 @@ pub(super) fn encode_applied(
 /// The last applied log id, the membership, and the last applied event.
 pub(super) type AppliedPosition = (Option<LogId>, StoredMembership, Option<EventSeq>);
 
-pub(super) fn decode_applied(bytes: &[u8]) -> io::Result<AppliedPosition> {
+pub(super) fn decode_applied_position(bytes: &[u8]) -> io::Result<AppliedPosition> {
     let AppliedRow { last, membership_at, membership, event } = decode(bytes)?;
     let stored = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
     Ok((last.map(Into::into), stored, event.map(EventSeq)))

@@ -35,8 +35,8 @@ pub(super) async fn monitor_leader(
         };
         let wait = match leader {
             None => Duration::MAX,
-            Some((id, _)) if contact.time_since_append(id) < lease => {
-                lease.saturating_sub(contact.time_since_append(id))
+            Some((id, _)) if contact.time_since_leader_contact(id) < lease => {
+                lease.saturating_sub(contact.time_since_leader_contact(id))
             }
             Some((id, address)) => {
                 let is_gone = contact.may_lead() && network.is_known_down(id, &address).await;

@@ -67,8 +67,8 @@ impl LogStore {
         Self { store, tail: Arc::default() }
     }
 
-    fn log_id(&self, key: &str) -> io::Result<Option<LogId>> {
-        self.store.meta(key)?.map(|bytes| codec::decode_log_id(&bytes)).transpose()
+    fn read_log_id(&self, key: &str) -> io::Result<Option<LogId>> {
+        self.store.get_meta(key)?.map(|bytes| codec::decode_log_id(&bytes)).transpose()
     }
 
     /// Makes all writes so far durable, without holding up the runtime.
@@ -88,7 +88,7 @@ impl RaftLogReader<Types> for LogStore {
             return Ok(entries);
         }
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        for row in self.store.rows(LOG_FAMILY, start)? {
+        for row in self.store.iter_rows_from(LOG_FAMILY, start)? {
             let (index, encoded) = row?;
             if index >= end || bytes >= APPEND_BYTES_MAX {
                 break;
@@ -114,7 +114,7 @@ impl RaftLogReader<Types> for LogStore {
             return Ok(entries);
         }
         let mut entries = Vec::new();
-        for row in self.store.rows(LOG_FAMILY, start)? {
+        for row in self.store.iter_rows_from(LOG_FAMILY, start)? {
             let (index, bytes) = row?;
             if !range.contains(&index) {
                 break;
@@ -125,7 +125,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
-        self.store.meta(VOTE_KEY)?.map(|bytes| codec::decode_vote(&bytes)).transpose()
+        self.store.get_meta(VOTE_KEY)?.map(|bytes| codec::decode_vote(&bytes)).transpose()
     }
 }
 
@@ -133,7 +133,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let last_purged_log_id = self.log_id(PURGED_KEY)?;
+        let last_purged_log_id = self.read_log_id(PURGED_KEY)?;
         let last = self.store.last_row(LOG_FAMILY)?;
         let last = last.map(|(_, bytes)| codec::decode_entry(&bytes)).transpose()?;
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
@@ -159,7 +159,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.log_id(COMMITTED_KEY)
+        self.read_log_id(COMMITTED_KEY)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::IdGenerator;
-use crate::pki::key_files::write_private;
+use crate::pki::key_files::write_owner_only_file;
 use crate::raft::{OpenError, RaftStore};
 
 /// The file's name in the data directory.
@@ -38,7 +38,7 @@ pub(crate) struct MemberIdentity {
 
 impl MemberIdentity {
     /// Returns true if this node created the log.
-    pub(crate) fn is_founder(&self) -> bool {
+    pub(crate) fn is_founding_node(&self) -> bool {
         self.id == self.recorded_as
     }
 
@@ -75,7 +75,7 @@ impl MemberIdentity {
 
     fn save_to_file(&self, path: &Path) -> Result<(), OpenError> {
         let text = serde_json::to_vec(self).unwrap_or_default();
-        Ok(write_private(path, &text)?)
+        Ok(write_owner_only_file(path, &text)?)
     }
 
     /// Stores this identity in a new `data_dir`.

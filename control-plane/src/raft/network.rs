@@ -78,11 +78,11 @@ impl PeerNetwork {
         let mut open = self.channels.lock();
         if let Some((client, to, stamp)) = open.get(&(id, load))
             && to == address
-            && self.connector.is_fresh(stamp)
+            && self.connector.is_certificate_stamp_current(stamp)
         {
             return Ok(client.clone());
         }
-        let stamp = self.connector.stamp();
+        let stamp = self.connector.current_certificate_stamp();
         let channel = self.connector.channel(id, address).map_err(unreachable_error)?;
         let client = ReplicationServiceClient::new(channel);
         open.insert((id, load), (client.clone(), address.to_owned(), stamp));
@@ -176,7 +176,7 @@ impl PeerRaftClient {
     /// reply, which would add a cross-region round trip to every write. That reply is then dropped:
     /// Raft would count it for every request issued up to the same entry, and believe that the node
     /// heard from the leader later than it did.
-    async fn append_next(
+    async fn send_next_append_request(
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
         option: RPCOption,
@@ -194,7 +194,8 @@ impl PeerRaftClient {
                     continue;
                 }
                 let (node, option) = (self.clone(), option.clone());
-                let notice = tokio::spawn(async move { node.append(request, &option).await });
+                let notice =
+                    tokio::spawn(async move { node.send_append_entries(request, &option).await });
                 tokio::select! {
                     biased;
                     reply = notice => reply.unwrap_or_else(|error| Err(unreachable_error(error).into())),
@@ -204,7 +205,7 @@ impl PeerRaftClient {
                     }
                 }
             } else {
-                self.append(request, &option).await
+                self.send_append_entries(request, &option).await
             };
             let reply = reply.map(|reply| reply.into_stream_result(previous, last));
             let is_whole = matches!(&reply, Ok(Ok(upto)) if *upto == last);
@@ -212,7 +213,7 @@ impl PeerRaftClient {
         }
     }
 
-    async fn append(
+    async fn send_append_entries(
         &self,
         rpc: AppendEntriesRequest<Types>,
         option: &RPCOption,
@@ -295,7 +296,7 @@ impl PeerRaftClient {
         let first = v1::InstallPart {
             call: Some(call),
             vote: Some(wire::encode_vote(&vote)),
-            position: codec::encode_applied(meta.last_log_id, &meta.last_membership, None),
+            position: codec::encode_applied_position(meta.last_log_id, &meta.last_membership, None),
             last_event: snapshot.last.0,
             last_hash: last_hash.0.to_vec(),
             answered: snapshot.dedup_entries.clone(),
@@ -305,7 +306,8 @@ impl PeerRaftClient {
         tokio::task::spawn_blocking(move || {
             let (mut after, mut part) = (held, first);
             while parts.blocking_send(part).is_ok() {
-                let page = snapshot.store.stored_events(after, snapshot.last, SNAPSHOT_CHUNK_BYTES);
+                let page =
+                    snapshot.store.read_raw_events(after, snapshot.last, SNAPSHOT_CHUNK_BYTES);
                 // After a read error the stream ends early, and the receiver rejects the snapshot.
                 let events = page.unwrap_or_default();
                 if events.is_empty() {
@@ -328,7 +330,7 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.append(rpc, &option).await
+        self.send_append_entries(rpc, &option).await
     }
 
     fn stream_append<'s, S>(
@@ -344,7 +346,8 @@ impl RaftNetworkV2<Types> for PeerRaftClient {
             let option = option.clone();
             async move {
                 let mut requests = requests?;
-                let (reply, is_whole) = node.append_next(&mut requests, option).await?;
+                let (reply, is_whole) =
+                    node.send_next_append_request(&mut requests, option).await?;
                 // End the stream after a partial or failed append. Raft restarts from there.
                 Some((reply, is_whole.then_some(requests)))
             }

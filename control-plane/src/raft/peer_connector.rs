@@ -50,12 +50,12 @@ pub(crate) struct PeerConnector {
 
 impl PeerConnector {
     /// Returns the stamp for a certificate or a channel that is about to be created.
-    pub(crate) fn stamp(&self) -> CertificateStamp {
-        CertificateStamp { at: (self.clock)(), keys: self.keys.get() }
+    pub(crate) fn current_certificate_stamp(&self) -> CertificateStamp {
+        CertificateStamp { at: (self.clock)(), keys: self.keys.current_key_set() }
     }
 
     /// Returns false if the certificate or channel with this stamp must be replaced.
-    pub(crate) fn is_fresh(&self, stamp: &CertificateStamp) -> bool {
+    pub(crate) fn is_certificate_stamp_current(&self, stamp: &CertificateStamp) -> bool {
         (self.clock)().since(stamp.at) < OWN_CERTIFICATE_RENEWAL_AGE
             && self.keys.is_latest(&stamp.keys)
     }
@@ -71,8 +71,9 @@ impl PeerConnector {
         let is_it: EnrollmentCheck = Arc::new(move |peer, _| peer.name == name);
         let expected = ExpectedPeer::require_enrolled(PeerRole::ControlPlane, is_it);
         // C6: a node that was removed before a rotation holds the previous CA's key.
-        let keys = self.keys.get();
-        let endpoint = self.endpoint(self.identity.id, address, expected, keys.current.ca.pem())?;
+        let keys = self.keys.current_key_set();
+        let endpoint =
+            self.build_mtls_endpoint(self.identity.id, address, expected, keys.current.ca.pem())?;
         let endpoint = endpoint
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -85,13 +86,13 @@ impl PeerConnector {
     /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
     /// the log.
     pub(crate) fn lake_channel(&self, address: &str) -> Result<Channel, String> {
-        let trusted = &self.keys.get().trusted_pem;
+        let trusted = &self.keys.current_key_set().trusted_pem;
         Ok(self
-            .endpoint(self.identity.recorded_as, address, PeerRole::Lake, trusted)?
+            .build_mtls_endpoint(self.identity.recorded_as, address, PeerRole::Lake, trusted)?
             .connect_lazy())
     }
 
-    fn endpoint(
+    fn build_mtls_endpoint(
         &self,
         id: u64,
         address: &str,
@@ -101,7 +102,7 @@ impl PeerConnector {
         let subject = CertificateSubject::ControlPlane(id);
         let own = self
             .keys
-            .get()
+            .current_key_set()
             .own_issuer
             .ca
             .issue_own_certificate(&subject, &[], (self.clock)())

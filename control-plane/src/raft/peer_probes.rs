@@ -40,7 +40,7 @@ pub(super) async fn probe_peers(
         let known = others().map(|(id, _)| level(id)).min();
         known_to_all.set(known.unwrap_or(SINGLE_NODE_LEVEL));
         answers.retain(|(id, _)| standing.voters.contains(id));
-        bar_skewed_leader(&raft, &contact, &standing, &answers).await;
+        block_leadership_if_clock_skewed(&raft, &contact, &standing, &answers).await;
         let wait = if known.is_none() { Duration::MAX } else { PROBE_INTERVAL };
         if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
             return;
@@ -50,7 +50,7 @@ pub(super) async fn probe_peers(
 
 /// Prevents a node with a skewed clock from leading. It still replicates and votes, which need no
 /// clock.
-async fn bar_skewed_leader(
+async fn block_leadership_if_clock_skewed(
     raft: &Raft,
     contact: &PeerTracker,
     standing: &ClusterView,

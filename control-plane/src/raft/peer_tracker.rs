@@ -68,12 +68,12 @@ pub(crate) fn is_clock_skewed(others: &[PeerReport], voters: usize) -> bool {
 
 impl PeerTracker {
     /// Records that node `id` sent a message as the leader.
-    pub(crate) fn record_append(&self, id: u64) {
+    pub(crate) fn record_leader_contact(&self, id: u64) {
         self.0.lock().last_append.insert(id, Instant::now());
     }
 
     /// Returns the time since node `id` last sent a message as the leader.
-    pub(crate) fn time_since_append(&self, id: u64) -> Duration {
+    pub(crate) fn time_since_leader_contact(&self, id: u64) -> Duration {
         self.0.lock().last_append.get(&id).map_or(Duration::MAX, Instant::elapsed)
     }
 
@@ -92,7 +92,7 @@ impl PeerTracker {
     }
 
     /// Returns the time of the newest backup that a peer has reported.
-    pub(crate) fn last_backup(&self) -> Timestamp {
+    pub(crate) fn last_backup_time(&self) -> Timestamp {
         self.0.lock().last_backup
     }
 

@@ -114,7 +114,7 @@ impl ReplicationService for ReplicationHandler {
     ) -> Result<Response<v1::AppendReply>, Status> {
         self.authorize_peer(&request, request.get_ref().call.as_ref())?;
         let v1::AppendRequest { call, vote, previous, entries, committed } = request.into_inner();
-        self.peers.record_append(call.map_or(0, |call| call.from));
+        self.peers.record_leader_contact(call.map_or(0, |call| call.from));
         let rpc = AppendEntriesRequest {
             vote: wire::decode_vote(vote)?,
             prev_log_id: previous.map(wire::decode_log_id),
@@ -184,7 +184,7 @@ impl ReplicationService for ReplicationHandler {
             process: self.process_id.clone(),
             level: LATEST_FORMAT_LEVEL,
             now_micros: (self.clock)().0,
-            last_backup_micros: crate::marker_files::last_backup(&self.data_dir).0,
+            last_backup_micros: crate::marker_files::last_backup_time(&self.data_dir).0,
         }))
     }
 
@@ -214,7 +214,7 @@ impl ReplicationService for ReplicationHandler {
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
         let (vote, last) = (wire::decode_vote(vote)?, EventSeq(last_event));
         let (last_log_id, last_membership, _) =
-            codec::decode_applied(&position).map_err(error_status)?;
+            codec::decode_applied_position(&position).map_err(error_status)?;
         self.receive_snapshot_events(parts, (last, last_hash)).await?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let snapshot =

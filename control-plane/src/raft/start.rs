@@ -109,14 +109,14 @@ pub(crate) async fn start(
             io::ErrorKind::Unsupported => OpenError::TooOld(error),
             _ => OpenError::Replay(error),
         })?;
-    let (state, prepared) = (machine.watch(), machine.prepared_slot());
-    let (last_unverified, dedup) = (machine.last_unverified(), machine.dedup_cache());
+    let (state, prepared) = (machine.watch_state(), machine.prepared_state_slot());
+    let (last_unverified, dedup) = (machine.last_unverified_event(), machine.dedup_cache());
     let (own, log) = (nodes.identity.clone(), LogStore::new(Arc::clone(&store)));
     let settings = Arc::new(raft_config()?);
     let network = PeerNetwork::new(nodes);
     let raft = Raft::new(own.id, settings, network.clone(), log, machine);
     let raft = raft.await.map_err(open_error)?;
-    if own.is_founder() && !raft.is_initialized().await.map_err(open_error)? {
+    if own.is_founding_node() && !raft.is_initialized().await.map_err(open_error)? {
         let members = BTreeMap::from([(own.id, BasicNode { addr: address.clone() })]);
         raft.initialize(members).await.map_err(open_error)?;
     }

@@ -52,7 +52,7 @@ impl PreparedStateSlot {
 
     /// Takes the stored state if it is the state after `last`. The hash covers all earlier events,
     /// and so identifies the state.
-    fn take(&self, last: &EventEnvelope) -> Option<Arc<ControlState>> {
+    fn take_if_matches_event(&self, last: &EventEnvelope) -> Option<Arc<ControlState>> {
         self.0.lock().take().filter(|state| state.last_hash == last.hash())
     }
 }
@@ -74,8 +74,8 @@ impl EventStateMachine {
     /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
     /// one.
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
-        let (applied, membership, end) = match store.meta(APPLIED_KEY)? {
-            Some(bytes) => codec::decode_applied(&bytes)?,
+        let (applied, membership, end) = match store.get_meta(APPLIED_KEY)? {
+            Some(bytes) => codec::decode_applied_position(&bytes)?,
             None => (None, StoredMembership::default(), None),
         };
         // Discard the events of a snapshot transfer that was interrupted.
@@ -93,9 +93,9 @@ impl EventStateMachine {
                 ControlState::default()
             });
         let last_unverified = state.last;
-        checkpoint.set_position(last_unverified);
+        checkpoint.set_checkpointed_event(last_unverified);
         loop {
-            let page = store.events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
+            let page = store.read_events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
             if page.is_empty() {
                 break;
             }
@@ -103,7 +103,7 @@ impl EventStateMachine {
                 state.apply(envelope).map_err(event_apply_error)?;
             }
         }
-        if checkpoint.claim_if_due(state.last) {
+        if checkpoint.claim_write_if_due(state.last) {
             checkpoint.write_or_warn(&state);
         }
         let (state, _) = watch::channel(Arc::new(state));
@@ -113,13 +113,13 @@ impl EventStateMachine {
 
     /// Returns a receiver of the current state and its changes.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
+    pub fn watch_state(&self) -> watch::Receiver<Arc<ControlState>> {
         self.state.subscribe()
     }
 
     /// Returns the last event that startup skipped. [`super::checkpoint::verify_hash_chain`] verifies the events up to it.
     #[must_use]
-    pub fn last_unverified(&self) -> EventSeq {
+    pub fn last_unverified_event(&self) -> EventSeq {
         self.last_unverified
     }
 
@@ -131,7 +131,7 @@ impl EventStateMachine {
 
     /// Returns the slot where the writer stores precomputed states.
     #[must_use]
-    pub fn prepared_slot(&self) -> PreparedStateSlot {
+    pub fn prepared_state_slot(&self) -> PreparedStateSlot {
         self.prepared.clone()
     }
 
@@ -153,7 +153,7 @@ impl EventStateMachine {
         if batch.after < state.last {
             return Ok(ApplyOutcome::Superseded);
         }
-        match batch.events.last().and_then(|last| self.prepared.take(last)) {
+        match batch.events.last().and_then(|last| self.prepared.take_if_matches_event(last)) {
             Some(ready) => *state = ready,
             None => {
                 let next = Arc::make_mut(state);
@@ -166,8 +166,8 @@ impl EventStateMachine {
     }
 
     /// Adds the applied position to `write`, with `last` as the last applied event.
-    fn put_applied(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
-        let bytes = codec::encode_applied(self.applied, &self.membership, Some(last));
+    fn put_applied_position(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
+        let bytes = codec::encode_applied_position(self.applied, &self.membership, Some(last));
         write.put_cf(self.store.column_family(META_FAMILY)?, APPLIED_KEY, bytes);
         Ok(())
     }
@@ -200,11 +200,11 @@ impl RaftStateMachine<Types> for EventStateMachine {
                 }
             }
             self.applied = Some(entry.log_id);
-            self.put_applied(&mut write, state.last)?;
+            self.put_applied_position(&mut write, state.last)?;
             // Not synced: events and position are one write, and the Raft log can always repeat it.
             self.store.write(write)?;
             if state.last != self.state.borrow().last {
-                if self.checkpoint.claim_if_due(state.last) {
+                if self.checkpoint.claim_write_if_due(state.last) {
                     let (checkpoint, state) = (self.checkpoint.clone(), Arc::clone(&state));
                     tokio::task::spawn_blocking(move || checkpoint.write_or_warn(&state));
                 }
@@ -241,11 +241,11 @@ impl RaftStateMachine<Types> for EventStateMachine {
         self.dedup.merge_serialized(&snapshot.dedup_entries);
         // One atomic write: after a crash the node has either the old log or the new one.
         let mut write = WriteBatch::default();
-        self.put_applied(&mut write, state.last)?;
+        self.put_applied_position(&mut write, state.last)?;
         write.put_cf(
             self.store.column_family(META_FAMILY)?,
             SNAPSHOT_KEY,
-            encode_snapshot(meta, state.last),
+            encode_snapshot_metadata(meta, state.last),
         );
         self.store.write(write)?;
         let store = Arc::clone(&self.store);
@@ -255,11 +255,11 @@ impl RaftStateMachine<Types> for EventStateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let Some(bytes) = self.store.meta(SNAPSHOT_KEY)? else { return Ok(None) };
+        let Some(bytes) = self.store.get_meta(SNAPSHOT_KEY)? else { return Ok(None) };
         let (last, position) = bytes
             .split_first_chunk::<8>()
             .ok_or_else(|| io::Error::other("the snapshot's position is damaged"))?;
-        let (last_log_id, last_membership, _) = codec::decode_applied(position)?;
+        let (last_log_id, last_membership, _) = codec::decode_applied_position(position)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let last = EventSeq(u64::from_be_bytes(*last));
         let (store, dedup_entries) = (Arc::clone(&self.store), self.dedup.to_bytes());
@@ -277,7 +277,7 @@ fn apply_snapshot_events(
     // Committed events are a prefix of the leader's: only what is missing here is taken.
     while state.last < snapshot.last {
         let from = EventSeq(state.last.0.saturating_add(1));
-        let page = snapshot.store.events(from, PAGE_EVENTS)?;
+        let page = snapshot.store.read_events(from, PAGE_EVENTS)?;
         if page.is_empty() {
             return Err(io::Error::other("the snapshot is missing events"));
         }
@@ -297,7 +297,7 @@ fn apply_snapshot_events(
 fn read_dedup_entries(store: &RaftStore, applied: Option<LogId>) -> io::Result<Vec<DedupEntry>> {
     let Some(LogId { index: last, .. }) = applied else { return Ok(Vec::new()) };
     let mut answers = Vec::new();
-    for row in store.rows(LOG_FAMILY, last.saturating_sub(DEDUP_SCAN_ENTRIES))? {
+    for row in store.iter_rows_from(LOG_FAMILY, last.saturating_sub(DEDUP_SCAN_ENTRIES))? {
         let (index, bytes) = row?;
         if index > last {
             break;
@@ -321,9 +321,9 @@ fn validate_checkpoint(store: &RaftStore, state: ControlState) -> io::Result<Con
     }
 }
 
-fn encode_snapshot(meta: &SnapshotMeta, last: EventSeq) -> Vec<u8> {
+fn encode_snapshot_metadata(meta: &SnapshotMeta, last: EventSeq) -> Vec<u8> {
     let mut bytes = last.0.to_be_bytes().to_vec();
-    bytes.extend(codec::encode_applied(meta.last_log_id, &meta.last_membership, None));
+    bytes.extend(codec::encode_applied_position(meta.last_log_id, &meta.last_membership, None));
     bytes
 }
 
@@ -343,7 +343,7 @@ impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        self.store.put_meta(SNAPSHOT_KEY, &encode_snapshot(&meta, self.last))?;
+        self.store.put_meta(SNAPSHOT_KEY, &encode_snapshot_metadata(&meta, self.last))?;
         // The log before it may be purged once this returns.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;

@@ -182,7 +182,7 @@ impl RaftStore {
 
     /// Returns RocksDB's count of write-ahead log syncs.
     #[must_use]
-    pub fn sync_count(&self) -> u64 {
+    pub fn wal_sync_count(&self) -> u64 {
         self.options.get_ticker_count(rocksdb::statistics::Ticker::WalFileSynced)
     }
 
@@ -206,7 +206,7 @@ impl RaftStore {
         self.db.write(batch).map_err(to_io_error)
     }
 
-    pub(super) fn meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn get_meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
         self.db.get_cf(self.column_family(META_FAMILY)?, key).map_err(to_io_error)
     }
 
@@ -219,7 +219,7 @@ impl RaftStore {
     }
 
     /// Iterates over the rows of `family` in order, starting at key `from`.
-    pub(super) fn rows(
+    pub(super) fn iter_rows_from(
         &self,
         family: &'static str,
         from: u64,
@@ -243,7 +243,7 @@ impl RaftStore {
 
     /// Returns the shipping position, in the shipper's own encoding.
     pub fn shipping_position(&self) -> io::Result<Option<Vec<u8>>> {
-        self.meta(SHIPPING_POSITION_KEY)
+        self.get_meta(SHIPPING_POSITION_KEY)
     }
 
     /// Stores the shipping position. It is not synced, because a lost position can be recomputed.
@@ -253,7 +253,7 @@ impl RaftStore {
 
     /// Returns the serialized identity of the node that owns this store.
     pub(crate) fn member_identity(&self) -> io::Result<Option<Vec<u8>>> {
-        self.meta(MEMBER_IDENTITY_KEY)
+        self.get_meta(MEMBER_IDENTITY_KEY)
     }
 
     /// Durably stores the node's serialized identity.
@@ -303,7 +303,7 @@ impl RaftStore {
         end: EventSeq,
         limit: usize,
     ) -> io::Result<ChainLinks> {
-        let rows = self.rows(EVENTS_FAMILY, checked.seq().0.saturating_add(1))?;
+        let rows = self.iter_rows_from(EVENTS_FAMILY, checked.seq().0.saturating_add(1))?;
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
         rows.take(limit).try_fold(checked, |before, row| {
             let links = ChainLinks::read(&row?.1).map_err(io::Error::other)?;
@@ -323,14 +323,14 @@ impl RaftStore {
 
     /// Returns the events after `after` and up to `end`, in order and in their stored form. Stops
     /// once `bytes_max` bytes are reached. The result is empty only if there are no such events.
-    pub(crate) fn stored_events(
+    pub(crate) fn read_raw_events(
         &self,
         after: EventSeq,
         end: EventSeq,
         bytes_max: usize,
     ) -> io::Result<Vec<String>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for row in self.rows(EVENTS_FAMILY, after.0.saturating_add(1))? {
+        for row in self.iter_rows_from(EVENTS_FAMILY, after.0.saturating_add(1))? {
             let (seq, text) = row?;
             if seq > end.0 || bytes >= bytes_max {
                 break;
@@ -361,9 +361,9 @@ impl RaftStore {
 
     /// Returns at most `limit` events in order, starting at `from`. Stops once [`PAGE_BYTES_MAX`]
     /// is reached. The result is empty only if there are no such events.
-    pub fn events(&self, from: EventSeq, limit: usize) -> io::Result<Vec<EventEnvelope>> {
+    pub fn read_events(&self, from: EventSeq, limit: usize) -> io::Result<Vec<EventEnvelope>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for row in self.rows(EVENTS_FAMILY, from.0)?.take(limit) {
+        for row in self.iter_rows_from(EVENTS_FAMILY, from.0)?.take(limit) {
             let text = String::from_utf8(row?.1.into_vec()).map_err(io::Error::other)?;
             bytes += text.len();
             match EventEnvelope::read(&text) {

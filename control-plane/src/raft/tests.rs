@@ -72,7 +72,7 @@ async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(RaftStore::open(dir.path(), durability).expect("opened"));
     let mut log = LogStore::new(Arc::clone(&store));
-    let syncs_before = store.sync_count();
+    let syncs_before = store.wal_sync_count();
     let mut lost = 0;
     for index in 0..5 {
         let vote = openraft::Vote {
@@ -89,7 +89,7 @@ async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
         lost += usize::from(entries.last().map(|e| e.log_id.index) != Some(index));
         lost += usize::from(found.read_vote().await.expect("read") != Some(vote));
     }
-    (lost, store.sync_count() - syncs_before)
+    (lost, store.wal_sync_count() - syncs_before)
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn store_opens_despite_a_torn_unacknowledged_write() {
 
 /// Returns the network of a node without peers.
 fn network(dir: &Path) -> PeerNetwork {
-    let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::standard();
+    let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::production();
     let keys =
         ControlPlaneKeys::load_or_generate(&dir.join("keys"), clock(), &random).expect("keys");
     let identity = MemberIdentity { id: 1, log: "one".to_owned(), recorded_as: 1 };
@@ -175,8 +175,8 @@ fn network(dir: &Path) -> PeerNetwork {
 async fn start_node(dir: &Path) -> RaftNode {
     let store = Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"));
     let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
-    let (state, prepared) = (machine.watch(), machine.prepared_slot());
-    let (last_unverified, dedup) = (machine.last_unverified(), machine.dedup_cache());
+    let (state, prepared) = (machine.watch_state(), machine.prepared_state_slot());
+    let (last_unverified, dedup) = (machine.last_unverified_event(), machine.dedup_cache());
     let settings = openraft::Config { max_in_snapshot_log_to_keep: 0, ..Default::default() };
     let settings = Arc::new(settings.validate().expect("valid"));
     let log = LogStore::new(Arc::clone(&store));
@@ -233,7 +233,7 @@ async fn state_survives_a_raft_log_purge_and_a_stale_batch_is_superseded() {
     }
     let left = reopened.expect("opened");
     assert_eq!(
-        left.rows(super::store::LOG_FAMILY, 0).expect("read").count(),
+        left.iter_rows_from(super::store::LOG_FAMILY, 0).expect("read").count(),
         0,
         "the Raft log is gone"
     );
@@ -273,7 +273,7 @@ async fn event_pages_are_limited_by_bytes() {
         store.put_event(&mut write, envelope).expect("put");
     }
     store.write(write).expect("written");
-    let page = |from| store.events(writ_model::EventSeq(from), 256).expect("read").len();
+    let page = |from| store.read_events(writ_model::EventSeq(from), 256).expect("read").len();
     assert_eq!(
         (page(1), page(5), page(7)),
         (4, 2, 0),
@@ -363,7 +363,7 @@ async fn queued_commands_are_batched_into_one_raft_entry() {
         reopened = RaftStore::open(dir.path(), Durability::Synced).ok();
     }
     let machine = EventStateMachine::open(Arc::new(reopened.expect("opened"))).expect("replayed");
-    assert_eq!(*machine.watch().borrow(), state);
+    assert_eq!(*machine.watch_state().borrow(), state);
 }
 
 /// A node of an earlier version stops at an event that it does not know.
@@ -424,8 +424,8 @@ async fn startup_uses_a_valid_checkpoint_and_otherwise_replays_the_log() {
     let end = write_many_events(&store);
     let open = || {
         let machine = EventStateMachine::open(Arc::clone(&store)).expect("opened");
-        let state = Arc::clone(&machine.watch().borrow());
-        (machine.last_unverified(), state)
+        let state = Arc::clone(&machine.watch_state().borrow());
+        (machine.last_unverified_event(), state)
     };
     let (unchecked, first) = open();
     assert_eq!((unchecked, first.last), (EventSeq(0), end), "all of it, the first time");
@@ -462,7 +462,7 @@ async fn background_chain_verification_detects_a_tampered_event() {
     let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let end = write_many_events(&store);
     super::verify_hash_chain(Arc::clone(&store), end).await.expect("control: nobody touched it");
-    let row = store.events(EventSeq(5_000), 1).expect("read").remove(0);
+    let row = store.read_events(EventSeq(5_000), 1).expect("read").remove(0);
     let altered = row.stored_json().replacen("user:dana", "user:dora", 1);
     let mut write = rocksdb::WriteBatch::default();
     let altered = EventEnvelope::read(&altered).expect("an event");
@@ -507,19 +507,19 @@ async fn partially_received_snapshot_is_discarded_on_restart() {
         .await
         .expect("nothing yet");
     let events =
-        whole.snapshot.store.stored_events(EventSeq(0), EventSeq(2), usize::MAX).expect("read");
+        whole.snapshot.store.read_raw_events(EventSeq(0), EventSeq(2), usize::MAX).expect("read");
     store.append_stored_events(Default::default(), &events).expect("put");
     drop(machine);
     // It was stopped there.
     let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
-    assert_eq!(machine.watch().borrow().last, EventSeq(0));
-    assert!(store.events(EventSeq(1), 10).expect("read").is_empty());
+    assert_eq!(machine.watch_state().borrow().last, EventSeq(0));
+    assert!(store.read_events(EventSeq(1), 10).expect("read").is_empty());
     machine.install_snapshot(&whole.meta, whole.snapshot).await.expect("installed");
-    let state = Arc::clone(&machine.watch().borrow());
+    let state = Arc::clone(&machine.watch_state().borrow());
     assert_eq!((state.last, state.groups.len()), (EventSeq(3), 3));
     drop(machine);
     let machine = EventStateMachine::open(store).expect("a machine");
-    assert_eq!(*machine.watch().borrow(), state, "and after a start");
+    assert_eq!(*machine.watch_state().borrow(), state, "and after a start");
 }
 
 fn empty_snapshot(store: &Arc<RaftStore>) -> super::SnapshotRef {

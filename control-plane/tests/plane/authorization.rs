@@ -8,7 +8,10 @@ use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use writ_control_plane::operations::OPERATIONS;
-use writ_control_plane::{backup_proof, machine_proof, node_proof, recovery_proof};
+use writ_control_plane::{
+    sign_admin_recovery_proof, sign_backup_proof, sign_node_invitation_proof,
+    sign_user_invitation_proof,
+};
 use writ_node::enroll_or_load;
 use writ_node::peer::PeerRole;
 use writ_proto::v1;
@@ -131,13 +134,26 @@ async fn each_role_can_call_only_its_own_methods() {
     bearer("an administrator's token for edges", &for_edges.get_ref().token, &[]).await;
 
     let (dir, now) = (world.running.ca_file.parent().expect("the data directory"), ports().clock);
-    bearer("a backup", &backup_proof(dir, now()).expect("a proof"), &["Backup"]).await;
-    bearer("a join", &node_proof(dir, now()).expect("a proof"), &["InviteNode PromoteNode"]).await;
-    bearer("a recovery", &recovery_proof(dir, now()).expect("a proof"), &["SetAdministratorRule"])
-        .await;
+    bearer("a backup", &sign_backup_proof(dir, now()).expect("a proof"), &["Backup"]).await;
+    bearer(
+        "a join",
+        &sign_node_invitation_proof(dir, now()).expect("a proof"),
+        &["InviteNode PromoteNode"],
+    )
+    .await;
+    bearer(
+        "a recovery",
+        &sign_admin_recovery_proof(dir, now()).expect("a proof"),
+        &["SetAdministratorRule"],
+    )
+    .await;
     let invited = "user:dba".parse().expect("an id");
-    bearer("an invitation", &machine_proof(dir, &invited, now()).expect("a proof"), &["Invite"])
-        .await;
+    bearer(
+        "an invitation",
+        &sign_user_invitation_proof(dir, &invited, now()).expect("a proof"),
+        &["Invite"],
+    )
+    .await;
 
     for (name, kind, expected) in
         [("edge-1", v1::NodeKind::Edge, EDGE), ("lake-1", v1::NodeKind::Lake, "Subscribe")]

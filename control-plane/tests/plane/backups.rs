@@ -9,9 +9,9 @@ use writ_audit::{ControlEvent, Record, RecordBody};
 use writ_control_core::{EventHash, RecordedEvent};
 use writ_control_plane::backup::{
     BackupError, BackupWriter, LakeEndpoint, RecoveryKey, RestoreSummary, SealError, restore,
-    store_recovery_key,
+    store_recovery_public_key,
 };
-use writ_control_plane::backup_proof;
+use writ_control_plane::sign_backup_proof;
 use writ_model::{Epoch, EventSeq};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -37,7 +37,7 @@ pub(crate) async fn back_up_at(
     file: &Path,
 ) -> (u64, Option<RecoveryKey>) {
     let mut backup = BackupWriter::begin(file, data_dir, false).expect("begun");
-    let proof = backup_proof(data_dir, (ports().clock)()).expect("the keys are there");
+    let proof = sign_backup_proof(data_dir, (ports().clock)()).expect("the keys are there");
     let mut log = client(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let mut last = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await.expect("sent") {
@@ -46,7 +46,7 @@ pub(crate) async fn back_up_at(
     }
     let key = backup.finish(EventSeq(last)).expect("whole");
     if let Some(key) = &key {
-        store_recovery_key(data_dir, key).expect("kept");
+        store_recovery_public_key(data_dir, key).expect("kept");
     }
     (last, key)
 }
@@ -185,7 +185,7 @@ async fn restore_rejects_a_backup_with_another_clusters_keys() {
     let file = kept.path().join("mixed.backup");
     // The keys of one, and the log of the other.
     let mut backup = BackupWriter::begin(&file, &control_dir(&world), false).expect("begun");
-    let proof = backup_proof(&control_dir(&other), (ports().clock)()).expect("a proof");
+    let proof = sign_backup_proof(&control_dir(&other), (ports().clock)()).expect("a proof");
     let mut log = other.with_token(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let sent = log.message().await.expect("sent").expect("events");
     backup.append_events(sent.events).expect("written");
@@ -202,10 +202,15 @@ async fn backup_requires_a_dedicated_proof_of_key_access() {
     let refused = world.admin().backup(v1::Empty {}).await.expect_err("an administrator");
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     let admin = "user:admin".parse().expect("an id");
-    let proof = writ_control_plane::machine_proof(&control_dir(&world), &admin, (ports().clock)());
+    let proof = writ_control_plane::sign_user_invitation_proof(
+        &control_dir(&world),
+        &admin,
+        (ports().clock)(),
+    );
     let proof = proof.expect("the keys are there");
     world.with_token(&proof).backup(v1::Empty {}).await.expect_err("a proof for something else");
-    let proof = backup_proof(&control_dir(&world), (ports().clock)()).expect("the keys are there");
+    let proof =
+        sign_backup_proof(&control_dir(&world), (ports().clock)()).expect("the keys are there");
     let invite = v1::InviteRequest { principal: "service:backup".into(), valid_ms: 0 };
     world.with_token(&proof).invite(invite).await.expect_err("and this one for nothing else");
 }

@@ -13,7 +13,7 @@ use writ_control_plane::app::{
     ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start,
 };
 use writ_control_plane::backup::restore;
-use writ_control_plane::{PendingJoin, node_proof};
+use writ_control_plane::{PendingJoin, sign_node_invitation_proof};
 use writ_model::Timestamp;
 use writ_node::idempotent_retry::REQUEST_ID_HEADER;
 use writ_proto::v1;
@@ -76,7 +76,7 @@ impl Clients {
     /// to `writ cluster invite` on the node `first`, followed by `writ cluster join`.
     pub(crate) async fn join(&self, first: &str, its: &Path, (dir, port): (&Path, u16)) -> u64 {
         let (joining, _, reply) = self.request_join(first, its, (dir, port)).await.expect("let in");
-        joining.finish(&reply).expect("settled")
+        joining.save_keys_and_identity(&reply).expect("settled")
     }
 
     /// Sends the join request without completing the join.
@@ -86,13 +86,13 @@ impl Clients {
         its: &Path,
         (dir, port): (&Path, u16),
     ) -> Result<(PendingJoin, v1::JoinClusterRequest, v1::JoinClusterReply), Status> {
-        let proof = node_proof(its, (ports().clock)()).expect("the keys");
+        let proof = sign_node_invitation_proof(its, (ports().clock)()).expect("the keys");
         let mut machine =
             ClusterServiceClient::with_interceptor(self.channel(first), bearer(&proof));
         let invited = machine.invite_node(v1::InviteNodeRequest::default()).await;
         let join_token = invited.expect("invited").into_inner().join_token;
         let joining = PendingJoin::new(dir).expect("an empty directory");
-        let request = joining.request(&join_token, format!("localhost:{port}"));
+        let request = joining.build_request(&join_token, format!("localhost:{port}"));
         let mut stranger = ClusterServiceClient::new(self.channel(first));
         let reply = stranger.join_cluster(with_request_id(&request)).await?.into_inner();
         let same =

@@ -46,7 +46,7 @@ async fn restart_preserves_the_event_log_and_the_ca() {
     running.shutdown().await;
     let path = dir.path().join("control/raft");
     let store = RaftStore::open(&path, Durability::Synced).expect("opened");
-    let kept = store.events(EventSeq(1), usize::MAX).expect("read");
+    let kept = store.read_events(EventSeq(1), usize::MAX).expect("read");
     let mut state = ControlState::default();
     for envelope in &kept {
         state.apply(envelope).expect("the chain holds");
@@ -173,7 +173,8 @@ async fn policy_compilation_does_not_block_other_commands() {
     };
     let dir = tempfile::tempdir().expect("a directory");
     let config = app::ControlPlaneConfig::loopback(dir.path().join("control"), 0);
-    let running = app::start(config, ControlPlanePorts::system(compiles)).await.expect("started");
+    let running =
+        app::start(config, ControlPlanePorts::with_policy_check(compiles)).await.expect("started");
     let world = World { dir, running };
     let mut admin = world.admin();
     let slow = tokio::spawn(async move { submit(&mut admin, policies("// slow")).await });

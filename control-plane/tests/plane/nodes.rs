@@ -39,7 +39,8 @@ fn age_certificate(world: &World, name: &str, identity: &mut NodeIdentity, away:
     let signing = SigningRequest::from_pem(&signing_request(&key)).expect("signed");
     let subject = CertificateSubject::Node(NodeKind::Edge, name.parse().expect("id"));
     let then = Timestamp((ports().clock)().0 - i64::try_from(away.0).expect("days") * 1_000);
-    let signed = ca.expect("the CA").sign(&signing, &subject, &["localhost".to_owned()], then);
+    let signed =
+        ca.expect("the CA").issue_certificate(&signing, &subject, &["localhost".to_owned()], then);
     identity.certificate_pem = signed.expect("signed");
     identity.expires_at = then.plus(EDGE_CERTIFICATE_LIFETIME);
 }

@@ -37,7 +37,7 @@ pub(crate) struct World {
 }
 
 pub(crate) fn ports() -> ControlPlanePorts {
-    ControlPlanePorts::system(|files: &[PolicyFile]| {
+    ControlPlanePorts::with_policy_check(|files: &[PolicyFile]| {
         match files.iter().find(|f| f.text.contains("nonsense")) {
             Some(file) => Err(format!("{}: nonsense", file.name)),
             None => Ok(()),

@@ -11,8 +11,8 @@ use writ_policy::PolicySubject;
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
-use crate::convert::{invalid, parse_id, to_status};
-use crate::deployment_leases::active_terms;
+use crate::convert::{invalid_argument, parse_id, to_status};
+use crate::deployment_leases::active_deployment_delegation;
 use crate::grpc::admin_handler::{AdminHandler, not_found_error};
 
 const RUN_KEY_BYTES_MIN: usize = 16;
@@ -20,7 +20,9 @@ const RUN_KEY_BYTES_MIN: usize = 16;
 fn run_key_digest(run_key: &[u8]) -> Result<String, Status> {
     let digest =
         (run_key.len() >= RUN_KEY_BYTES_MIN).then(|| hex::encode(EventHash::digest(run_key).0));
-    digest.ok_or_else(|| invalid(format!("run_key must have at least {RUN_KEY_BYTES_MIN} bytes")))
+    digest.ok_or_else(|| {
+        invalid_argument(format!("run_key must have at least {RUN_KEY_BYTES_MIN} bytes"))
+    })
 }
 
 impl AdminHandler {
@@ -40,7 +42,7 @@ impl AdminHandler {
         let (environment, database) =
             (parse_id("environment", &environment)?, parse_id("database", &database)?);
         let deployment: RequestedDeployment =
-            serde_json::from_str(&deployment_json).map_err(invalid)?;
+            serde_json::from_str(&deployment_json).map_err(invalid_argument)?;
         let (state, now) = (self.leader.state(), self.leader.now());
         let actor = state
             .actor(caller.id())
@@ -55,7 +57,7 @@ impl AdminHandler {
             epoch: state.epoch,
         };
         let amr: Vec<String> =
-            caller.authentication().iter().flat_map(|it| it.amr.iter().cloned()).collect();
+            caller.authentication_facts().iter().flat_map(|it| it.amr.iter().cloned()).collect();
         let permitted = self.visibility.compiled_policies(&state)?.decide_deployment(
             &subject,
             deployment.duration,
@@ -82,7 +84,7 @@ impl AdminHandler {
     }
 
     /// Renews a run's lease. Starts the deployment once it is approved, or ends it if the request has an outcome.
-    pub(crate) async fn advance_deployment(
+    pub(crate) async fn start_renew_or_end_deployment(
         &self,
         caller: &Caller,
         request: v1::RunDeploymentRequest,
@@ -119,10 +121,10 @@ impl AdminHandler {
         }
         let (state, now) = (self.leader.state(), self.leader.now());
         let approval = state.approvals.get(&id).ok_or_else(missing)?;
-        let token = active_terms(&state, approval, now).map(|terms| {
+        let token = active_deployment_delegation(&state, approval, now).map(|terms| {
             let audience = Audience::Edge(approval.request.environment.clone());
             let claims = TokenClaims {
-                authentication: caller.authentication().cloned(),
+                authentication: caller.authentication_facts().cloned(),
                 delegation: Some(terms.clone()),
                 ..TokenClaims::new(
                     caller.actor(),

@@ -14,7 +14,7 @@ use writ_node::token::{Audience, TokenClaims};
 use writ_proto::v1;
 
 use crate::auth::caller::Caller;
-use crate::convert::{invalid, parse_id, to_strings};
+use crate::convert::{invalid_argument, parse_id, to_strings};
 use crate::grpc::admin_handler::AdminHandler;
 use crate::operations::READERS;
 
@@ -23,7 +23,7 @@ impl AdminHandler {
     ///
     /// C6: it may outlast the caller's token, which lasts only minutes with single sign-on. It is
     /// listed in the log, and it ends when the person logs out or is disabled.
-    pub(crate) async fn delegate(
+    pub(crate) async fn delegate_to_agent(
         &self,
         caller: &Caller,
         request: v1::StartDelegationRequest,
@@ -60,11 +60,12 @@ impl AdminHandler {
         let terms = recorded.ok_or_else(|| Status::internal("no delegation was started"))?;
         let actor = resolve_delegated(&*state, &issued.principal, Some(&terms.person));
         let actor = actor.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        let audience: Audience = issued.audience.parse().map_err(invalid)?;
-        let delegation = Some(wire_delegation(&issued, &terms, now, &DelegationUsage::default()));
+        let audience: Audience = issued.audience.parse().map_err(invalid_argument)?;
+        let delegation =
+            Some(delegation_to_proto(&issued, &terms, now, &DelegationUsage::default()));
         let claims = TokenClaims {
             // Policy sees how the person logged in, as it does in the person's own sessions.
-            authentication: caller.authentication().cloned(),
+            authentication: caller.authentication_facts().cloned(),
             delegation: Some(terms),
             ..TokenClaims::new(&actor, None, audience, (now, issued.expires_at), issued.id)
         };
@@ -73,7 +74,8 @@ impl AdminHandler {
         if oauth_binding.is_empty() {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
-        let (code, _) = self.one_time_code(caller, (&token, issued.expires_at), oauth_binding)?;
+        let (code, _) =
+            self.issue_one_time_code(caller, (&token, issued.expires_at), oauth_binding)?;
         Ok(v1::StartDelegationReply { delegation, token: String::new(), code })
     }
 
@@ -97,7 +99,7 @@ impl AdminHandler {
             ))),
             [only] if wanted.is_empty() => Ok(only.clone()),
             _ if known.iter().any(|name| name == wanted) => Ok(wanted.to_owned()),
-            _ => Err(invalid(format!(
+            _ => Err(invalid_argument(format!(
                 "choose one environment with --environment: {}",
                 known.join(", ")
             ))),
@@ -120,7 +122,7 @@ impl AdminHandler {
             for (counter, total) in counters.get(&place).into_iter().flatten() {
                 usage.add(&terms.id, counter, *total);
             }
-            wire_delegation(&given.token, terms, given.at, &usage)
+            delegation_to_proto(&given.token, terms, given.at, &usage)
         });
         let environments = self.accessible_environments(&state, caller);
         let mut endpoints = self.fleet.mcp_endpoints(&state);
@@ -139,7 +141,7 @@ fn choose_agent(
     match (wanted, state.agents_for(person)) {
         ("", (agents, has_default)) => match agents.first() {
             Some(first) if has_default => Ok((*first).clone()),
-            Some(_) => Err(invalid(format!(
+            Some(_) => Err(invalid_argument(format!(
                 "choose one agent with --agent: {}",
                 to_strings(agents).join(", ")
             ))),
@@ -156,7 +158,7 @@ fn token_environment(token: &IssuedToken) -> &str {
     token.audience.strip_prefix("edge/").unwrap_or_default()
 }
 
-fn wire_delegation(
+fn delegation_to_proto(
     token: &IssuedToken,
     terms: &Delegation,
     started_at: Timestamp,

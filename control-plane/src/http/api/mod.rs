@@ -34,7 +34,7 @@ use writ_node::idempotent_retry::REQUEST_ID_HEADER;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 
 use crate::auth::{Authenticator, PresentedCredentials};
-use crate::ids::idempotent_request_id;
+use crate::ids::request_id_for_idempotency_key;
 
 /// A silent stream gets an empty line this often, because the listener and proxies close idle connections.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -99,7 +99,7 @@ fn forwarded_metadata(headers: &HeaderMap) -> Result<MetadataMap, ApiProblem> {
         .into_iter()
         .collect();
     if let Some(key) = headers.get("idempotency-key") {
-        let id = idempotent_request_id(key.as_bytes())
+        let id = request_id_for_idempotency_key(key.as_bytes())
             .parse()
             .ok()
             .filter(|_| (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()));
@@ -139,9 +139,10 @@ impl RouteHandler {
             metadata: forwarded_metadata(&head.headers)?,
             certificate: None,
         };
-        let size = self
-            .authenticator
-            .size_limit(operation, self.authenticator.authenticate(operation, &presented))?;
+        let size = self.authenticator.request_size_limit(
+            operation,
+            self.authenticator.authenticate(operation, &presented),
+        )?;
         let body = read_body(&head.headers, body, size.bytes()).await?;
         let path = RawPathParams::from_request_parts(&mut head, &())
             .await

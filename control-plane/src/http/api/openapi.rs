@@ -33,11 +33,11 @@ pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
         "detail": text("The cause and the next step, for people."),
     });
     let with_id = with_field(fields.clone(), "approval", Some(text("The ID of the request.")));
-    let pending = schemas.add(
+    let pending = schemas.add_and_reference(
         "PendingChange",
         json!({"type": "object", "properties": with_id, "required": ["detail", "approval"]}),
     );
-    let error = schemas.add("Problem", json!({"type": "object", "properties": fields, "required": ["title", "status", "code", "detail"]}));
+    let error = schemas.add_and_reference("Problem", json!({"type": "object", "properties": fields, "required": ["title", "status", "code", "detail"]}));
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Writ API", "version": "1"},
@@ -76,7 +76,7 @@ fn with_description(schema: Value, text: &str) -> Value {
     with_field(schema, "description", Some(text.trim()).filter(|it| !it.is_empty()))
 }
 
-fn parameter(place: &str, name: &str, schema: &Value) -> Value {
+fn describe_parameter(place: &str, name: &str, schema: &Value) -> Value {
     json!({"in": place, "name": name, "required": place == "path", "schema": schema})
 }
 
@@ -86,7 +86,7 @@ struct SchemaSet(BTreeMap<String, Value>);
 
 impl SchemaSet {
     /// Adds a schema, and returns a reference to it.
-    fn add(&mut self, name: &str, schema: Value) -> Value {
+    fn add_and_reference(&mut self, name: &str, schema: Value) -> Value {
         self.0.insert(name.to_owned(), schema);
         json!({"$ref": format!("#/components/schemas/{name}")})
     }
@@ -146,25 +146,25 @@ impl SchemaSet {
         let mut all: Vec<_> = endpoint
             .path_fields
             .iter()
-            .map(|(name, field)| parameter("path", name, &self.type_schema(&field.kind())))
+            .map(|(name, field)| describe_parameter("path", name, &self.type_schema(&field.kind())))
             .collect();
         if !endpoint.has_body() {
             all.extend(
                 endpoint
                     .other_fields
                     .iter()
-                    .map(|it| parameter("query", it.name(), &self.field_schema(it))),
+                    .map(|it| describe_parameter("query", it.name(), &self.field_schema(it))),
             );
         }
         if endpoint.route.list.is_some() {
             let size = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": DEFAULT_PAGE_ITEMS});
             all.extend([
-                parameter("query", "page_size", &size),
-                parameter("query", "page_token", &json!({"type": "string"})),
+                describe_parameter("query", "page_size", &size),
+                describe_parameter("query", "page_token", &json!({"type": "string"})),
             ]);
         }
         if endpoint.route.verb != "GET" {
-            all.push(parameter(
+            all.push(describe_parameter(
                 "header",
                 "Idempotency-Key",
                 &json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX}),
@@ -189,7 +189,7 @@ impl SchemaSet {
             text += &format!(" It has one of `{}`.", names.join("`, `"));
         }
         let schema = with_description(self.object_schema(message.fields(), page_token), &text);
-        self.add(message.name(), schema)
+        self.add_and_reference(message.name(), schema)
     }
 
     fn field_schema(&mut self, field: &FieldDescriptor) -> Value {
@@ -224,7 +224,7 @@ impl SchemaSet {
             Kind::Message(message) => self.message_schema(message, None),
             Kind::Enum(choices) => {
                 let names: Vec<_> = choices.values().map(|it| it.name().to_owned()).collect();
-                self.add(choices.name(), json!({"type": "string", "enum": names}))
+                self.add_and_reference(choices.name(), json!({"type": "string", "enum": names}))
             }
         }
     }
