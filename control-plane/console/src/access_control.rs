@@ -35,7 +35,7 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
 ];
 
 /// Refuses cross-site forms, renders pages that have no layout yet, and adds the security headers.
-pub(crate) async fn protect_request(
+pub(crate) async fn apply_security_and_layout(
     State(console): State<Arc<Console>>,
     request: Request,
     next: Next,
@@ -70,7 +70,7 @@ async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> 
     if is_cross_site(&head.headers, &console.settings.url) {
         return Err(forged());
     }
-    let session = console.session(&head.headers).ok_or_else(session_ended_error)?;
+    let session = console.session_from_cookie(&head.headers).ok_or_else(session_ended_error)?;
     let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
     let body = body.map_err(|_| PageError::invalid("The form is too large; shorten its text."))?;
     let token = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
@@ -92,7 +92,7 @@ fn session_ended_error() -> PageError {
 }
 
 /// Gives the handler a [`SignedInUser`], or sends the browser to the sign-in page.
-pub(crate) async fn require_user(
+pub(crate) async fn require_signed_in_user(
     State(console): State<Arc<Console>>,
     mut request: Request,
     next: Next,

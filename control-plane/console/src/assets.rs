@@ -22,7 +22,7 @@ static CONTENT_HASH: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Returns an asset's URL. It changes with the content, so browsers can cache it.
-pub(crate) fn url(name: &str) -> String {
+pub(crate) fn versioned_url(name: &str) -> String {
     format!("/assets/{name}?v={}", *CONTENT_HASH)
 }
 

@@ -108,13 +108,13 @@ pub(crate) struct EvidenceExport {
 impl EvidenceExport {
     /// Starts an export as `user`. It replaces the session's previous export.
     pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
-        let (host, port, login) = user.lake_login().await?;
+        let (host, port, login) = user.fetch_lake_address_and_token().await?;
         let (console, started_at) = (Arc::clone(&user.console), Moment::from_micros(user.now()));
         let url =
             lake_url((host, port), &user.principal.id, &login.token, &console.settings.ca_file);
         let to = match options.to {
             Some(to) => to,
-            None => latest_reported_time(user, options.from, started_at).await?,
+            None => latest_counter_coverage_time(user, options.from, started_at).await?,
         };
         let mut command = Command::new(&console.settings.program);
         command.env_clear().env("WRIT_LAKE_URL", url.unwrap_or_default());
@@ -155,7 +155,7 @@ impl EvidenceExport {
 
 /// Returns the latest time before which every running edge has read its databases' connection
 /// counters. A period that ended later would make healthy edges look late.
-async fn latest_reported_time(
+async fn latest_counter_coverage_time(
     user: &SignedInUser,
     from: Moment,
     now: Moment,

@@ -78,14 +78,16 @@ pub(crate) struct LakeSession {
 
 impl SignedInUser {
     /// Returns the lake's host and port, and a token for it.
-    pub(crate) async fn lake_login(&self) -> PageResult<(&str, u16, v1::IssueTokenReply)> {
+    pub(crate) async fn fetch_lake_address_and_token(
+        &self,
+    ) -> PageResult<(&str, u16, v1::IssueTokenReply)> {
         let (host, port) = self.console.settings.lake.as_ref().ok_or_else(|| {
             PageError::lake_failure(
                 "no lake is configured; set `lake_sql` in the control plane's configuration",
             )
         })?;
         let request = v1::IssueTokenRequest { audience: "lake".to_owned(), ..Default::default() };
-        Ok((host, *port, self.client().issue_token(request).await?.into_inner()))
+        Ok((host, *port, self.control_plane_client().issue_token(request).await?.into_inner()))
     }
 
     /// Connects to the lake, or reuses an idle connection.
@@ -114,7 +116,7 @@ impl SignedInUser {
     }
 
     async fn connect_to_lake(&self) -> PageResult<LakeConnection> {
-        let (host, port, login) = self.lake_login().await?;
+        let (host, port, login) = self.fetch_lake_address_and_token().await?;
         let tls = RustlsConnector::new(&self.console.settings.ca_file, PeerRole::Lake)
             .map_err(PageError::lake_failure)?;
         let mut config = tokio_postgres::Config::new();
@@ -140,7 +142,7 @@ impl SignedInUser {
 
 impl LakeSession {
     /// Returns the records that the user may read, such as "of user:dana". `None` means all.
-    pub(crate) fn scope(&self) -> Option<&str> {
+    pub(crate) fn readable_record_scope(&self) -> Option<&str> {
         self.scope.as_deref()
     }
 

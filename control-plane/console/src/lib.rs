@@ -113,16 +113,22 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/data/readers", get(data::show_column_readers))
         .route("/access", get(access::show_sessions))
         .route("/access/principals", get(access::show_principals))
-        .route("/access/end-session", get(access::confirm_end_session).post(access::end_session))
-        .route("/access/disable", get(access::confirm_disable).post(access::disable_principal))
+        .route(
+            "/access/end-session",
+            get(access::show_end_session_dialog).post(access::end_session),
+        )
+        .route("/access/disable", get(access::show_disable_dialog).post(access::disable_principal))
         .route("/compliance", get(compliance::show_compliance).post(compliance::restart_export))
         .route("/compliance/pack", post(compliance::download_pack))
         .route("/system", get(system::show_system))
         .fallback(async || PageError::not_found("There is no page at this address."))
-        .layer(middleware::from_fn_with_state(Arc::clone(&console), access_control::require_user));
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&console),
+            access_control::require_signed_in_user,
+        ));
     Router::new()
         .route("/login", get(login::show_sign_in))
-        .route("/login/link", get(login::redeem_link))
+        .route("/login/link", get(login::redeem_sign_in_link))
         .route("/login/sso", get(login::redirect_to_provider))
         .route("/login/callback", get(login::handle_callback))
         .route("/logout", post(login::sign_out))
@@ -130,7 +136,7 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .merge(signed_in)
         .layer(middleware::from_fn_with_state(
             Arc::clone(&console),
-            access_control::protect_request,
+            access_control::apply_security_and_layout,
         ))
         .merge(oauth::routes())
         .with_state(console)

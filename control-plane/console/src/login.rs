@@ -63,10 +63,11 @@ pub(crate) async fn show_sign_in(
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
-    if console.session(&headers).is_some() {
+    if console.session_from_cookie(&headers).is_some() {
         return Ok(redirect(&console, &query.next));
     }
-    let providers = console.client("").list_providers(v1::Empty {}).await?.into_inner().names;
+    let providers =
+        console.control_plane_client("").list_providers(v1::Empty {}).await?.into_inner().names;
     let start = |name| {
         query_url("/login/sso", &[("provider", name), ("next", local_path_or_root(&query.next))])
     };
@@ -87,7 +88,7 @@ pub(crate) async fn show_sign_in(
     Ok(Page::new("Sign in", content).into_response())
 }
 
-pub(crate) async fn redeem_link(
+pub(crate) async fn redeem_sign_in_link(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
@@ -103,7 +104,7 @@ pub(crate) async fn redeem_link(
         console: (console.ports.proof)(),
         oauth_binding: String::new(),
     };
-    let reply = console.client("").redeem_console_link(request).await?.into_inner();
+    let reply = console.control_plane_client("").redeem_console_link(request).await?.into_inner();
     let v1::LogInReply { principal, token, expires_at_micros } = reply;
     let login =
         v1::FederatedLoginReply { principal, token, expires_at_micros, ..Default::default() };
@@ -118,7 +119,7 @@ async fn start_login(
 ) -> PageResult<v1::StartLoginReply> {
     let (provider, proof) = (provider.to_owned(), (console.ports.proof)());
     let request = v1::StartLoginRequest { provider, callback_port: 0, fresh, console: proof };
-    Ok(console.client("").start_login(request).await?.into_inner())
+    Ok(console.control_plane_client("").start_login(request).await?.into_inner())
 }
 
 async fn finish_login(
@@ -134,7 +135,7 @@ async fn finish_login(
     }
     let request =
         v1::FinishLoginRequest { attempt: attempt.to_owned(), code: query.code, issuer: query.iss };
-    let login = console.client("").finish_login(request).await?.into_inner();
+    let login = console.control_plane_client("").finish_login(request).await?.into_inner();
     if login.token.is_empty() { Err(unknown_login_error()) } else { Ok(login) }
 }
 
@@ -161,7 +162,7 @@ pub(crate) async fn redirect_to_provider(
     );
     let name = login_cookie_name(&login.state);
     let value = [login.state, login.attempt, next, provider].join(".");
-    let cookie = console.set_cookie(&name, &value, LOGIN_COOKIE_LIFETIME);
+    let cookie = console.set_cookie_header(&name, &value, LOGIN_COOKIE_LIFETIME);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&login.url)).into_response())
 }
 
@@ -171,21 +172,21 @@ pub(crate) async fn handle_callback(
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
-    if let Some(session) = console.session(&headers) {
+    if let Some(session) = console.session_from_cookie(&headers) {
         let pending = session.pending_vote.lock().take_if(|it| it.login.state == query.state);
         if let Some(pending) = pending {
             // C6: the thief of a session must not get its owner to complete the thief's vote.
-            if console.cookie(&headers, STEP_UP_COOKIE) != Some(&pending.step_up_cookie) {
+            if console.read_cookie(&headers, STEP_UP_COOKIE) != Some(&pending.step_up_cookie) {
                 return Err(PageError::forbidden(
                     "This approval was started in another browser, so nothing was approved. If you did not start it, sign out and tell an administrator.",
                 ));
             }
-            return finish_step_up(&console, &session, pending, query).await;
+            return finish_step_up_and_vote(&console, &session, pending, query).await;
         }
     }
     let name = login_cookie_name(&query.state);
     let fields: Vec<&str> =
-        console.cookie(&headers, &name).unwrap_or_default().split('.').collect();
+        console.read_cookie(&headers, &name).unwrap_or_default().split('.').collect();
     let [state, attempt, next, provider] = fields[..] else { return Err(unknown_login_error()) };
     if state != query.state {
         return Err(unknown_login_error());
@@ -196,14 +197,14 @@ pub(crate) async fn handle_callback(
     let login = finish_login(&console, attempt, query).await?;
     let cookies = [
         console.start_session(&headers, login, decode(provider)),
-        console.set_cookie(&name, "", DurationMs(0)),
+        console.set_cookie_header(&name, "", DurationMs(0)),
     ];
     let cookies = AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie)));
     Ok((cookies, redirect(&console, &decode(next))).into_response())
 }
 
 /// Sends the user to the identity provider, and casts `vote` when the user returns.
-pub(crate) async fn start_step_up(
+pub(crate) async fn start_step_up_login(
     user: &SignedInUser,
     vote: (String, v1::command::Command),
 ) -> PageResult<Response> {
@@ -220,7 +221,7 @@ pub(crate) async fn start_step_up(
     let step_up_cookie = user.console.random_secret();
     let cookie = (
         header::SET_COOKIE,
-        user.console.set_cookie(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME),
+        user.console.set_cookie_header(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME),
     );
     *user.session.pending_vote.lock() = Some(PendingVote { login, step_up_cookie, vote });
     Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
@@ -228,7 +229,7 @@ pub(crate) async fn start_step_up(
 
 /// Casts the vote with the token of the fresh login. The session does not keep that token, so a
 /// stolen cookie gains nothing from it.
-async fn finish_step_up(
+async fn finish_step_up_and_vote(
     console: &Console,
     session: &BrowserSession,
     PendingVote { login, vote: (id, command), .. }: PendingVote,
@@ -243,7 +244,7 @@ async fn finish_step_up(
         return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
     }
     let (page, command) = (format!("/approvals/{id}"), Some(command));
-    console.client(&fresh.token).submit(v1::Command { command }).await?;
+    console.control_plane_client(&fresh.token).submit(v1::Command { command }).await?;
     Ok(redirect(console, &page))
 }
 
@@ -251,6 +252,6 @@ pub(crate) async fn sign_out(State(console): State<Arc<Console>>, headers: Heade
     if let Some(session) = console.end_session(&headers) {
         session.log_out(&console).await;
     }
-    let cookie = console.set_cookie(SESSION_COOKIE, "", DurationMs(0));
+    let cookie = console.set_cookie_header(SESSION_COOKIE, "", DurationMs(0));
     ([(header::SET_COOKIE, cookie)], redirect(&console, "/login")).into_response()
 }

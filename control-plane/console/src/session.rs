@@ -71,7 +71,12 @@ impl BrowserSession {
         // A refresh token works only once. A browser that disconnects must not lose its successor.
         let renewal = tokio::spawn(async move {
             let request = v1::RefreshLoginRequest { refresh_token: tokens.refresh_token.clone() };
-            match console.client("").refresh_login(request).await.map(tonic::Response::into_inner) {
+            match console
+                .control_plane_client("")
+                .refresh_login(request)
+                .await
+                .map(tonic::Response::into_inner)
+            {
                 Ok(login) if !login.token.is_empty() => {
                     *tokens = SessionTokens::new(login, console.now())
                 }
@@ -88,8 +93,10 @@ impl BrowserSession {
     pub(crate) async fn log_out(&self, console: &Console) {
         let refresh_token = self.tokens.lock().await.refresh_token.clone();
         if !refresh_token.is_empty()
-            && let Err(status) =
-                console.client("").log_out(v1::RefreshLoginRequest { refresh_token }).await
+            && let Err(status) = console
+                .control_plane_client("")
+                .log_out(v1::RefreshLoginRequest { refresh_token })
+                .await
         {
             tracing::warn!(%status, "could not revoke the login of a console session");
         }
@@ -130,15 +137,15 @@ impl Console {
             sessions.remove(&oldest);
         }
         sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
-        self.set_cookie(SESSION_COOKIE, &id, SESSION_LIFETIME)
+        self.set_cookie_header(SESSION_COOKIE, &id, SESSION_LIFETIME)
     }
 
     fn session_key(&self, headers: &HeaderMap) -> Option<[u8; 32]> {
-        self.cookie(headers, SESSION_COOKIE).map(|id| Sha256::digest(id).into())
+        self.read_cookie(headers, SESSION_COOKIE).map(|id| Sha256::digest(id).into())
     }
 
     /// Returns the session that the request's cookie names.
-    pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
+    pub(crate) fn session_from_cookie(&self, headers: &HeaderMap) -> Option<Arc<BrowserSession>> {
         let session = self.sessions.0.lock().get(&self.session_key(headers)?).cloned();
         session.filter(|session| session.is_unexpired(self.now()))
     }
@@ -158,13 +165,13 @@ impl Console {
     }
 
     /// Returns a `Set-Cookie` value. `Lax` lets a link in a notification open the page directly.
-    pub(crate) fn set_cookie(&self, name: &str, value: &str, valid: DurationMs) -> String {
+    pub(crate) fn set_cookie_header(&self, name: &str, value: &str, valid: DurationMs) -> String {
         let secure = if self.settings.url.starts_with("https:") { "; Secure" } else { "" };
         let (name, seconds) = (self.cookie_name(name), valid.0 / 1_000);
         format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}")
     }
 
-    pub(crate) fn cookie<'h>(&self, headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    pub(crate) fn read_cookie<'h>(&self, headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
         let prefix = format!("{}=", self.cookie_name(name));
         // Another application on this host may have set a cookie that is not ASCII.
         let pairs = headers

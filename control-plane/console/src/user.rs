@@ -43,7 +43,7 @@ pub(crate) type ControlPlaneClient =
 
 impl Console {
     /// Returns a client that calls with `token`, or anonymously if it is empty.
-    pub(crate) fn client(&self, token: &str) -> ControlPlaneClient {
+    pub(crate) fn control_plane_client(&self, token: &str) -> ControlPlaneClient {
         let service = self.ports.admin_service.clone();
         AdminServiceClient::with_interceptor(service, TokenInterceptor(token.to_owned()))
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -68,10 +68,11 @@ impl SignedInUser {
         console: &Arc<Console>,
         headers: &HeaderMap,
     ) -> PageResult<Self> {
-        let session =
-            console.session(headers).ok_or_else(|| Status::unauthenticated("no session"))?;
+        let session = console
+            .session_from_cookie(headers)
+            .ok_or_else(|| Status::unauthenticated("no session"))?;
         let token = session.fresh_token(console).await?;
-        let reply = console.client(&token).who_am_i(v1::Empty {}).await;
+        let reply = console.control_plane_client(&token).who_am_i(v1::Empty {}).await;
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::Unauthenticated) {
             console.end_session(headers);
         }
@@ -79,8 +80,8 @@ impl SignedInUser {
         Ok(Self { console: Arc::clone(console), session, principal, token })
     }
 
-    pub(crate) fn client(&self) -> ControlPlaneClient {
-        self.console.client(&self.token)
+    pub(crate) fn control_plane_client(&self) -> ControlPlaneClient {
+        self.console.control_plane_client(&self.token)
     }
 
     /// Returns the current time, in microseconds since the Unix epoch.
@@ -97,15 +98,19 @@ impl SignedInUser {
         html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf); }
     }
 
-    pub(crate) async fn submit(
+    pub(crate) async fn submit_command(
         &self,
         command: v1::command::Command,
     ) -> PageResult<v1::SubmitReply> {
-        Ok(self.client().submit(v1::Command { command: Some(command) }).await?.into_inner())
+        Ok(self
+            .control_plane_client()
+            .submit(v1::Command { command: Some(command) })
+            .await?
+            .into_inner())
     }
 
     /// Returns the environments that the user may see and, for operators, all databases.
     pub(crate) async fn environments(&self) -> PageResult<v1::ListEnvironmentsReply> {
-        Ok(self.client().list_environments(v1::Empty {}).await?.into_inner())
+        Ok(self.control_plane_client().list_environments(v1::Empty {}).await?.into_inner())
     }
 }

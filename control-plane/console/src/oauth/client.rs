@@ -40,7 +40,7 @@ fn parse_redirect_url(text: &str) -> Option<Url> {
 
 impl OAuthClient {
     /// Returns the client's ID, or the reason why it cannot be registered.
-    pub(super) fn id(&self) -> Result<String, &'static str> {
+    pub(super) fn encode_id(&self) -> Result<String, &'static str> {
         if self.redirect_uris.is_empty()
             || self.redirect_uris.iter().any(|it| parse_redirect_url(it).is_none())
         {
@@ -53,11 +53,12 @@ impl OAuthClient {
         if id.len() > ID_BYTES_MAX { Err("the redirect URIs are too long") } else { Ok(id) }
     }
 
-    /// Decodes an ID that [`Self::id`] would have returned.
+    /// Decodes an ID that [`Self::encode_id`] would have returned.
     pub(super) fn from_id(id: &str) -> Option<Self> {
         let (client_name, redirect_uris) =
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(id).ok()?).ok()?;
-        Some(Self { client_name, redirect_uris }).filter(|client| client.id().as_deref() == Ok(id))
+        Some(Self { client_name, redirect_uris })
+            .filter(|client| client.encode_id().as_deref() == Ok(id))
     }
 
     /// Returns `wanted` if it is registered. The port of a loopback address may differ (RFC 8252).
@@ -94,7 +95,7 @@ mod tests {
             "cursor://mcp/cb",
             "com.example.app:/cb",
         ] {
-            assert_eq!(OAuthClient::from_id(&client(uri).id().unwrap()), Some(client(uri)));
+            assert_eq!(OAuthClient::from_id(&client(uri).encode_id().unwrap()), Some(client(uri)));
         }
         for uri in [
             "javascript:alert(1)",
@@ -102,7 +103,7 @@ mod tests {
             "http://a.example/cb",
             "https://good@a.example/",
         ] {
-            assert!(client(uri).id().is_err(), "{uri}");
+            assert!(client(uri).encode_id().is_err(), "{uri}");
             let forged = URL_SAFE_NO_PAD.encode(serde_json::json!(["Editor", [uri]]).to_string());
             assert_eq!(OAuthClient::from_id(&forged), None);
         }

@@ -16,7 +16,7 @@ use super::code_binding_digest;
 use crate::error::{PageError, PageResult};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{PrincipalName, Untrusted};
-use crate::view::{Page, fact, select, text_fact};
+use crate::view::{Page, detail_entry, select, text_detail_entry};
 
 /// The path of the authorization endpoint.
 pub(crate) const AUTHORIZE_PATH: &str = "/oauth/authorize";
@@ -77,7 +77,7 @@ async fn check_request(
         ));
     }
     let v1::ListDelegationsReply { agents, endpoints, .. } =
-        user.client().list_delegations(v1::Empty {}).await?.into_inner();
+        user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner();
     // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
     let resource = request.resource.trim_end_matches('/');
     let named = endpoints.into_iter().filter(|it| {
@@ -96,7 +96,7 @@ if request.resource.is_empty() { "The client sent no `resource`, so its environm
 }
 
 /// Says who receives the token. The client's name is its own claim, so this is what the user can check.
-fn render_destination(redirect: &Url) -> Markup {
+fn render_token_recipient(redirect: &Url) -> Markup {
     html! {
         @if is_loopback(redirect) { "A program on this computer" }
         @else if redirect.scheme() == "https" { "The web site " strong { (Untrusted(redirect.host_str().unwrap_or_default())) } }
@@ -135,11 +135,11 @@ pub(crate) async fn show_consent(
                 p.notice.warning { "The client did not name its MCP server. Continue only if you are connecting it to Writ now." }
             }
             dl.facts {
-                (fact("Client", &html! { (Untrusted(&client_name)) " " span.muted { "(name not verified)" } }))
-                (fact("Access goes to", &render_destination(&redirect)))
-                (fact("Acts for", &html! { (PrincipalName(&user.principal.id)) }))
-                (text_fact("Environment", &environment))
-                (text_fact("Budget", &budget))
+                (detail_entry("Client", &html! { (Untrusted(&client_name)) " " span.muted { "(name not verified)" } }))
+                (detail_entry("Access goes to", &render_token_recipient(&redirect)))
+                (detail_entry("Acts for", &html! { (PrincipalName(&user.principal.id)) }))
+                (text_detail_entry("Environment", &environment))
+                (text_detail_entry("Budget", &budget))
             }
             form.decision method="post" action={ (AUTHORIZE_PATH) "?" (query.unwrap_or_default()) } {
                 (user.csrf_field())
@@ -182,7 +182,9 @@ pub(crate) async fn submit_consent(
         };
         (
             "code",
-            user.client().start_delegation(start).await?.into_inner().code + "." + &digest,
+            user.control_plane_client().start_delegation(start).await?.into_inner().code
+                + "."
+                + &digest,
             "The agent can now act for you",
         )
     } else {

@@ -84,7 +84,7 @@ async fn register_client(client: Result<Json<OAuthClient>, JsonRejection>) -> Re
             "token_endpoint_auth_method": "none",
         })
     };
-    match client.id() {
+    match client.encode_id() {
         Ok(id) => json_reply(StatusCode::CREATED, registered(id)),
         Err(reason) => error_reply("invalid_redirect_uri", reason),
     }
@@ -126,7 +126,11 @@ async fn exchange_code(
         console: (console.ports.proof)(),
         oauth_binding: code_binding_digest(&challenge, &request.client_id, &digest),
     };
-    match console.client("").redeem_console_link(redemption).await.map(tonic::Response::into_inner)
+    match console
+        .control_plane_client("")
+        .redeem_console_link(redemption)
+        .await
+        .map(tonic::Response::into_inner)
     {
         Ok(v1::LogInReply { token, expires_at_micros, .. }) => {
             let seconds = (expires_at_micros - console.now().0).max(0) / time::SECOND;

@@ -11,7 +11,8 @@ use crate::error::{PageError, PageResult};
 use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{
-    self, Page, Tone, badge, fact, live_region, pluralize, query_url, text_fact, time,
+    self, Page, Tone, badge, detail_entry, live_region, pluralize, query_url, text_detail_entry,
+    time,
 };
 
 /// The prefix of each kind of principal, and the label of its tab.
@@ -58,7 +59,12 @@ fn matches_search(search: &str, texts: &[&str]) -> bool {
 }
 
 async fn load_edge_sessions(user: &SignedInUser) -> PageResult<Vec<v1::EdgeSessions>> {
-    Ok(user.client().list_sessions(v1::ListSessionsRequest::default()).await?.into_inner().edges)
+    Ok(user
+        .control_plane_client()
+        .list_sessions(v1::ListSessionsRequest::default())
+        .await?
+        .into_inner()
+        .edges)
 }
 
 pub(crate) async fn show_sessions(
@@ -85,7 +91,7 @@ pub(crate) async fn show_sessions(
             databases.iter().filter(|it| it.name == name).map(|it| it.owner.as_str()).collect();
         user.is_in_any_group(ADMINS) || owners.is_empty() || user.is_in_any_group(&owners)
     };
-    let rows = html! { @for (edge, session) in shown { (session_row(edge, session, may_end(&session.database))) } };
+    let rows = html! { @for (edge, session) in shown { (render_session_row(edge, session, may_end(&session.database))) } };
     let list = html! {
         @for edge in edges.iter().filter(|edge| !edge.problem.is_empty() || edge.omitted_sessions > 0) {
             p.notice.warning {
@@ -102,7 +108,7 @@ pub(crate) async fn show_sessions(
     Ok(render_page(&user, &query, "", &list).with_refresh(Some(5)))
 }
 
-fn session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
+fn render_session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
     let (tone, state) = match session.state() {
         SessionState::Idle => (Tone::Neutral, "Idle"),
         SessionState::InTransaction => (Tone::Info, "In transaction"),
@@ -130,7 +136,7 @@ fn session_row(edge: &str, session: &v1::LiveSession, may_end: bool) -> Markup {
 }
 
 async fn load_principals(user: &SignedInUser) -> PageResult<Vec<v1::Principal>> {
-    Ok(user.client().list_identities(v1::Empty {}).await?.into_inner().principals)
+    Ok(user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner().principals)
 }
 
 pub(crate) async fn show_principals(
@@ -184,7 +190,7 @@ fn render_dialog(title: &str, content: &Markup) -> Page {
     Page::new(title, html! { .card.dialog { h1 { (title) } (content) } })
 }
 
-pub(crate) async fn confirm_end_session(
+pub(crate) async fn show_end_session_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
@@ -200,10 +206,10 @@ pub(crate) async fn confirm_end_session(
         "End this session?",
         &html! {
             dl.facts {
-                (fact("Who", &text::render_actor(&session.principal, &session.on_behalf_of.join(","))))
-                (text_fact("Database", &session.database))
-                (text_fact("Application", &session.application_name))
-                (fact("Connected", &time::render_time(session.opened_at_micros)))
+                (detail_entry("Who", &text::render_actor(&session.principal, &session.on_behalf_of.join(","))))
+                (text_detail_entry("Database", &session.database))
+                (text_detail_entry("Application", &session.application_name))
+                (detail_entry("Connected", &time::render_time(session.opened_at_micros)))
             }
             p { "Its open transaction is rolled back. The client can connect again." }
             form.stack method="post" action="/access/end-session" {
@@ -221,8 +227,13 @@ pub(crate) async fn end_session(
     Form(form): Form<AccessQuery>,
 ) -> PageResult {
     let request = v1::KillSessionRequest { session: form.id, reason: form.reason };
-    let session =
-        user.client().kill_session(request).await?.into_inner().session.unwrap_or_default();
+    let session = user
+        .control_plane_client()
+        .kill_session(request)
+        .await?
+        .into_inner()
+        .session
+        .unwrap_or_default();
     Ok(render_dialog(
         "Session ended",
         &html! {
@@ -232,7 +243,7 @@ pub(crate) async fn end_session(
     ))
 }
 
-pub(crate) async fn confirm_disable(
+pub(crate) async fn show_disable_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
@@ -243,9 +254,9 @@ pub(crate) async fn confirm_disable(
         "Disable this account?",
         &html! {
             dl.facts {
-                (fact("Account", &text::render_actor(&principal.id, &principal.on_behalf_of)))
-                (text_fact("Name", &principal.display_name))
-                (text_fact("Groups", &principal.shown_groups(user.now()).join(", ")))
+                (detail_entry("Account", &text::render_actor(&principal.id, &principal.on_behalf_of)))
+                (text_detail_entry("Name", &principal.display_name))
+                (text_detail_entry("Groups", &principal.shown_groups(user.now()).join(", ")))
             }
             p { "Its sessions end and its tokens are revoked at once. Agents that act for it stop too. An administrator can undo this with " code { "writ identities enable" } "." }
             form.buttons method="post" action="/access/disable" {
@@ -264,7 +275,7 @@ pub(crate) async fn disable_principal(
 ) -> PageResult {
     let command =
         v1::command::Command::DisablePrincipal(v1::DisablePrincipal { id: form.id.clone() });
-    let reply = user.submit(command).await?;
+    let reply = user.submit_command(command).await?;
     let list =
         query_url("/access/principals", &[("kind", form.id.split(':').next().unwrap_or_default())]);
     Ok(render_dialog(

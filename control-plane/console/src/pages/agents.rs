@@ -8,7 +8,8 @@ use serde::Deserialize;
 use writ_proto::v1;
 
 use super::audit::{
-    decision_cell, find_statements, render_voters, sql_excerpt, time_input, with_default_period,
+    decision_cell, load_statements_page, render_voters, sql_excerpt, time_input,
+    with_default_period,
 };
 use super::audit_filter::AuditFilter;
 use crate::error::PageResult;
@@ -26,12 +27,12 @@ pub(crate) async fn show_agents(
 ) -> PageResult {
     let filter = with_default_period(&user, filter);
     let mut delegations =
-        user.client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
+        user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
     let person = filter.person.trim();
     delegations.retain(|it| {
         person.is_empty() || it.person == person || it.person.strip_prefix("user:") == Some(person)
     });
-    let rows = html! { @for it in delegations.iter().rev().take(PAGE_ROWS) { (delegation_row(&user, it)) } };
+    let rows = html! { @for it in delegations.iter().rev().take(PAGE_ROWS) { (render_delegation_row(&user, it)) } };
     let decisions =
         [("", "All")].into_iter().chain(DECISIONS.map(|(name, label, _)| (name, label)));
     let content = html! {
@@ -52,12 +53,12 @@ pub(crate) async fn show_agents(
             @if delegations.len() > PAGE_ROWS { p.hint { "Only the newest " (PAGE_ROWS) " are shown. Search for a person to see others." } }
         }
         // An agent must be stoppable while the lake is down.
-        (render_activity(&user, &filter).await.unwrap_or_else(|error| error.render_notice()))
+        (render_agent_statements(&user, &filter).await.unwrap_or_else(|error| error.render_notice()))
     };
     Ok(Page::new("Agents", content))
 }
 
-fn delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
+fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
     html! {
         tr {
             td.name { (text::render_actor(&delegation.agent, &delegation.person)) }
@@ -81,11 +82,12 @@ fn delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
 }
 
 /// Renders the agents' statements, each with its purpose and the people who answered for it.
-async fn render_activity(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
+async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
     let (of_agents, mut lake) =
         (AuditFilter { kind: "agent".to_owned(), ..filter.clone() }, user.lake_session().await?);
     let columns = "purpose, command_tag, approval_id";
-    let (total, rows, older) = find_statements(&mut lake, &of_agents, columns, "/agents").await?;
+    let (total, rows, older) =
+        load_statements_page(&mut lake, &of_agents, columns, "/agents").await?;
     let held: Vec<String> = rows
         .iter()
         .map(|row| row.text("approval_id"))
@@ -103,7 +105,7 @@ async fn render_activity(user: &SignedInUser, filter: &AuditFilter) -> PageResul
     let body = html! {
         @for row in &rows {
             tr {
-                td { (time::render_optional(row.time("time"))) }
+                td { (time::render_optional_time(row.time("time"))) }
                 td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
                 td.wide {
                     a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) }
@@ -121,7 +123,7 @@ async fn render_activity(user: &SignedInUser, filter: &AuditFilter) -> PageResul
         }
     };
     Ok(html! {
-        (view::scope_notice(lake.scope()))
+        (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card {
             h2 { (pluralize(total, "statement")) " by agents" }
             @if rows.is_empty() { (view::empty_state("No statement matches", "Write a name as `dana`, and check the period.")) }
@@ -140,6 +142,6 @@ pub(crate) async fn stop_delegation(
     Extension(user): CurrentUser,
     Form(StopForm { id }): Form<StopForm>,
 ) -> PageResult<Response> {
-    user.submit(v1::command::Command::RevokeToken(v1::RevokeToken { id })).await?;
+    user.submit_command(v1::command::Command::RevokeToken(v1::RevokeToken { id })).await?;
     Ok(redirect(&user.console, "/agents"))
 }

@@ -63,7 +63,10 @@ pub(super) fn time_input(label: &str, name: &str, value: &str) -> Markup {
 }
 
 /// Renders the environment filter.
-pub(super) async fn environment_field(user: &SignedInUser, current: &str) -> PageResult<Markup> {
+pub(super) async fn render_environment_filter(
+    user: &SignedInUser,
+    current: &str,
+) -> PageResult<Markup> {
     let environments = user.environments().await?.environments;
     let options = environments.iter().map(|it| (it.name.as_str(), it.name.as_str()));
     Ok(select("Environment", "environment", current, [("", "All")].into_iter().chain(options)))
@@ -72,7 +75,7 @@ pub(super) async fn environment_field(user: &SignedInUser, current: &str) -> Pag
 /// Renders a list of results with its total, and a link to the next page.
 fn render_results(lake: &LakeSession, total: &str, list: &Markup, older: Option<String>) -> Markup {
     html! {
-        (view::scope_notice(lake.scope()))
+        (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card aria-labelledby="total" {
             h2 #total { (total) }
             (list)
@@ -88,13 +91,13 @@ fn parse_page_cursor(filter: &AuditFilter) -> PageResult<Option<u32>> {
 
 /// Returns the number of matching statements, one page of them with the further `columns`, and the
 /// URL of the next page below `path`.
-pub(super) async fn find_statements(
+pub(super) async fn load_statements_page(
     lake: &mut LakeSession,
     filter: &AuditFilter,
     columns: &str,
     path: &str,
 ) -> PageResult<(u64, Vec<LakeRow>, Option<String>)> {
-    let source = filter.statements_source()?;
+    let source = filter.statements_from_where_sql()?;
     let total = lake.count_rows(&source).await?;
     let before = filter
         .after
@@ -122,7 +125,7 @@ pub(crate) async fn show_statements(
     let filter = with_default_period(&user, filter);
     let mut lake = user.lake_session().await?;
     let (total, rows, older) =
-        find_statements(&mut lake, &filter, "environment, database, rows", "/audit").await?;
+        load_statements_page(&mut lake, &filter, "environment, database, rows", "/audit").await?;
     let list = match rows.is_empty() {
         true => view::empty_state(
             "No statement matches",
@@ -131,7 +134,7 @@ pub(crate) async fn show_statements(
         false => view::table(
             "Statements",
             &["Time", "Who", "Statement", "Database", "Decision", "#Rows"],
-            &html! { @for row in &rows { (statement_row(row)) } },
+            &html! { @for row in &rows { (render_statement_row(row)) } },
         ),
     };
     let decisions = [("", "All")]
@@ -144,7 +147,7 @@ pub(crate) async fn show_statements(
         (input("Column", "text", "column", &filter.column))
         (select("Sensitive data", "sensitive", &filter.sensitive, [("", "Any"), ("masked", "Read masked"), ("unmasked", "Read unmasked")]))
         (select("Decision", "decision", &filter.decision, decisions))
-        (environment_field(&user, &filter.environment).await?)
+        (render_environment_filter(&user, &filter.environment).await?)
         @for (label, name, value) in [("Database", "database", &filter.database), ("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind), ("Delegation", "delegation", &filter.delegation)] {
             @if !value.is_empty() { (input(label, "text", name, value)) }
         }
@@ -157,10 +160,10 @@ pub(crate) async fn show_statements(
     ))
 }
 
-fn statement_row(row: &LakeRow) -> Markup {
+fn render_statement_row(row: &LakeRow) -> Markup {
     html! {
         tr {
-            td { (time::render_optional(row.time("time"))) }
+            td { (time::render_optional_time(row.time("time"))) }
             td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
             td.wide { a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) } }
             td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
@@ -198,7 +201,7 @@ pub(crate) async fn show_approvals(
 ) -> PageResult {
     let filter = with_default_period(&user, filter);
     let (source, skipped, mut lake) = (
-        filter.approvals_source()?,
+        filter.approvals_from_where_sql()?,
         parse_page_cursor(&filter)?.unwrap_or(0),
         user.lake_session().await?,
     );
@@ -215,7 +218,7 @@ pub(crate) async fn show_approvals(
     let body = html! {
         @for row in &rows {
             tr {
-                td { (time::render_optional(row.time("time"))) }
+                td { (time::render_optional_time(row.time("time"))) }
                 td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
                 td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (sql_excerpt(row.text("sql"))) } }
                 td { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } }
@@ -239,7 +242,7 @@ pub(crate) async fn show_approvals(
     let fields = html! {
         (input("Person", "text", "person", &filter.person))
         (select("Status", "status", &filter.status, statuses))
-        (environment_field(&user, &filter.environment).await?)
+        (render_environment_filter(&user, &filter.environment).await?)
     };
     Ok(render_page(
         "/audit/approvals",
@@ -260,8 +263,8 @@ pub(super) fn render_voters(row: &LakeRow) -> Markup {
 
 /// Fails unless the user may read all records. Other users would see empty tables, which would look
 /// like a clean result.
-pub(super) fn require_all_records(lake: &LakeSession) -> PageResult<()> {
-    match lake.scope() {
+pub(super) fn require_full_audit_access(lake: &LakeSession) -> PageResult<()> {
+    match lake.readable_record_scope() {
         None => Ok(()),
         Some(_) => Err(PageError::forbidden(
             "This page needs all audit records. Members of `auditors` and `admins` can open it.",
@@ -274,7 +277,7 @@ pub(crate) async fn show_completeness(
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
     let (filter, mut lake) = (with_default_period(&user, filter), user.lake_session().await?);
-    require_all_records(&lake)?;
+    require_full_audit_access(&lake)?;
     let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
     let total = lake.count_rows(&source).await?;
     let gaps = lake
@@ -289,13 +292,13 @@ pub(crate) async fn show_completeness(
     let checkpoints = lake.query_rows(query).await?;
     let gap_rows = html! {
         @for gap in &gaps {
-            tr { td { (time::render_optional(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
+            tr { td { (time::render_optional_time(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
         }
     };
     let checkpoint_rows = html! {
         @for it in &checkpoints {
             tr {
-                td { (time::render_optional(it.time("time"))) }
+                td { (time::render_optional_time(it.time("time"))) }
                 td.number { (format_thousands(it.number("number"))) }
                 td.number { (format_thousands(it.number("tree_size"))) }
                 td.wide { code { (Untrusted(it.text("root").trim_start_matches("\\x"))) } }

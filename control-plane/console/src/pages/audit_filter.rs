@@ -54,7 +54,7 @@ fn equality_conditions<'c>(pairs: &'c [(&str, &String)]) -> impl Iterator<Item =
 
 /// Returns a condition that matches `name` with or without its qualifiers, such as `ssn` and
 /// `customers.ssn`. `columns` go from the name outwards.
-fn name_condition(name: &str, columns: &[&str]) -> Option<String> {
+fn qualified_name_condition(name: &str, columns: &[&str]) -> Option<String> {
     // A name can itself contain dots and blanks, so every reading of it is tried.
     let values = format!("({}, {})", sql_literal(name), sql_literal(name.trim()));
     let reading = |parts: usize| {
@@ -151,9 +151,11 @@ impl AuditFilter {
     pub(super) fn access_conditions(&self) -> PageResult<Vec<String>> {
         let mut conditions: Vec<String> =
             equality_conditions(&[("schema_name", &self.schema)]).collect();
-        conditions.extend(name_condition(&self.table, &["relation_name", "schema_name"]));
-        conditions
-            .extend(name_condition(&self.column, &["column_name", "relation_name", "schema_name"]));
+        conditions.extend(qualified_name_condition(&self.table, &["relation_name", "schema_name"]));
+        conditions.extend(qualified_name_condition(
+            &self.column,
+            &["column_name", "relation_name", "schema_name"],
+        ));
         match self.sensitive.as_str() {
             "" => {}
             "masked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND masked")),
@@ -168,7 +170,7 @@ impl AuditFilter {
     }
 
     /// Returns the table and the WHERE clause for the matching statements.
-    pub(super) fn statements_source(&self) -> PageResult<String> {
+    pub(super) fn statements_from_where_sql(&self) -> PageResult<String> {
         let (common, access) = (self.common_conditions()?, self.access_conditions()?);
         let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions: Vec<String> =
@@ -193,7 +195,7 @@ impl AuditFilter {
     }
 
     /// Returns the table and the WHERE clause for the matching approvals.
-    pub(super) fn approvals_source(&self) -> PageResult<String> {
+    pub(super) fn approvals_from_where_sql(&self) -> PageResult<String> {
         let statuses: Vec<String> = self.status.split(',').map(sql_literal).collect();
         let status = if self.status.is_empty() {
             String::new()

@@ -18,7 +18,7 @@ use writ_evidence::options::{DORMANT_DAYS_DEFAULT, LEAVER_HOURS_DEFAULT, REVIEW_
 use writ_evidence::{Framework, Moment};
 use writ_model::text::format_thousands;
 
-use super::audit::require_all_records;
+use super::audit::require_full_audit_access;
 use super::audit_filter::parse_time;
 use crate::error::{PageError, PageResult};
 use crate::evidence_export::{EvidenceExport, EvidencePack, PackOptions, TestOutcome};
@@ -88,7 +88,7 @@ impl ComplianceQuery {
     }
 }
 
-fn last_day(options: &PackOptions) -> String {
+fn format_period_last_day(options: &PackOptions) -> String {
     options.to.map(|end| end.plus_micros(-time::DAY).short()).unwrap_or_default()
 }
 
@@ -100,7 +100,7 @@ fn page_url(options: &PackOptions, framework: &str) -> String {
         &[
             ("framework", framework),
             ("from", &options.from.short()),
-            ("to", &last_day(options)),
+            ("to", &format_period_last_day(options)),
             ("dormant_days", &dormant),
             ("leaver_hours", &leaver),
             ("review_days", &review),
@@ -110,7 +110,7 @@ fn page_url(options: &PackOptions, framework: &str) -> String {
 
 /// Returns the session's export. The user's rights are checked again, because they may have changed.
 async fn current_export(user: &SignedInUser) -> PageResult<Option<Arc<EvidenceExport>>> {
-    require_all_records(&user.lake_session().await?)?;
+    require_full_audit_access(&user.lake_session().await?)?;
     Ok(user.session.export.lock().clone())
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn show_compliance(
         form.filters action="/compliance" {
             input type="hidden" name="framework" value=(options.framework);
             (input("First day (UTC)", "date", "from", &options.from.short()))
-            (input("Last day (UTC, optional)", "date", "to", &last_day(&options)))
+            (input("Last day (UTC, optional)", "date", "to", &format_period_last_day(&options)))
             (input("Dormant after (days)", "number", "dormant_days", &options.dormant_days.to_string()))
             (input("Disable leavers within (hours)", "number", "leaver_hours", &options.leaver_hours.to_string()))
             (input("Access review every (days)", "number", "review_days", &options.review_days.to_string()))
@@ -206,7 +206,7 @@ fn render_conclusion(
 /// Returns the state of a control from the results of its tests. `None` is a test that did not run.
 ///
 /// A control is green only if every test that can pass or fail had data and passed.
-fn control_state(tests: &[Option<&TestOutcome>]) -> (Tone, &'static str) {
+fn control_status_from_tests(tests: &[Option<&TestOutcome>]) -> (Tone, &'static str) {
     let any = |status| tests.iter().flatten().any(|test| test.status == status);
     let lacks_data = tests.iter().any(|test| {
         test.is_none_or(|it| it.status == TestStatus::NotTested && it.kind != TestKind::Review)
@@ -242,9 +242,8 @@ fn render_controls(framework: Framework, pack: &EvidencePack) -> Markup {
 fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
     let tests: Vec<_> =
         control.tests.iter().map(|id| pack.results.tests.iter().find(|it| it.id == *id)).collect();
-    let (tone, state) = control_state(&tests);
-    let rows =
-        html! { @for (id, outcome) in control.tests.iter().zip(tests) { (test_row(id, outcome)) } };
+    let (tone, state) = control_status_from_tests(&tests);
+    let rows = html! { @for (id, outcome) in control.tests.iter().zip(tests) { (render_test_result_row(id, outcome)) } };
     html! {
         details.control {
             summary { strong { (control.id) } span { (control.question) } (badge(tone, state)) }
@@ -254,7 +253,7 @@ fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
     }
 }
 
-fn test_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
+fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
     let title = CHECKS.iter().find(|check| check.id == id).map_or(id, |check| check.title);
     let Some(test) = outcome else {
         let advice =
@@ -331,7 +330,11 @@ mod tests {
         let passed = test(TestKind::Exception, TestStatus::NoExceptions);
         let empty = test(TestKind::Exception, TestStatus::NotTested);
         let review = test(TestKind::Review, TestStatus::ManualReview);
-        assert_eq!(control_state(&[Some(&passed), Some(&review)]).0, Tone::Good, "control");
+        assert_eq!(
+            control_status_from_tests(&[Some(&passed), Some(&review)]).0,
+            Tone::Good,
+            "control"
+        );
         let without_data = [
             &[][..],
             &[None],
@@ -341,7 +344,7 @@ mod tests {
             &[Some(&passed), None],
         ];
         for tests in without_data {
-            assert_eq!(control_state(tests).0, Tone::Neutral);
+            assert_eq!(control_status_from_tests(tests).0, Tone::Neutral);
         }
     }
 }

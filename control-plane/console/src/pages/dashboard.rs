@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use writ_model::text::format_thousands;
 
-use super::audit::{STATUSES, environment_field};
+use super::audit::{STATUSES, render_environment_filter};
 use super::audit_filter::{AuditFilter, SENSITIVE_READ_CONDITION};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession};
@@ -62,7 +62,7 @@ struct StatementCounts {
 
 impl StatementCounts {
     async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
-        let source = filter.statements_source()?;
+        let source = filter.statements_from_where_sql()?;
         let groups = lake.query_rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
         // The chart starts at the first statement, so that a new installation has more than one column.
         let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
@@ -107,7 +107,8 @@ impl StatementCounts {
 /// Warns of each service that is in observe mode.
 async fn observe_mode_warnings(user: &SignedInUser) -> PageResult<Markup> {
     let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
-    let approvals = user.client().list_approvals(request).await?.into_inner().approvals;
+    let approvals =
+        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
     let active =
         approvals.iter().filter(|it| it.is_for_observe_mode() && it.access_ends_at_micros != 0);
     Ok(html! {
@@ -140,13 +141,13 @@ pub(crate) async fn show_dashboard(
     let mut lake = user.lake_session().await?;
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
     let panels = html! {
-        (view::scope_notice(lake.scope()))
+        (view::render_record_scope_notice(lake.readable_record_scope()))
         (observe_mode_warnings(&user).await?)
         (render_totals(&counts, &filter))
         (render_timeline(&counts, &filter))
         .columns.even {
             (render_sensitive_data(&mut lake, &filter).await?)
-            .stack { (render_actor_kinds(&counts, &filter)) (render_completeness(&user, &mut lake, &filter).await?) }
+            .stack { (render_counts_by_actor_kind(&counts, &filter)) (render_completeness(&user, &mut lake, &filter).await?) }
         }
         (render_approvals(&mut lake, &filter).await?)
         p.hint { "From " (time::render_time(from)) " to " (time::render_time(now)) }
@@ -156,7 +157,7 @@ pub(crate) async fn show_dashboard(
             (view::heading("Dashboard", "Activity in all databases behind Writ."))
             form.filters action="/dashboard" {
                 (view::select("Period", "period", period, PERIODS.map(|(name, label, _)| (name, label))))
-                (environment_field(&user, &filter.environment).await?)
+                (render_environment_filter(&user, &filter.environment).await?)
                 button { "Apply" }
             }
         }
@@ -220,7 +221,7 @@ fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     }
 }
 
-fn render_actor_kinds(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
+fn render_counts_by_actor_kind(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     let largest =
         ACTOR_KINDS.map(|(kind, _)| counts.count("", kind)).into_iter().max().unwrap_or(0);
     let rows = html! {
@@ -242,7 +243,7 @@ pub(super) const READ_COUNTS_SQL: &str = "count(DISTINCT CASE WHEN masked THEN s
     count(DISTINCT CASE WHEN NOT masked THEN statement_id END) AS unmasked_reads";
 
 /// Renders the two cells for a row with [`READ_COUNTS_SQL`]. `None` counts as no reads.
-pub(super) fn read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
+pub(super) fn render_read_count_cells(row: Option<&LakeRow>, filter: &AuditFilter) -> Markup {
     html! {
         @for how in ["masked", "unmasked"] {
             @let count = row.map_or(0, |row| row.number(&format!("{how}_reads")));
@@ -266,7 +267,7 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
             @let [database, schema, table, column] = ["database", "schema_name", "relation_name", "column_name"].map(|it| row.text(it).to_owned());
             tr {
                 th.name scope="row" { code { (Untrusted(&table)) "." (Untrusted(&column)) } small { (Untrusted(&database)) " · " (Untrusted(row.text("tag"))) } }
-                (read_count_cells(Some(row), &AuditFilter { database, schema, table, column, ..filter.clone() }))
+                (render_read_count_cells(Some(row), &AuditFilter { database, schema, table, column, ..filter.clone() }))
             }
         }
     };
@@ -286,7 +287,7 @@ async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> 
 }
 
 async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
-    let source = filter.approvals_source()?;
+    let source = filter.approvals_from_where_sql()?;
     let groups =
         lake.query_rows(format!("SELECT status, count(*) AS n FROM {source} GROUP BY 1")).await?;
     let query = format!(
@@ -323,7 +324,7 @@ async fn render_completeness(
     filter: &AuditFilter,
 ) -> PageResult<Markup> {
     let section = |content: Markup| html! { section.card { h2 { "Audit log completeness " span.muted { "all environments" } } (content) } };
-    if lake.scope().is_some() {
+    if lake.readable_record_scope().is_some() {
         return Ok(section(
             html! { p.muted { "Only auditors and administrators can check this." } },
         ));
@@ -336,7 +337,8 @@ async fn render_completeness(
             "SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1".to_owned(),
         )
         .await?;
-    let nodes = user.client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
+    let nodes =
+        user.control_plane_client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
     let troubled =
         nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count() as u64;
     let url = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
@@ -352,6 +354,6 @@ async fn render_completeness(
             (render_stat_tile(&url, "Gaps", None, &format_thousands(gaps)))
             (render_stat_tile(&url, "Signed records", None, &format_thousands(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
         }
-        p.hint { "Last checkpoint: " (time::render_optional(checkpoint.and_then(|row| row.time("time")))) }
+        p.hint { "Last checkpoint: " (time::render_optional_time(checkpoint.and_then(|row| row.time("time")))) }
     }))
 }

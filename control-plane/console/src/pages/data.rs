@@ -8,7 +8,7 @@ use writ_model::database_reference;
 use writ_proto::v1;
 
 use super::audit_filter::{AuditFilter, SENSITIVE_READ_CONDITION};
-use super::dashboard::{READ_COUNTS_SQL, read_count_cells};
+use super::dashboard::{READ_COUNTS_SQL, render_read_count_cells};
 use crate::error::{PageError, PageResult};
 use crate::lake::LakeRow;
 use crate::user::{CurrentUser, OPERATORS, SignedInUser};
@@ -74,7 +74,8 @@ pub(crate) async fn show_columns(
     let references: Vec<String> = databases.iter().map(reference).collect();
     let database = if query.database.is_empty() { reference(first) } else { query.database };
     let request = v1::ShowClassificationRequest { database: database.clone() };
-    let mut columns = user.client().show_classification(request).await?.into_inner().columns;
+    let mut columns =
+        user.control_plane_client().show_classification(request).await?.into_inner().columns;
     let (examined, search) = (columns.len() as u64, query.search.trim().to_lowercase());
     let is_found = |it: &v1::ColumnClassification| {
         format!("{}.{}.{} {}", it.schema, it.relation, it.column, it.tag)
@@ -103,7 +104,7 @@ pub(crate) async fn show_columns(
         @for column in shown {
             @let names = [column.schema.as_str(), &column.relation, &column.column];
             @let row = reads.iter().find(|row| ["schema_name", "relation_name", "column_name"].map(|it| row.text(it)) == names);
-            (column_row(column, row, &filter))
+            (render_column_row(column, row, &filter))
         }
     };
     let content = html! {
@@ -113,7 +114,7 @@ pub(crate) async fn show_columns(
             (view::input("Table, column or tag", "search", "search", &query.search))
             button.primary { "Search" }
         }
-        (view::scope_notice(lake.scope()))
+        (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card {
             h2 { (pluralize(columns.len() as u64, "sensitive column")) " " span.muted { "of " (pluralize(examined, "column")) " examined" } }
             @if examined == 0 { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
@@ -131,7 +132,7 @@ pub(crate) async fn show_columns(
     Ok(Page::new("Data", content))
 }
 
-fn column_row(
+fn render_column_row(
     column: &v1::ColumnClassification,
     reads: Option<&LakeRow>,
     filter: &AuditFilter,
@@ -141,19 +142,19 @@ fn column_row(
     let readers = filter.url("/data/readers");
     html! {
         tr {
-            th.wide scope="row" { a href=(readers) { (column_name(&filter)) } }
+            th.wide scope="row" { a href=(readers) { (render_qualified_column(&filter)) } }
             td { (badge(Tone::Info, &column.tag)) }
             td.wide {
                 @if column.source() == v1::ClassificationSource::Override { "By hand" } @else { (column.confidence_percent) "% confidence" }
                 small { (Excerpt(&column.reason, 100)) }
             }
             td.number { (view::count_link(reads.map_or(0, |row| row.number("readers")), &readers)) }
-            (read_count_cells(reads, &filter))
+            (render_read_count_cells(reads, &filter))
         }
     }
 }
 
-fn column_name(filter: &AuditFilter) -> Markup {
+fn render_qualified_column(filter: &AuditFilter) -> Markup {
     html! { code { @if filter.schema != "public" { (Untrusted(&filter.schema)) "." } (Untrusted(&filter.table)) "." (Untrusted(&filter.column)) } }
 }
 
@@ -187,8 +188,8 @@ pub(crate) async fn show_column_readers(
         @for row in readers.iter().take(READERS_MAX) {
             tr {
                 th.name scope="row" { (PrincipalName(row.text("actor_user"))) }
-                td { (time::render_optional(row.time("last"))) }
-                (read_count_cells(Some(row), &AuditFilter { actor: row.text("actor_user").to_owned(), ..filter.clone() }))
+                td { (time::render_optional_time(row.time("last"))) }
+                (render_read_count_cells(Some(row), &AuditFilter { actor: row.text("actor_user").to_owned(), ..filter.clone() }))
             }
         }
     };
@@ -199,9 +200,9 @@ pub(crate) async fn show_column_readers(
     let content = html! {
         header.heading {
             p.muted { a href=(query_url("/data", &[("database", &reference)])) { "Data" } " / " (Untrusted(&filter.database)) }
-            h1 { "Who read " (column_name(&filter)) }
+            h1 { "Who read " (render_qualified_column(&filter)) }
         }
-        (view::scope_notice(lake.scope()))
+        (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card {
             h2 { "Last 30 days" }
             @if readers.is_empty() { (view::empty_state("Nobody read this column", "Only reads since the column was classified as sensitive are counted.")) }

@@ -16,7 +16,7 @@ use crate::lake::LakeRow;
 use crate::login;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, Untrusted, sql_block};
-use crate::view::{Tone, badge, fact, query_url, table, text_fact, time};
+use crate::view::{Tone, badge, detail_entry, query_url, table, text_detail_entry, time};
 
 /// The most statements that the page lists.
 pub(super) const STATEMENTS_MAX: usize = 200;
@@ -27,7 +27,8 @@ pub(crate) async fn end_deployment(
     Path(id): Path<String>,
 ) -> PageResult<Response> {
     let reason = "ended in the console".to_owned();
-    user.submit(Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason })).await?;
+    user.submit_command(Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }))
+        .await?;
     Ok(login::redirect(&user.console, &format!("/approvals/{id}")))
 }
 
@@ -35,12 +36,12 @@ pub(super) fn render_request(deployment: &RequestedDeployment) -> Markup {
     html! {
         h3 { "Access" }
         p class={ "notice " (Tone::Warning.css_class()) } { (ACCESS_WARNING) }
-        dl.facts { @for (title, text) in deployment.terms() { (text_fact(title, &text)) } }
+        dl.facts { @for (title, text) in deployment.terms() { (text_detail_entry(title, &text)) } }
         p.hint { (GUARD_WARNING) }
         h3 { "The requester's claim" }
         dl.facts {
-            (fact("Command", &html! { code { (Untrusted(&deployment.command)) } }))
-            (text_fact("Commit", &deployment.commit))
+            (detail_entry("Command", &html! { code { (Untrusted(&deployment.command)) } }))
+            (text_detail_entry("Commit", &deployment.commit))
         }
         @if !deployment.plan.is_empty() { (sql_block(&deployment.plan)) }
         p.hint { "Writ cannot verify the command, the commit or the plan. It records every statement that runs." }
@@ -78,7 +79,7 @@ pub(super) fn status_summary<'a>(
 }
 
 /// Renders the report and the statements. `statements` is `None` if the lake has not answered yet.
-pub(super) fn render_run(
+pub(super) fn render_report_and_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
     statements: Option<PageResult<Vec<LakeRow>>>,
@@ -91,7 +92,7 @@ pub(super) fn render_run(
         } @else {
             h3 { "Changes" }
             @if let Some(report) = &run.report {
-                dl.facts { @for (title, lines) in report.sections() { (fact(title, &html! { @for line in lines { div { (Untrusted(line)) } } })) } }
+                dl.facts { @for (title, lines) in report.sections() { (detail_entry(title, &html! { @for line in lines { div { (Untrusted(line)) } } })) } }
             } @else { p { "No edge has reported yet. There is no report if the command never connected, or while its edge is down." } }
         }
         h3 { "Statements" }
@@ -102,7 +103,7 @@ pub(super) fn render_run(
                 @for (position, row) in rows.iter().enumerate() {
                     tr {
                         td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }
-                        td { (render_result(row, remarks.get(&position).copied())) }
+                        td { (render_statement_result(row, remarks.get(&position).copied())) }
                     }
                 }
             })),
@@ -119,7 +120,7 @@ fn to_recorded_query(row: &LakeRow) -> writ_sql::RecordedQuery<'_> {
     writ_sql::RecordedQuery { session, text, command_tag, sqlstate }
 }
 
-fn render_result(row: &LakeRow, remark: Option<&str>) -> Markup {
+fn render_statement_result(row: &LakeRow, remark: Option<&str>) -> Markup {
     match (remark, row.text("sqlstate"), row.text("command_tag")) {
         (Some(remark), ..) => badge(Tone::Warning, remark),
         (None, "", "") => html! { "No result" },

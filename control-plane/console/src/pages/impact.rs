@@ -12,7 +12,7 @@ use writ_proto::v1;
 use crate::error::PageResult;
 use crate::user::SignedInUser;
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
-use crate::view::{fact, pluralize, text_fact, time};
+use crate::view::{detail_entry, pluralize, text_detail_entry, time};
 
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const LAKE_WAIT: Duration = Duration::from_millis(300);
@@ -97,23 +97,25 @@ impl LineageGraph {
         (
             1 + column * NODE_SPACING.0,
             1 + row * NODE_SPACING.1
-                + (self.max_rows() - self.rows_in_column(column)) * NODE_SPACING.1 / 2,
+                + (self.max_nodes_per_column() - self.count_nodes_in_column(column))
+                    * NODE_SPACING.1
+                    / 2,
         )
     }
 
-    fn rows_in_column(&self, column: usize) -> usize {
+    fn count_nodes_in_column(&self, column: usize) -> usize {
         self.nodes.iter().filter(|node| node.column == column).count()
     }
 
-    fn max_rows(&self) -> usize {
-        (0..COLUMNS_MAX).map(|column| self.rows_in_column(column)).max().unwrap_or(0)
+    fn max_nodes_per_column(&self) -> usize {
+        (0..COLUMNS_MAX).map(|column| self.count_nodes_in_column(column)).max().unwrap_or(0)
     }
 
     fn render(&self) -> Markup {
         let last = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
         let (width, height) = (
             last * NODE_SPACING.0 + NODE_SIZE.0 + 2,
-            self.max_rows().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2,
+            self.max_nodes_per_column().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2,
         );
         let arrow = |(from, to): &(usize, usize)| {
             let ((x1, y1), (x2, y2)) = (self.node_position(*from), self.node_position(*to));
@@ -145,12 +147,12 @@ fn truncate_text(text: &str, chars_max: usize) -> String {
     kept.chain((text.chars().count() > chars_max).then_some('…')).collect()
 }
 
-/// Renders a template's terms and the impact report. `users` is the result of [`render_recent_users`].
+/// Renders a template's terms and the impact report. `users` is the result of [`render_recent_table_users`].
 pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup>) -> Markup {
     html! {
         @if let Some(template) = &request.template {
             h3 { "Template " code { (Excerpt(&template.name, 60)) } }
-            dl.facts { @for (title, text) in request.template_facts() { (text_fact(title, &text)) } }
+            dl.facts { @for (title, text) in request.template_facts() { (text_detail_entry(title, &text)) } }
         }
         @if let Some(impact) = request.impact().filter(|impact| !impact.sections().is_empty()) {
             @let graph = LineageGraph::from_impact(&impact);
@@ -158,11 +160,11 @@ pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup
             @if !graph.arrows.is_empty() { (graph.render()) }
             dl.facts {
                 @for (title, lines) in impact.sections() {
-                    (fact(title, &html! { @for line in &lines { div { (Untrusted(line)) } } }))
+                    (detail_entry(title, &html! { @for line in &lines { div { (Untrusted(line)) } } }))
                 }
-                (text_fact("Owner", &request.database_owner))
+                (text_detail_entry("Owner", &request.database_owner))
                 @if !impact.writes.is_empty() {
-                    (fact("Used in 30 days", users.unwrap_or(&html! { span.muted { "Looking up…" } })))
+                    (detail_entry("Used in 30 days", users.unwrap_or(&html! { span.muted { "Looking up…" } })))
                 }
             }
         }
@@ -170,7 +172,7 @@ pub(super) fn render_report(request: &v1::ApprovalRequest, users: Option<&Markup
 }
 
 /// Renders the principals that used the written tables. Returns `None` until the lake has answered.
-pub(super) async fn render_recent_users(
+pub(super) async fn render_recent_table_users(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<Markup> {
@@ -184,7 +186,8 @@ pub(super) async fn render_recent_users(
             Some(same) => known.insert(same),
             None => {
                 let user = user.clone();
-                let task = tokio::spawn(async move { list_users(&user, query).await.ok() });
+                let task =
+                    tokio::spawn(async move { query_and_render_users(&user, query).await.ok() });
                 known.insert((
                     approval.id.clone(),
                     task.map(|done| done.ok().flatten()).boxed().shared(),
@@ -199,7 +202,7 @@ pub(super) async fn render_recent_users(
     ))
 }
 
-async fn list_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
+async fn query_and_render_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
     let mut lake = user.lake_session().await?;
     let rows = lake.query_rows(query).await?;
     Ok(html! {
@@ -207,9 +210,9 @@ async fn list_users(user: &SignedInUser, query: String) -> PageResult<Markup> {
         @for row in &rows {
             div {
                 (PrincipalName(row.text("actor_user")))
-                span.muted { " · " (pluralize(row.number("statements"), "statement")) " · last " (time::render_optional(row.time("last_used"))) }
+                span.muted { " · " (pluralize(row.number("statements"), "statement")) " · last " (time::render_optional_time(row.time("last_used"))) }
             }
         }
-        @if let Some(scope) = lake.scope() { small { "Counting only records " (Untrusted(scope)) "." } }
+        @if let Some(scope) = lake.readable_record_scope() { small { "Counting only records " (Untrusted(scope)) "." } }
     })
 }

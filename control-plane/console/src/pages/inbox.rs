@@ -126,7 +126,7 @@ pub(crate) async fn show_inbox(
 /// Returns the pending and the recently ended requests that the user may see, oldest first.
 pub(super) async fn load_approvals(user: &SignedInUser) -> PageResult<Vec<v1::Approval>> {
     let request = v1::ListApprovalsRequest { all: false, recent: ENDED_REQUESTS_MAX };
-    Ok(user.client().list_approvals(request).await?.into_inner().approvals)
+    Ok(user.control_plane_client().list_approvals(request).await?.into_inner().approvals)
 }
 
 /// Renders one list and, if given, the id and the details of the open request beside it.
@@ -159,7 +159,7 @@ pub(super) fn render_page(
         .inbox.split[open.is_some()] {
             section.card.list aria-label=(view.slug_and_label().1) {
                 ul #requests.requests data-queue[is_queue] {
-                    @for approval in rows.iter().take(shown) { (approval_row(approval, view, open_id, user.now())) }
+                    @for approval in rows.iter().take(shown) { (render_approval_row(approval, view, open_id, user.now())) }
                 }
                 (live_region("inbox-empty", &html! {
                     @if rows.is_empty() { (view.render_empty_state()) }
@@ -183,7 +183,12 @@ fn without_leading_comment(sql: &str) -> &str {
         .map_or(sql, |(_, rest)| rest)
 }
 
-fn approval_row(approval: &v1::Approval, view: InboxView, open: Option<&str>, now: i64) -> Markup {
+fn render_approval_row(
+    approval: &v1::Approval,
+    view: InboxView,
+    open: Option<&str>,
+    now: i64,
+) -> Markup {
     let request = approval.request.clone().unwrap_or_default();
     let url =
         query_url(&format!("/approvals/{}", approval.id), &[("view", view.slug_and_label().0)]);
@@ -213,7 +218,12 @@ fn approval_row(approval: &v1::Approval, view: InboxView, open: Option<&str>, no
 pub(crate) async fn stream_changes(
     Extension(user): CurrentUser,
 ) -> PageResult<impl axum::response::IntoResponse> {
-    let changes = user.client().watch_approvals(v1::Empty {}).await?.into_inner().ready_chunks(256);
+    let changes = user
+        .control_plane_client()
+        .watch_approvals(v1::Empty {})
+        .await?
+        .into_inner()
+        .ready_chunks(256);
     let events = futures::stream::unfold(changes, async |mut changes| {
         let name = match tokio::time::timeout(HEARTBEAT_INTERVAL, changes.next()).await {
             Err(_silence) => "heartbeat",

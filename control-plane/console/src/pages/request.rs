@@ -18,7 +18,9 @@ use crate::lake::{LakeRow, sql_literal, sql_timestamp};
 use crate::login;
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted, sql_block};
-use crate::view::{Page, Tone, badge, fact, live_region, pluralize, query_url, text_fact, time};
+use crate::view::{
+    Page, Tone, badge, detail_entry, live_region, pluralize, query_url, text_detail_entry, time,
+};
 
 /// The longest that the page waits for the lake just after a vote. The next update shows a later answer.
 const LAKE_WAIT_MIN: Duration = Duration::from_millis(700);
@@ -53,7 +55,10 @@ fn decided_at(approval: &v1::Approval) -> i64 {
 }
 
 async fn load_approval(user: &SignedInUser, id: &str) -> PageResult<v1::Approval> {
-    let reply = user.client().show_approval(v1::ShowApprovalRequest { id: id.to_owned() }).await;
+    let reply = user
+        .control_plane_client()
+        .show_approval(v1::ShowApprovalRequest { id: id.to_owned() })
+        .await;
     reply.map(tonic::Response::into_inner).map_err(|status| match status.code() {
         tonic::Code::NotFound | tonic::Code::InvalidArgument => PageError::not_found(
             "This request does not exist, is too old for the inbox, or is not yours to see. Its requester, its approvers and auditors can open it.",
@@ -91,13 +96,13 @@ pub(crate) async fn submit_vote(
     let needs_login =
         can_vote_now(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
     let cast = if approve && needs_login {
-        login::start_step_up(&user, (id.clone(), command)).await
+        login::start_step_up_login(&user, (id.clone(), command)).await
     } else if !approve && lacks_reason {
         Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
     } else {
         let view = query.view.unwrap_or(InboxView::Waiting).slug_and_label().0;
         let next = query_url(&format!("/approvals/{}", approval.id), &[("view", view)]);
-        let reply = user.submit(command).await;
+        let reply = user.submit_command(command).await;
         reply.map(|_| login::redirect(&user.console, &next))
     };
     match cast {
@@ -126,7 +131,7 @@ async fn render_page(
     };
     let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
     let is_recent = user.now() - decided_at(&approval) < OUTCOME_POLL_WINDOW;
-    let users = impact::render_recent_users(user, &approval).await;
+    let users = impact::render_recent_table_users(user, &approval).await;
     let is_active =
         run.is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
     let refresh =
@@ -143,7 +148,7 @@ async fn render_page(
                     h2 #summary { (Untrusted(&approval.summary)) }
                     (inbox::status_badge(&approval))
                 }
-                (render_facts(&approval, &request, user.now()))
+                (render_request_details(&approval, &request, user.now()))
             }))
             @if request.has_statement() {
                 h3 { "Statement" }
@@ -157,7 +162,7 @@ async fn render_page(
             @if can_vote_now(&approval) {
                 div.live #decision data-version="form" { (vote_form(user, &approval, &request, &form)) }
             } @else if !approval.run_json.is_empty() {
-                (live_region("decision", &html! { (render_outcome(user, &approval, Some(Ok(Vec::new())))) (deployment::render_run(user, &approval, runs)) }))
+                (live_region("decision", &html! { (render_outcome(user, &approval, Some(Ok(Vec::new())))) (deployment::render_report_and_statements(user, &approval, runs)) }))
             } @else {
                 (live_region("decision", &render_outcome(user, &approval, runs)))
             }
@@ -181,7 +186,11 @@ fn leading_comment(sql: &str) -> Option<&str> {
     comment.map(str::trim).filter(|text| !text.is_empty())
 }
 
-fn render_facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64) -> Markup {
+fn render_request_details(
+    approval: &v1::Approval,
+    request: &v1::ApprovalRequest,
+    now: i64,
+) -> Markup {
     let is_pending = approval.status() == ApprovalStatus::Pending && !approval.awaits_review();
     let client = [&request.application_name, &request.client_address]
         .into_iter()
@@ -189,40 +198,40 @@ fn render_facts(approval: &v1::Approval, request: &v1::ApprovalRequest, now: i64
     html! {
         dl.facts {
             @if request.config.is_none() {
-                (text_fact(if request.has_statement() { "Why it is held" } else { "Requester's reason" }, &request.reason))
+                (text_detail_entry(if request.has_statement() { "Why it is held" } else { "Requester's reason" }, &request.reason))
             }
-            (text_fact("Requester's credentials", &approval.credential_holders.join("; ")))
-            @if approval.access_ends_at_micros != 0 { (fact("Access ends", &time::render_time(approval.access_ends_at_micros))) }
+            (text_detail_entry("Requester's credentials", &approval.credential_holders.join("; ")))
+            @if approval.access_ends_at_micros != 0 { (detail_entry("Access ends", &time::render_time(approval.access_ends_at_micros))) }
             @if request.access.as_ref().is_some_and(|it| it.emergency) {
-                (fact("Activity", &html! { a href=(crate::view::query_url("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
+                (detail_entry("Activity", &html! { a href=(crate::view::query_url("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
             }
             @if request.on_behalf_of.is_empty() && !request.delegation.is_empty() {
-                (fact("Deployment", &html! { a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) } }))
-            } @else { (text_fact("Agent's purpose", &request.purpose)) }
+                (detail_entry("Deployment", &html! { a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) } }))
+            } @else { (text_detail_entry("Agent's purpose", &request.purpose)) }
             @if let Some(comment) = leading_comment(&writ_model::approval::settings_last(&request.statement_text)) {
-                (fact("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
+                (detail_entry("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
             }
-            @if request.has_statement() { (fact("Sensitive columns", &render_sensitive_columns(request))) }
-            (fact("Rules", &html! { @for rule in &request.rules { code.chip { (Untrusted(rule)) } " " } }))
-            (fact(if is_pending { "Time left" } else { "Requested" }, &html! {
+            @if request.has_statement() { (detail_entry("Sensitive columns", &render_sensitive_columns(request))) }
+            (detail_entry("Rules", &html! { @for rule in &request.rules { code.chip { (Untrusted(rule)) } " " } }))
+            (detail_entry(if is_pending { "Time left" } else { "Requested" }, &html! {
                 @if is_pending { (time::countdown(approval.expires_at_micros, now)) span.muted { " · requested " (time::render_time(approval.requested_at_micros)) } }
                 @else { (time::render_time(approval.requested_at_micros)) }
             }))
-            (fact("Requester", &html! {
+            (detail_entry("Requester", &html! {
                 (text::render_actor(&request.principal, &request.on_behalf_of.join(",")))
                 span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
             }))
-            @if request.has_statement() { (text_fact("Database", &format!("{} in {}", request.database, request.environment))) }
+            @if request.has_statement() { (text_detail_entry("Database", &format!("{} in {}", request.database, request.environment))) }
             @if approval.sessions_waiting > 1 {
-                (text_fact("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.sessions_waiting)))
+                (text_detail_entry("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.sessions_waiting)))
             }
             @if !approval.confirmer.is_empty() {
-                (fact("Confirmation", &html! {
+                (detail_entry("Confirmation", &html! {
                     @if approval.confirmed_at_micros == 0 { "Needed from " (PrincipalName(&approval.confirmer)) }
                     @else { (badge(Tone::Good, "Confirmed")) " " (PrincipalName(&approval.confirmer)) " " (time::render_time(approval.confirmed_at_micros)) }
                 }))
             }
-            (fact("Approvers", &html! {
+            (detail_entry("Approvers", &html! {
                 @if request.quorum == 0 { "None needed" } @else {
                     @for step in &request.earlier_steps { (step.quorum) " from " (Untrusted(&step.approvers.join(" or "))) ", then " }
                     (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))

@@ -60,7 +60,7 @@ impl RuleUsage {
 }
 
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
-    let mut rules = user.client().list_rules(v1::Empty {}).await?.into_inner().rules;
+    let mut rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
     let (since, mut lake) =
         (sql_timestamp(user.now() - PERIOD_DAYS * time::DAY), user.lake_session().await?);
     let hits = format!(
@@ -92,17 +92,19 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     }
     // The lake hides other people's SQL from approvers, but the control plane shows them their requests.
     let listed = v1::ListApprovalsRequest { all: true, recent: 0 };
-    let approvals = user.client().list_approvals(listed).await?.into_inner().approvals;
-    let is_complete = lake.scope().is_none();
+    let approvals =
+        user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
+    let is_complete = lake.readable_record_scope().is_none();
     let unused = RuleUsage::default();
     let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
     rules.sort_by_key(|rule| {
         (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
     });
-    let rows = html! { @for rule in &rules { (rule_row(rule, usage_of(rule), is_complete)) } };
+    let rows =
+        html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), is_complete)) } };
     let content = html! {
         (view::heading("Rules", &format!("How often each rule decided in the last {PERIOD_DAYS} days, and how approvers answered.")))
-        (view::scope_notice(lake.scope()))
+        (view::render_record_scope_notice(lake.readable_record_scope()))
         @for (runs, template) in suggest_templates(&approvals) {
             section.card.suggestion {
                 h2 { "This statement was approved " (pluralize(runs as u64, "time")) " and never denied" }
@@ -119,7 +121,7 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
 }
 
 /// `is_complete` is false if the user may read only some records, so that a rule may have hits elsewhere.
-fn rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
+fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, is_complete: bool) -> Markup {
     let (decided, wait) = (usage.approved + usage.denied, usage.median_wait());
     html! {
         tr {
@@ -159,14 +161,14 @@ fn suggest_templates(approvals: &[v1::Approval]) -> Vec<(usize, String)> {
     }
     runs.retain(|key, requests| requests.len() >= ROUTINE_APPROVALS_MIN && !excluded.contains(key));
     let mut found: Vec<_> =
-        runs.values().filter_map(|it| Some((it.len(), template_file(it)?))).collect();
+        runs.values().filter_map(|it| Some((it.len(), generate_template_file(it)?))).collect();
     found.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));
     found.truncate(SUGGESTIONS_MAX);
     found
 }
 
 /// Returns the file of a template that covers all of `requests`.
-fn template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
+fn generate_template_file(requests: &[&v1::ApprovalRequest]) -> Option<String> {
     let texts: Vec<&str> = requests.iter().map(|it| it.statement_text.as_str()).collect();
     let ((sql, parameters), first) = (writ_sql::suggest_template(&texts)?, requests.first()?);
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));

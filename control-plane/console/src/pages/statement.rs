@@ -13,12 +13,14 @@ use writ_audit::{Record, RecordBody, TextValue};
 use writ_lake_client::{LakeError, RecordProof};
 use writ_model::text::format_thousands;
 
-use super::audit::{render_voters, require_all_records};
+use super::audit::{render_voters, require_full_audit_access};
 use crate::error::{PageError, PageResult};
 use crate::lake::{LakeRow, LakeSession, sql_literal, sql_timestamp};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{self, Excerpt, Message, Untrusted, sql_block};
-use crate::view::{self, Page, Tone, badge, fact, live_region, pluralize, text_fact, time};
+use crate::view::{
+    self, Page, Tone, badge, detail_entry, live_region, pluralize, text_detail_entry, time,
+};
 
 /// The longest that the page waits for a proof. The next update continues the work.
 const PROOF_WAIT: Duration = Duration::from_secs(15);
@@ -67,7 +69,7 @@ pub(crate) async fn show_statement(
             .await?
         }
     };
-    let (proof, is_final) = proof_section(&user, &mut lake, &row, &columns).await;
+    let (proof, is_final) = render_proof_section(&user, &mut lake, &row, &columns).await;
     let content = html! {
         header.heading {
             p.muted { a href="/audit" { "Audit log" } " / Record " (format_thousands(index)) }
@@ -78,7 +80,7 @@ pub(crate) async fn show_statement(
                 h2 { "Statement" }
                 @if row.text("statement_text").is_empty() { p.muted { "The SQL text is not shown to you, or was not recorded." } }
                 @else { (sql_block(row.text("statement_text"))) }
-                (render_facts(&row, approval.as_ref()))
+                (render_statement_details(&row, approval.as_ref()))
             }
             .stack {
                 section.card { h2 { "Inclusion proof" } (live_region("proof", &proof)) }
@@ -89,29 +91,29 @@ pub(crate) async fn show_statement(
     Ok(Page::new("Statement", content).with_refresh((!is_final).then_some(2)))
 }
 
-fn render_facts(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
     html! {
         dl.facts {
-            (fact("Decision", &html! { (super::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
-            (fact("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
-            (fact("Approval", &html! {
+            (detail_entry("Decision", &html! { (super::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
+            (detail_entry("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
+            (detail_entry("Approval", &html! {
                 @if row.text("approval_id").is_empty() { "None" } @else {
                     @if let Some(approval) = approval { (view::status_badge(approval.text("status"))) (render_voters(approval)) }
                     a href={ "/approvals/" (row.text("approval_id")) } { (Untrusted(row.text("approval_id"))) }
                 }
             }))
-            (fact("Outcome", &html! { @if row.text("effect") == "forwarded" { (render_result(row)) } @else if row.text("effect") == "dry_run" { "A dry run on a separate connection. It was rolled back." } @else { "Not sent to the database." } }))
-            @if !matches!(row.text("bind_values"), "" | "[]") { (fact("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
+            (detail_entry("Outcome", &html! { @if row.text("effect") == "forwarded" { (render_result(row)) } @else if row.text("effect") == "dry_run" { "A dry run on a separate connection. It was rolled back." } @else { "Not sent to the database." } }))
+            @if !matches!(row.text("bind_values"), "" | "[]") { (detail_entry("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
             @if !row.text("delegation_id").is_empty() {
-                (fact("Purpose", &html! { a href=(view::query_url("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))
+                (detail_entry("Purpose", &html! { a href=(view::query_url("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))
             }
-            (fact("Time", &time::render_optional(row.time("time"))))
-            (text_fact("Database", &format!("{} in {}", row.text("database"), row.text("environment"))))
-            (text_fact("Database role", row.text("database_role")))
-            (text_fact("Application", row.text("application_name")))
-            (text_fact("Client address", row.text("client_address")))
-            (text_fact("Session", row.text("session_id")))
-            (text_fact("Recorded by", &format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"))))
+            (detail_entry("Time", &time::render_optional_time(row.time("time"))))
+            (text_detail_entry("Database", &format!("{} in {}", row.text("database"), row.text("environment"))))
+            (text_detail_entry("Database role", row.text("database_role")))
+            (text_detail_entry("Application", row.text("application_name")))
+            (text_detail_entry("Client address", row.text("client_address")))
+            (text_detail_entry("Session", row.text("session_id")))
+            (text_detail_entry("Recorded by", &format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"))))
         }
     }
 }
@@ -202,14 +204,14 @@ fn check_proof_matches_row(
 }
 
 /// Returns the proof's markup, and false if a later attempt may show more.
-async fn proof_section(
+async fn render_proof_section(
     user: &SignedInUser,
     lake: &mut LakeSession,
     row: &LakeRow,
     columns: &[LakeRow],
 ) -> (Markup, bool) {
     let index = row.number("lake_index");
-    if lake.scope().is_some() {
+    if lake.readable_record_scope().is_some() {
         return (
             html! { p.muted { "Only auditors and administrators can read the checkpoints that prove a record." } },
             true,
@@ -238,10 +240,10 @@ async fn proof_section(
             Err(error) => p.notice.bad role="alert" { strong { "Verification failed. " } (Message(&error.0)) " Run " code { "writ audit verify" } "." },
         }
         dl.facts {
-            (text_fact("Checkpoint", &format!("Number {}, over {}", format_thousands(checkpoint.number), pluralize(checkpoint.tree_size, "record"))))
-            (fact("Signed", &time::render_time(checkpoint.at.0)))
-            (fact("Merkle root", &html! { code { (checkpoint.root) } }))
-            (fact("Public key", &html! { code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" } }))
+            (text_detail_entry("Checkpoint", &format!("Number {}, over {}", format_thousands(checkpoint.number), pluralize(checkpoint.tree_size, "record"))))
+            (detail_entry("Signed", &time::render_time(checkpoint.at.0)))
+            (detail_entry("Merkle root", &html! { code { (checkpoint.root) } }))
+            (detail_entry("Public key", &html! { code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" } }))
         }
         details {
             summary { "Path from the record to the root" }
@@ -258,7 +260,7 @@ pub(crate) async fn download_proof(
     Path(index): Path<u64>,
 ) -> PageResult<Response> {
     let mut lake = user.lake_session().await?;
-    require_all_records(&lake)?;
+    require_full_audit_access(&lake)?;
     let proof = load_record_proof(&user, &mut lake, index).await?;
     let proof =
         proof.ok_or_else(|| PageError::not_found("No checkpoint covers this record yet."))?;

@@ -37,7 +37,7 @@ const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
 ];
 
 pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
-    let fleet = user.client().list_edges(v1::Empty {}).await?.into_inner();
+    let fleet = user.control_plane_client().list_edges(v1::Empty {}).await?.into_inner();
     let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.render_notice());
     let sections = html! {
         section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (render_nodes(&fleet, v1::NodeKind::Edge)) }
@@ -87,7 +87,7 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
             tr {
                 th.name scope="row" { (Untrusted(&node.id)) small { (Untrusted(&node.environment)) } }
                 td.name { (badge(tone, state)) small { (Excerpt(&details, 200)) } }
-                td { (time::render_optional(Some(node.last_seen_micros))) }
+                td { (time::render_optional_time(Some(node.last_seen_micros))) }
                 td { (time::render_time(node.certificate_expires_at_micros)) }
                 td { (Excerpt(&node.software_version, 40)) }
                 // The last report of a disconnected edge is not its current state.
@@ -109,7 +109,7 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
 }
 
 async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
-    let status = user.client().cluster_status(v1::Empty {}).await?.into_inner();
+    let status = user.control_plane_client().cluster_status(v1::Empty {}).await?.into_inner();
     let open_groups = status
         .rule_options
         .and_then(|it| it.open_groups)
@@ -144,7 +144,8 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
 }
 
 async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
-    let channels = user.client().list_channels(v1::Empty {}).await?.into_inner().channels;
+    let channels =
+        user.control_plane_client().list_channels(v1::Empty {}).await?.into_inner().channels;
     let rows = html! {
         @for it in &channels {
             tr {
@@ -179,7 +180,7 @@ async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
             @let (_, label, pointer) = CONFIG_EVENT_KINDS.into_iter().find(|(kind, ..)| *kind == event.text("kind")).unwrap_or_default();
             @let payload: Value = serde_json::from_str(event.text("payload")).unwrap_or_default();
             tr {
-                td { (time::render_optional(event.time("time"))) }
+                td { (time::render_optional_time(event.time("time"))) }
                 td.name { (PrincipalName(event.text("actor"))) }
                 td.wide { (label) @if let Some(subject) = payload.pointer(pointer).and_then(Value::as_str) { " " code.chip { (Excerpt(subject, 100)) } } }
             }

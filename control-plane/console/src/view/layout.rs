@@ -61,9 +61,9 @@ fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Markup
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " · Writ" }
-                link rel="icon" href=(assets::url("icon.svg"));
-                link rel="stylesheet" href=(assets::url("console.css"));
-                script src=(assets::url("console.js")) defer {}
+                link rel="icon" href=(assets::versioned_url("icon.svg"));
+                link rel="stylesheet" href=(assets::versioned_url("console.css"));
+                script src=(assets::versioned_url("console.js")) defer {}
             }
             body {
                 (navigation)
@@ -76,7 +76,7 @@ fn render_document(page: &Page, title: &str, now: Timestamp, navigation: &Markup
 }
 
 fn render_brand() -> Markup {
-    html! { a.brand href="/" { img src=(assets::url("icon.svg")) alt="" width="26" height="26"; "Writ" } }
+    html! { a.brand href="/" { img src=(assets::versioned_url("icon.svg")) alt="" width="26" height="26"; "Writ" } }
 }
 
 /// Renders a page for a visitor who is not known to be signed in.
@@ -87,7 +87,8 @@ pub(crate) fn render_signed_out(page: &Page, now: Timestamp) -> Markup {
 /// Renders a page with the navigation. `path` selects the current entry.
 pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &str) -> Markup {
     // The count is a convenience. The inbox itself reports a failure.
-    let pending = user.client().list_approvals(v1::ListApprovalsRequest::default()).await;
+    let pending =
+        user.control_plane_client().list_approvals(v1::ListApprovalsRequest::default()).await;
     let waiting = pending
         .map_or(0, |reply| reply.get_ref().approvals.iter().filter(|it| can_vote_now(it)).count());
     let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };

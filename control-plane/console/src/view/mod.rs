@@ -202,17 +202,17 @@ pub(crate) fn input(label: &str, kind: &str, name: &str, value: &str) -> Markup 
 }
 
 /// Renders one entry of a `dl.facts`.
-pub(crate) fn fact(label: &str, value: &Markup) -> Markup {
+pub(crate) fn detail_entry(label: &str, value: &Markup) -> Markup {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
 /// Renders an entry with untrusted text, or nothing if the text is empty.
-pub(crate) fn text_fact(label: &str, text: &str) -> Markup {
-    html! { @if !text.is_empty() { (fact(label, &html! { (Untrusted(text)) })) } }
+pub(crate) fn text_detail_entry(label: &str, text: &str) -> Markup {
+    html! { @if !text.is_empty() { (detail_entry(label, &html! { (Untrusted(text)) })) } }
 }
 
 /// Tells a user who is not an auditor which records the page covers.
-pub(crate) fn scope_notice(scope: Option<&str>) -> Markup {
+pub(crate) fn render_record_scope_notice(scope: Option<&str>) -> Markup {
     html! {
         @if let Some(scope) = scope {
             p.notice.info { "This page is limited to records " (Untrusted(scope)) ". Auditors see all records." }

@@ -27,7 +27,7 @@ pub(crate) struct Message<'t>(pub(crate) &'t str);
 pub(crate) struct PrincipalName<'t>(pub(crate) &'t str);
 
 /// Returns true for a character that has no glyph or an empty one.
-fn is_hidden(character: char) -> bool {
+fn is_invisible_char(character: char) -> bool {
     // Variation selectors and Hangul fillers count as printable, but show nothing.
     let is_blank = matches!(
         character,
@@ -38,9 +38,9 @@ fn is_hidden(character: char) -> bool {
 }
 
 /// Appends `text`, with a mark in place of each hidden character.
-fn push_marking_hidden(text: &str, marks: &mut usize, out: &mut String) {
-    for piece in text.split_inclusive(is_hidden) {
-        let hidden = piece.chars().next_back().filter(|last| is_hidden(*last));
+fn append_marking_invisible(text: &str, marks: &mut usize, out: &mut String) {
+    for piece in text.split_inclusive(is_invisible_char) {
+        let hidden = piece.chars().next_back().filter(|last| is_invisible_char(*last));
         piece[..piece.len() - hidden.map_or(0, char::len_utf8)].render_to(out);
         let Some(hidden) = hidden else { continue };
         let name = format!("U+{:04X}", u32::from(hidden));
@@ -55,7 +55,7 @@ fn push_marking_hidden(text: &str, marks: &mut usize, out: &mut String) {
 impl Render for Untrusted<'_> {
     fn render_to(&self, out: &mut String) {
         out.push_str("<bdi>");
-        push_marking_hidden(self.0, &mut 0, out);
+        append_marking_invisible(self.0, &mut 0, out);
         out.push_str("</bdi>");
     }
 }
@@ -77,7 +77,7 @@ impl Render for SqlText<'_> {
         while !rest.is_empty() {
             let (word, after) = rest.split_at(rest.find(is_space).unwrap_or(rest.len()));
             let (gap, after) = after.split_at(after.find(|c| !is_space(c)).unwrap_or(after.len()));
-            push_marking_hidden(word, &mut marks, out);
+            append_marking_invisible(word, &mut marks, out);
             let breaks = gap.matches('\n').count();
             match (breaks, gap.len() - breaks) {
                 (..=LINE_BREAKS_MAX, ..=BLANKS_MAX) => gap.render_to(out),

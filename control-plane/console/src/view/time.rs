@@ -19,7 +19,7 @@ pub(crate) fn render_time(micros: i64) -> Markup {
     html! { time datetime={ (text) "Z" } { (text.replace('T', " ")) " UTC" } }
 }
 
-pub(crate) fn render_optional(micros: Option<i64>) -> Markup {
+pub(crate) fn render_optional_time(micros: Option<i64>) -> Markup {
     html! { @match micros.filter(|at| *at > 0) { Some(at) => (render_time(at)), None => span.muted { "Never" } } }
 }
 
