@@ -33,7 +33,7 @@ fn first_administrator(
     };
     let settings = Box::new(ProviderSettings::new(issuer, client_id));
     // Fail before the cluster exists, while the configuration can still be corrected.
-    settings.check().map_err(SubmitError::from)?;
+    settings.validate().map_err(SubmitError::from)?;
     let name = INITIAL_PROVIDER_NAME.parse()?;
     Ok((admin.clone(), Some(FederationCommand::BootstrapProvider { name, settings, admin })))
 }
@@ -85,7 +85,7 @@ pub(crate) async fn bootstrap(
     let admin_token_file = config.data_dir.join("admin.token");
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.
-    if first && let Ok(admin) = leader.state().actor(&admin) {
+    if first && let Ok(admin) = leader.state().resolve_actor_chain(&admin) {
         let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX)));
         let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
         write_owner_only_file(&admin_token_file, token.as_bytes())?;

@@ -188,7 +188,7 @@ fn approved_change_to_proto((approval, ahead): (&Approval, &PreApproval)) -> v1:
         database: approval.request.database.to_string(),
         statements: ahead.statements.to_bytes(),
         footing: ahead.footing.to_bytes(),
-        used: approval.used_positions().into_iter().collect(),
+        used: approval.used_statement_positions().into_iter().collect(),
         usable_until_micros: approval.expires_at.0,
     }
 }
@@ -226,7 +226,7 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         }
     });
     let mut request = request_to_proto(&approval.request);
-    request.rows_estimate = approval.seats.rows_estimate().map(rows_to_f64);
+    request.rows_estimate = approval.seats.max_row_estimate().map(rows_to_f64);
     v1::Approval {
         id: approval.id.to_string(),
         request: Some(request),
@@ -235,9 +235,9 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         requested_at_micros: approval.requested_at.0,
         expires_at_micros: approval.expires_at.0,
         ended_reason: approval.ended_reason.clone(),
-        sessions_waiting: count_to_u32(approval.seats.count(ApprovalStatus::Pending)),
+        sessions_waiting: count_to_u32(approval.seats.count_with_status(ApprovalStatus::Pending)),
         sessions_joined: count_to_u32(approval.seats.joined_count()),
-        sessions_executed: count_to_u32(approval.seats.count(ApprovalStatus::Used)),
+        sessions_executed: count_to_u32(approval.seats.count_with_status(ApprovalStatus::Used)),
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
         confirmer: approval.request.confirmer().map(ToString::to_string).unwrap_or_default(),
         confirmed_at_micros: approval.confirmed_at.unwrap_or_default().0,

@@ -87,5 +87,5 @@ pub(crate) fn active_deployment_delegation<'s>(
     approval: &Approval,
     now: Timestamp,
 ) -> Option<&'s Delegation> {
-    Some(&state.delegation(&approval.id.as_str().parse().ok()?, now)?.1.terms)
+    Some(&state.find_active_delegation(&approval.id.as_str().parse().ok()?, now)?.1.terms)
 }

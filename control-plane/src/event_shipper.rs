@@ -341,7 +341,7 @@ mod tests {
         let text = format!(
             r#"{{"seq":1,"at":7,"actor":{{"by":"system"}},"epoch":1,"event":{event},"previous_hash":"{zeros}","hash":"{zeros}"}}"#
         );
-        EventEnvelope::read(&text).expect("an event")
+        EventEnvelope::from_stored_json(&text).expect("an event")
     }
 
     fn shipped_event(envelope: &EventEnvelope) -> ControlEvent {

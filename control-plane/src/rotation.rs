@@ -81,7 +81,7 @@ impl KeyRotator {
         if keys.current_key_set().current.ca.limits_path_length() && !force {
             return Err(RotationError::LimitedCa);
         }
-        let needed = || self.leader.state().overlap_for_all_tokens(now, self.token_valid);
+        let needed = || self.leader.state().min_overlap_covering_tokens(now, self.token_valid);
         let stored = keys.generate_next_keys(now)?;
         let new = keys.parse_key_generation(stored.expose())?;
         let stage = KeyCommand::Stage {

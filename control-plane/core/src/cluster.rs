@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, level_raised_event, require_member, require_system};
+use crate::decide::{
+    CommandContext, level_raised_event, require_group_member, require_system_caller,
+};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LATEST_FORMAT_LEVEL};
 use crate::identity::administrator_rule;
@@ -93,7 +95,7 @@ pub(crate) fn decide(
     let nodes = &state.log.nodes;
     match command {
         ClusterCommand::InviteNode { hash, expires_at } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             if *expires_at > at.plus(INVITATION_LIFETIME_MAX) {
                 return Err(Refusal::Invalid(
                     "a node's invitation is valid for at most 24 hours".to_owned(),
@@ -101,12 +103,12 @@ pub(crate) fn decide(
             }
             // A cluster starts at this version's log level. Raising it later requires an
             // administrator.
-            let raised = level_raise_event(state).filter(|_| nodes.is_untouched());
+            let raised = upgrade_format_level_event(state).filter(|_| nodes.is_untouched());
             let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
             Ok(raised.into_iter().chain([invited]).collect())
         }
         ClusterCommand::JoinNode { hash, address, above } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             let ends = nodes.invitations.get(hash);
             let ends = ends.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
             if *ends <= at {
@@ -122,18 +124,18 @@ pub(crate) fn decide(
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])
         }
         ClusterCommand::RemoveNode { id } => {
-            require_member(state, actor, &[GROUP_ADMINS])?;
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
             let is_news = !nodes.removed.contains(id);
             Ok(is_news.then_some(Event::ControlNodeRemoved { id: *id }).into_iter().collect())
         }
         ClusterCommand::FinalizeUpgrade => {
-            require_member(state, actor, &[GROUP_ADMINS])?;
-            Ok(level_raise_event(state)
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
+            Ok(upgrade_format_level_event(state)
                 .into_iter()
                 .chain(administrator_rule::initial_setting_event(state, at))
                 .collect())
         }
-        ClusterCommand::StoreAdministratorRule => require_system(actor)
+        ClusterCommand::StoreAdministratorRule => require_system_caller(actor)
             .map(|()| administrator_rule::initial_setting_event(state, at).into_iter().collect()),
         ClusterCommand::SetAdministratorRule { enabled } => {
             administrator_rule::set_rule(state, (actor, at), *enabled)
@@ -145,7 +147,7 @@ pub(crate) fn decide(
     }
 }
 
-fn level_raise_event(state: &ControlState) -> Option<Event> {
+fn upgrade_format_level_event(state: &ControlState) -> Option<Event> {
     (state.log.level < LATEST_FORMAT_LEVEL).then(|| level_raised_event(LATEST_FORMAT_LEVEL))
 }
 

@@ -52,7 +52,7 @@ impl Command {
     /// That is safe only if the request determines the command. C6: a login depends on what the
     /// provider says now, and a refusal on the caller's rights now, so they are decided every time.
     #[must_use]
-    pub fn is_deduplicated(&self) -> bool {
+    pub fn can_reuse_result_on_retry(&self) -> bool {
         use federation::FederationCommand::{EndLogin, LogInUser, LogInWorkload};
         !matches!(
             self,

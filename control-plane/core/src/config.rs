@@ -23,7 +23,9 @@ impl ControlState {
         let columns = environment.into_iter().flat_map(|e| self.classifications_of(e));
         EdgeConfig {
             principals: self.principals.to_map(),
-            classifications: columns.map(|(_, name, of)| (name.clone(), of.effective())).collect(),
+            classifications: columns
+                .map(|(_, name, of)| (name.clone(), of.effective_classifications()))
+                .collect(),
             ..self.base_config(environment)
         }
     }
@@ -40,7 +42,7 @@ impl ControlState {
             nodes: Self::allowed_peers(&self.nodes, environment)
                 .map(|(name, node)| (name.clone(), node))
                 .collect(),
-            departed: Self::recent_departures(&self.departures),
+            departed: Self::recently_departed_nodes(&self.departures),
             names_lakes: true,
             ..EdgeConfig::default()
         };
@@ -97,7 +99,7 @@ impl ControlState {
     /// Returns the most recently departed nodes. Every node receives this list, and reports it back
     /// if the log is restored from an older backup.
     #[must_use]
-    pub fn recent_departures(departures: &DepartedNodes) -> BTreeSet<(EdgeId, [u8; 32])> {
+    pub fn recently_departed_nodes(departures: &DepartedNodes) -> BTreeSet<(EdgeId, [u8; 32])> {
         let newest = departures.values().rev().take(LISTED_DEPARTED_NODES_MAX);
         newest.map(|gone| (gone.name.clone(), gone.key.0)).collect()
     }

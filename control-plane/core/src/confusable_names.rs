@@ -8,7 +8,7 @@ use unicode_security::{RestrictionLevel, RestrictionLevelDetection};
 use crate::refusal::Refusal;
 
 /// Returns an error if `name` mixes scripts, or looks like one of the existing names in `known`.
-pub(crate) fn check_distinct<'a>(
+pub(crate) fn check_not_confusable<'a>(
     name: &str,
     mut known: impl Iterator<Item = &'a str>,
 ) -> Result<(), Refusal> {
@@ -21,7 +21,8 @@ pub(crate) fn check_distinct<'a>(
     }
     // Two ASCII names never conflict: `modern` and `modem` are both fine.
     let is_plain = name.is_ascii();
-    let like = known.find(|known| !(is_plain && known.is_ascii()) && looks_like(name, known));
+    let like =
+        known.find(|known| !(is_plain && known.is_ascii()) && is_confusable_with(name, known));
     like.map_or(Ok(()), |like| {
         Err(Refusal::Conflict(format!(
             "`{name}` looks like `{like}`, which already exists; choose another name"
@@ -36,7 +37,7 @@ fn is_single_script(part: &str) -> bool {
 }
 
 #[cold]
-fn looks_like(name: &str, known: &str) -> bool {
+fn is_confusable_with(name: &str, known: &str) -> bool {
     name != known && skeleton(name).eq(skeleton(known))
 }
 
@@ -53,7 +54,7 @@ mod tests {
     const KNOWN: [&str; 3] = ["dbora", "modem", "анна"];
 
     fn check(name: &str) -> Result<(), Refusal> {
-        check_distinct(name, KNOWN.into_iter())
+        check_not_confusable(name, KNOWN.into_iter())
     }
 
     #[test]
@@ -64,7 +65,7 @@ mod tests {
         for name in ["dan\u{3b1}", "\u{ff44}ana", "\u{1d41d}ana", "m\u{3bf}dem"] {
             assert!(matches!(check(name), Err(Refusal::Invalid(_))), "{name}");
         }
-        let whole = check_distinct("\u{430}\u{441}\u{435}", ["ace"].into_iter());
+        let whole = check_not_confusable("\u{430}\u{441}\u{435}", ["ace"].into_iter());
         assert!(matches!(whole, Err(Refusal::Conflict(_))), "{whole:?}");
     }
 

@@ -25,7 +25,7 @@ pub fn decide(
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let events = decide_ungated(state, submission, check_policies)?;
+    let events = decide_without_admin_approval(state, submission, check_policies)?;
     let mut events = crate::gate::enforce_approval(state, submission, events)?;
     if let Command::ApproveChange { change, .. } = &submission.command {
         events.extend(approvals::config_changes::decide_approved_change(
@@ -40,7 +40,7 @@ pub fn decide(
 }
 
 /// Like [`decide`], without the check for a second administrator. A batch gets that check as a whole.
-pub(crate) fn decide_ungated(
+pub(crate) fn decide_without_admin_approval(
     state: &ControlState,
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
@@ -48,7 +48,7 @@ pub(crate) fn decide_ungated(
     let by = (&submission.actor, submission.at);
     match &submission.command {
         Command::Bootstrap { cluster, admin, token_key } => {
-            require_system(&submission.actor)?;
+            require_system_caller(&submission.actor)?;
             principals::bootstrap(state, cluster, admin, token_key)
         }
         Command::Identity(command) => identity::decide(state, by, command),
@@ -62,26 +62,27 @@ pub(crate) fn decide_ungated(
         Command::Cluster(command) => cluster::decide(state, by, command),
         Command::Notifications(command) => notifications::decide(state, by, command),
         Command::Batch(commands) => {
-            let decided = crate::batch::decide_each(state, by, commands, check_policies);
+            let decided =
+                crate::batch::decide_commands_in_order(state, by, commands, check_policies);
             decided.map(|events| events.concat()).map_err(|(_, refusal)| refusal)
         }
     }
 }
 
 /// Returns the calling principal, or an error unless it is enabled and in one of `groups`.
-pub(crate) fn require_member<'a>(
+pub(crate) fn require_group_member<'a>(
     state: &ControlState,
     actor: &'a ActorName,
     groups: &[&str],
 ) -> Result<&'a PrincipalId, Refusal> {
     let forbidden = || Refusal::Forbidden { actor: actor.to_string(), needs: groups.join(" or ") };
     let ActorName::Principal(id) = actor else { return Err(forbidden()) };
-    state.actor(id)?;
+    state.resolve_actor_chain(id)?;
     if state.is_member(id, groups) { Ok(id) } else { Err(forbidden()) }
 }
 
 /// Returns the calling node, or an error unless the caller is an enrolled node.
-pub(crate) fn require_node<'a, 's>(
+pub(crate) fn require_node_caller<'a, 's>(
     state: &'s ControlState,
     actor: &'a ActorName,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
@@ -96,11 +97,11 @@ pub(crate) fn require_node<'a, 's>(
 
 /// Returns the calling edge, or an error unless the caller is an enrolled edge. A lake has no
 /// authority over databases or their users.
-pub(crate) fn require_edge<'a, 's>(
+pub(crate) fn require_edge_caller<'a, 's>(
     state: &'s ControlState,
     actor: &'a ActorName,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
-    let (name, node) = require_node(state, actor)?;
+    let (name, node) = require_node_caller(state, actor)?;
     match node.kind {
         NodeKind::Edge => Ok((name, node)),
         NodeKind::Lake => {
@@ -110,7 +111,7 @@ pub(crate) fn require_edge<'a, 's>(
     }
 }
 
-pub(crate) fn require_system(actor: &ActorName) -> Result<(), Refusal> {
+pub(crate) fn require_system_caller(actor: &ActorName) -> Result<(), Refusal> {
     if *actor == ActorName::System {
         return Ok(());
     }
@@ -141,7 +142,7 @@ pub fn chain_events(
     submission: &Submission,
     events: Vec<Event>,
 ) -> Result<Vec<EventEnvelope>, ChainError> {
-    let level = events.iter().map(Event::level).max().unwrap_or(0);
+    let level = events.iter().map(Event::min_format_level).max().unwrap_or(0);
     let allowed = match events.first() {
         Some(Event::LevelRaised { level, .. }) => *level,
         _ => state.log.level,
@@ -169,7 +170,7 @@ pub fn chain_events(
         seq = EventSeq(seq.0.saturating_add(1));
         let (at, actor) = (submission.at, actor.clone());
         let body = EventBody { seq, at, actor, epoch, event };
-        let envelope = EventEnvelope::seal(&body, previous_hash)?;
+        let envelope = EventEnvelope::serialize_and_chain(&body, previous_hash)?;
         previous_hash = envelope.hash();
         sealed.push(envelope);
     }

@@ -133,11 +133,11 @@ pub struct ChainLinks {
 
 impl ChainLinks {
     /// Parses the links of the event stored as `text`, and verifies its hash.
-    pub fn read(text: &[u8]) -> Result<Self, EventReadError> {
+    pub fn parse_and_verify(text: &[u8]) -> Result<Self, EventReadError> {
         let damaged = |error: String| EventReadError::Damaged(error);
         let text = std::str::from_utf8(text).map_err(|e| damaged(e.to_string()))?;
         let links: Self = serde_json::from_str(text).map_err(|e| damaged(e.to_string()))?;
-        match is_intact(text, links.previous_hash, links.hash) {
+        match matches_stored_hash(text, links.previous_hash, links.hash) {
             true => Ok(links),
             false => Err(damaged(ChainError::Hash(links.seq.0).to_string())),
         }
@@ -169,7 +169,7 @@ impl ChainLinks {
 }
 
 /// Returns the suffix of a stored event: both hashes and the closing brace.
-fn hash_suffix(previous_hash: EventHash, hash: EventHash) -> String {
+fn hash_fields_json_suffix(previous_hash: EventHash, hash: EventHash) -> String {
     let (previous, own) = (hex::encode(previous_hash.0), hex::encode(hash.0));
     format!(r#","previous_hash":"{previous}","hash":"{own}"}}"#)
 }
@@ -183,8 +183,8 @@ fn chain_hash(previous_hash: EventHash, body: &str) -> EventHash {
     EventHash(hash.finalize().into())
 }
 
-fn is_intact(stored: &str, previous_hash: EventHash, hash: EventHash) -> bool {
-    let body = stored.strip_suffix(&hash_suffix(previous_hash, hash));
+fn matches_stored_hash(stored: &str, previous_hash: EventHash, hash: EventHash) -> bool {
+    let body = stored.strip_suffix(&hash_fields_json_suffix(previous_hash, hash));
     body.is_some_and(|body| chain_hash(previous_hash, body) == hash)
 }
 
@@ -234,32 +234,35 @@ impl RecordedEvent<'_> {
             let mut text = serde_json::to_string(&body).ok()?;
             text.pop();
             let is_it = chain_hash(previous_hash, &text) == self.hash;
-            is_it.then(|| (text + &hash_suffix(previous_hash, self.hash), epoch))
+            is_it.then(|| (text + &hash_fields_json_suffix(previous_hash, self.hash), epoch))
         })
     }
 }
 
 impl EventEnvelope {
     /// Serializes `body` and chains it to `previous_hash`.
-    pub(crate) fn seal(body: &EventBody, previous_hash: EventHash) -> Result<Self, ChainError> {
+    pub(crate) fn serialize_and_chain(
+        body: &EventBody,
+        previous_hash: EventHash,
+    ) -> Result<Self, ChainError> {
         let failed = |reason: String| ChainError::Encode(body.seq.0, reason);
         let mut text = serde_json::to_string(body).map_err(|e| failed(e.to_string()))?;
         text.pop(); // the closing brace: the links go before it
         let hash = chain_hash(previous_hash, &text);
-        text.push_str(&hash_suffix(previous_hash, hash));
+        text.push_str(&hash_fields_json_suffix(previous_hash, hash));
         if text.len() > EVENT_BYTES_MAX {
             return Err(ChainError::TooLarge { bytes: text.len() });
         }
-        Self::read(&text).map_err(|e| failed(e.to_string()))
+        Self::from_stored_json(&text).map_err(|e| failed(e.to_string()))
     }
 
     /// Parses the event stored as `text`. [`crate::ControlState::apply`] checks its position in the chain.
-    pub fn read(text: &str) -> Result<Self, EventReadError> {
+    pub fn from_stored_json(text: &str) -> Result<Self, EventReadError> {
         let row = serde_json::from_str(text).map_err(|e| EventReadError::Damaged(e.to_string()))?;
         let RawEnvelope { seq, at, actor, epoch, event, previous_hash, hash } = row;
         let event = serde_json::from_str(event.get()).map_err(|error| {
             let reason = error.to_string();
-            match is_intact(text, previous_hash, hash) {
+            match matches_stored_hash(text, previous_hash, hash) {
                 true => EventReadError::Newer(NewerLogError::Event { event: seq.0, reason }),
                 false => EventReadError::Damaged(format!("event {seq}: {reason}")),
             }
@@ -294,8 +297,8 @@ impl EventEnvelope {
     }
 
     /// Returns true if the stored JSON matches its hash.
-    pub(crate) fn is_intact(&self) -> bool {
-        is_intact(&self.stored_json, self.previous_hash, self.hash)
+    pub(crate) fn has_valid_hash(&self) -> bool {
+        matches_stored_hash(&self.stored_json, self.previous_hash, self.hash)
     }
 }
 
@@ -316,6 +319,6 @@ impl Serialize for EventEnvelope {
 impl<'de> Deserialize<'de> for EventEnvelope {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let raw = Box::<RawValue>::deserialize(deserializer)?;
-        Self::read(raw.get()).map_err(de::Error::custom)
+        Self::from_stored_json(raw.get()).map_err(de::Error::custom)
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PrincipalDisabled { id } => principals::apply_disabled(state, at, id),
         Event::PrincipalEnabled { id } => principals::apply_enabled(state, id),
         Event::PrincipalGroupsSet { id, groups } => apply_groups_set(state, at, id, groups),
-        Event::TokensEnded { id } => principals::apply_tokens_ended(state, id),
+        Event::TokensEnded { id } => principals::apply_all_tokens_revoked(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
         Event::TokenKeyAdded { key } => principals::apply_token_key_added(state, key),
         Event::PasswordSet { .. } => password::apply_set(state, envelope),
@@ -73,7 +73,9 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::NodeEnrolled { .. } => fleet::apply_enrolled(state, envelope),
         Event::NodeRenewed { .. } => fleet::apply_renewed(state, envelope),
         Event::NodeRemoved { name } => fleet::apply_removed(state, envelope.seq, name),
-        Event::RecordsDiverged { name, reason } => fleet::apply_diverged(state, by, name, reason),
+        Event::RecordsDiverged { name, reason } => {
+            fleet::apply_records_diverged(state, by, name, reason)
+        }
         Event::EdgeDrained { .. } => fleet::apply_drained(state, envelope),
         Event::EdgeResumed { name } => fleet::apply_resumed(state, name),
         event @ (Event::AccessGranted { .. } | Event::AccessRevoked { .. }) => {
@@ -89,10 +91,12 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
     match &envelope.event {
         Event::ApprovalRequested { .. } => approvals::apply_requested(state, envelope),
-        Event::ApprovalJoined { id, session } => approvals::apply_joined(state, at, id, session),
-        Event::ApprovalLeft { .. } => approvals::apply_left(state, envelope),
+        Event::ApprovalJoined { id, session } => {
+            approvals::apply_session_joined(state, at, id, session)
+        }
+        Event::ApprovalLeft { .. } => approvals::apply_session_left(state, envelope),
         Event::ApprovalMoved { id, to, first_seat } => {
-            approvals::apply_moved(state, id, to, *first_seat)
+            approvals::apply_sessions_moved(state, id, to, *first_seat)
         }
         Event::ApprovalVoted { id, vote } => approvals::apply_voted(state, id, vote),
         Event::ApprovalGranted { id, usable_until } => {
@@ -106,8 +110,10 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalCancelled { id, reason } => {
             approvals::apply_ended(state, id, Cancelled, reason)
         }
-        Event::ApprovalUsed { .. } => approvals::apply_used(state, envelope),
-        Event::ApprovalFinished { id, key } => approvals::apply_finished(state, by, id, key),
+        Event::ApprovalUsed { .. } => approvals::apply_grant_used(state, envelope),
+        Event::ApprovalFinished { id, key } => {
+            approvals::apply_statement_finished(state, by, id, key)
+        }
         Event::ApprovalRevoked { id, reason } => approvals::apply_ended(state, id, Revoked, reason),
         Event::ApprovalConfirmed { id, expires_at } => {
             confirmation::apply_confirmed(state, at, id, *expires_at);

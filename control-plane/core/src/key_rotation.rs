@@ -14,7 +14,7 @@ use writ_model::config::TokenKey;
 use writ_model::{DurationMs, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, require_member};
+use crate::decide::{CommandContext, require_group_member};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::persistent_map::PersistentMap;
@@ -90,7 +90,11 @@ impl ControlState {
     /// Returns the shortest overlap that invalidates no token. `login_valid` is the lifetime of
     /// users' tokens, which the log does not list.
     #[must_use]
-    pub fn overlap_for_all_tokens(&self, now: Timestamp, login_valid: DurationMs) -> DurationMs {
+    pub fn min_overlap_covering_tokens(
+        &self,
+        now: Timestamp,
+        login_valid: DurationMs,
+    ) -> DurationMs {
         let issued = self.credentials.tokens.given.values();
         let remaining = issued.map(|issued| issued.token.expires_at.since(now));
         remaining.fold(login_valid, DurationMs::max).clamp(OVERLAP_MIN, OVERLAP_MAX)
@@ -114,7 +118,7 @@ pub(crate) fn decide(
     let keys = &state.log.keys;
     let is_due = keys.overlap_ends.is_none_or(|ends| ends <= at);
     if !(*command == KeyCommand::Retire && *actor == ActorName::System && is_due) {
-        require_member(state, actor, &[GROUP_ADMINS])?;
+        require_group_member(state, actor, &[GROUP_ADMINS])?;
     }
     match command {
         KeyCommand::Stage { token_key, ca, overlap } => {
@@ -132,7 +136,7 @@ pub(crate) fn decide(
             Ok(vec![Event::KeysRotated { token_key_id, overlap_ends }])
         }
         KeyCommand::Retire => {
-            let Some(retired) = end_overlap(state) else { return Ok(Vec::new()) };
+            let Some(retired) = retire_previous_keys_event(state) else { return Ok(Vec::new()) };
             // An overlap is cut short after a theft, and the thief may have issued these.
             let voided = if is_due { Vec::new() } else { restore::void_unused_secrets(state) };
             Ok([retired].into_iter().chain(voided).collect())
@@ -141,7 +145,7 @@ pub(crate) fn decide(
 }
 
 /// Returns the event that retires the previous keys, if they are still trusted.
-pub(crate) fn end_overlap(state: &ControlState) -> Option<Event> {
+pub(crate) fn retire_previous_keys_event(state: &ControlState) -> Option<Event> {
     state.log.keys.overlap_ends.map(|_| Event::KeysRetired {})
 }
 

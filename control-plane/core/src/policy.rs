@@ -2,7 +2,7 @@
 
 use writ_model::config::{PolicyFile, policy_digest};
 
-use crate::decide::{CommandContext, require_member};
+use crate::decide::{CommandContext, require_group_member};
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -48,7 +48,7 @@ pub(crate) fn decide(
     command: &PolicySetCommand,
     check: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    require_member(state, actor, &[GROUP_ADMINS])?;
+    require_group_member(state, actor, &[GROUP_ADMINS])?;
     match command {
         PolicySetCommand::ReplacePolicies { digest, .. }
             if *digest != policy_digest(&state.policies) =>

@@ -43,14 +43,14 @@ pub struct LostEvents {
 
 impl LostEvents {
     /// Returns `self` if nodes may still report newer events at `at`.
-    fn if_recent(self, at: Timestamp) -> Option<Self> {
+    fn if_within_report_window(self, at: Timestamp) -> Option<Self> {
         (at < self.since.plus(NODE_REPORT_WINDOW)).then_some(self)
     }
 }
 
 /// Returns the known loss, if it was detected within `NODE_REPORT_WINDOW`.
-pub(crate) fn recent_loss(state: &ControlState, at: Timestamp) -> Option<LostEvents> {
-    state.log.lost.and_then(|lost| lost.if_recent(at))
+pub(crate) fn recently_lost_events(state: &ControlState, at: Timestamp) -> Option<LostEvents> {
+    state.log.lost.and_then(|lost| lost.if_within_report_window(at))
 }
 
 /// Returns true if `held` is newer than both the log and the earlier reports of other nodes.
@@ -61,7 +61,7 @@ pub(crate) fn is_newest_version(
 ) -> bool {
     let says_more = |event: EventSeq| match state.log.lost {
         None => true,
-        Some(lost) => lost.if_recent(at).is_some_and(|lost| event > lost.event),
+        Some(lost) => lost.if_within_report_window(at).is_some_and(|lost| event > lost.event),
     };
     let is_another = held.epoch == state.epoch && held.event.is_some();
     held.epoch > state.epoch || is_another || held.event.is_some_and(says_more)
@@ -70,18 +70,22 @@ pub(crate) fn is_newest_version(
 /// Returns true if `held` would change the log although no restore is declared. Anybody with a copy of the keys could
 /// have signed it (C6).
 #[must_use]
-pub fn needs_declaration(state: &ControlState, at: Timestamp, held: HeldConfigVersion) -> bool {
-    is_newest_version(state, at, held) && recent_loss(state, at).is_none()
+pub fn needs_restore_declaration(
+    state: &ControlState,
+    at: Timestamp,
+    held: HeldConfigVersion,
+) -> bool {
+    is_newest_version(state, at, held) && recently_lost_events(state, at).is_none()
 }
 
 /// Returns true while a node that is ahead of the log waits for a declared restore.
 #[must_use]
-pub fn awaits_declaration(state: &ControlState) -> bool {
+pub fn awaits_restore_declaration(state: &ControlState) -> bool {
     state.log.node_ahead.as_ref().is_some_and(|it| state.nodes.contains_key(it))
 }
 
 /// Returns the events for the first sign that the log is an older copy. They only reduce access.
-pub(crate) fn node_ahead_events(
+pub(crate) fn events_for_node_ahead_of_log(
     state: &ControlState,
     at: Timestamp,
     node: &writ_model::EdgeId,
@@ -91,15 +95,15 @@ pub(crate) fn node_ahead_events(
     let reported =
         Event::RecordsDiverged { name: node.clone(), reason: UNDECLARED_RESTORE_REASON.to_owned() };
     match is_declared {
-        _ if !needs_declaration(state, at, held) => Vec::new(),
-        true => restore_events(state),
-        false if awaits_declaration(state) => Vec::new(),
+        _ if !needs_restore_declaration(state, at, held) => Vec::new(),
+        true => events_for_declared_restore(state),
+        false if awaits_restore_declaration(state) => Vec::new(),
         false => [reported].into_iter().chain(revoke_open_grants(state)).collect(),
     }
 }
 
 /// Returns the events of a declared restore that has lost events.
-pub(crate) fn restore_events(state: &ControlState) -> Vec<Event> {
+pub(crate) fn events_for_declared_restore(state: &ControlState) -> Vec<Event> {
     [Event::LogRestored {}].into_iter().chain(revoke_open_grants(state)).collect()
 }
 
@@ -118,7 +122,7 @@ pub(crate) fn revoke_open_grants(state: &ControlState) -> Vec<Event> {
     cancelled
         .chain(memberships)
         .chain(void_unused_secrets(state))
-        .chain(key_rotation::end_overlap(state))
+        .chain(key_rotation::retire_previous_keys_event(state))
         .collect()
 }
 
@@ -142,6 +146,6 @@ pub(crate) fn apply_log_restored(state: &mut ControlState, at: Timestamp) {
 pub(crate) fn apply_epoch_passed(state: &mut ControlState, at: Timestamp, event: Option<EventSeq>) {
     // Earlier versions did not record the event.
     let Some(event) = event else { return };
-    let lost = recent_loss(state, at).unwrap_or(LostEvents { event, since: at });
+    let lost = recently_lost_events(state, at).unwrap_or(LostEvents { event, since: at });
     state.log.lost = Some(LostEvents { event: lost.event.max(event), ..lost });
 }

@@ -36,7 +36,7 @@ pub const STATE_FORMAT: u32 = 6;
 /// Metadata about the log itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStatus {
-    /// The log level, which limits the events that may be written. See [`Event::level`].
+    /// The log level, which limits the events that may be written. See [`Event::min_format_level`].
     pub level: u32,
     /// The latest time of any event. No command is decided at an earlier time, even if the clock
     /// goes back, so whatever has expired stays expired.
@@ -132,7 +132,7 @@ impl ControlState {
         if envelope.seq.0 != expected {
             return Err(ChainError::Gap { last: self.last.0, found: envelope.seq.0 });
         }
-        if envelope.previous_hash() != self.last_hash || !envelope.is_intact() {
+        if envelope.previous_hash() != self.last_hash || !envelope.has_valid_hash() {
             return Err(ChainError::Hash(envelope.seq.0));
         }
         if let Event::LevelRaised { level, needs } = &envelope.event
@@ -150,7 +150,10 @@ impl ControlState {
     }
 
     /// Resolves a principal with everyone it acts for.
-    pub fn actor(&self, id: &PrincipalId) -> Result<Actor, writ_model::config::ActorError> {
+    pub fn resolve_actor_chain(
+        &self,
+        id: &PrincipalId,
+    ) -> Result<Actor, writ_model::config::ActorError> {
         resolve_actor(&self.principals, id)
     }
 
@@ -160,7 +163,8 @@ impl ControlState {
     pub fn is_member(&self, id: &PrincipalId, groups: &[&str]) -> bool {
         let is_one =
             |one: &Principal| one.groups.iter().any(|group| groups.contains(&group.as_str()));
-        self.actor(id).is_ok_and(|actor| is_one(&actor.principal) && actor.chain.iter().all(is_one))
+        self.resolve_actor_chain(id)
+            .is_ok_and(|actor| is_one(&actor.principal) && actor.chain.iter().all(is_one))
     }
 
     /// Returns the approval that `edge` requested with idempotency key `key`, and the session's
@@ -183,7 +187,7 @@ impl ControlState {
 
     /// Returns the time at which the next approval expires.
     #[must_use]
-    pub fn next_expiry(&self) -> Option<Timestamp> {
+    pub fn next_approval_expiry(&self) -> Option<Timestamp> {
         self.approvals.values().filter(|a| a.status.can_expire()).map(|a| a.expires_at).min()
     }
 }

@@ -20,7 +20,10 @@ pub(crate) fn bearer_token(metadata: &MetadataMap) -> Result<&str, Status> {
 /// Returns true if the bearer token of a request is a provider's SCIM token.
 pub(crate) fn has_scim_token(metadata: &MetadataMap, state: &ControlState) -> bool {
     let provider = |token: &str| {
-        state.credentials.federation.scim_provider(EventHash::digest(token.as_bytes()))
+        state
+            .credentials
+            .federation
+            .find_provider_by_scim_token(EventHash::digest(token.as_bytes()))
     };
     bearer_token(metadata).is_ok_and(|token| provider(token).is_some())
 }

@@ -186,7 +186,8 @@ fn decode_next_event(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, 
         hash: EventHash(event.hash),
     };
     let (stored, epoch) = recorded.rebuild_stored_json(end.epoch, end.links.hash())?;
-    let links = ChainLinks::read(stored.as_bytes()).ok()?.check_follows(&end.links).ok()?;
+    let links =
+        ChainLinks::parse_and_verify(stored.as_bytes()).ok()?.check_follows(&end.links).ok()?;
     Some((stored, LogEnd { links, epoch }))
 }
 

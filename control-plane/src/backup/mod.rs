@@ -261,7 +261,7 @@ impl BackupWriter {
 /// event.
 fn verify_chain(last: ChainLinks, events: &[String]) -> Result<ChainLinks, String> {
     events.iter().try_fold(last, |last, text| {
-        let links = ChainLinks::read(text.as_bytes()).map_err(|error| match error {
+        let links = ChainLinks::parse_and_verify(text.as_bytes()).map_err(|error| match error {
             EventReadError::Newer(newer) => newer.to_string(),
             EventReadError::Damaged(reason) => reason,
         })?;

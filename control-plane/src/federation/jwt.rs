@@ -45,10 +45,10 @@ pub(crate) fn verify(
     now: Timestamp,
 ) -> Result<Claims, JwtError> {
     let claims = verify_signature(token, keys)?;
-    if claims.text("iss") != Some(expected.issuer) {
+    if claims.string_claim("iss") != Some(expected.issuer) {
         return Err(JwtError::Issuer);
     }
-    if !claims.values("aud").iter().any(|audience| audience == expected.audience) {
+    if !claims.claim_as_strings("aud").iter().any(|audience| audience == expected.audience) {
         return Err(JwtError::Audience);
     }
     // RFC 7519 allows fractions of a second.

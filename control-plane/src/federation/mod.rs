@@ -160,7 +160,7 @@ impl FederationService {
             FederationCommand::LogInWorkload { rule: rule_name, claims, login: login.clone() };
         self.submit(command).await?;
         // The earlier state's token generation makes the token invalid if the rule has changed.
-        let actor = state.actor(&rule.service).map_err(Refusal::from)?;
+        let actor = state.resolve_actor_chain(&rule.service).map_err(Refusal::from)?;
         self.sign_login_token(&actor, login, AuthenticationFacts::default())
     }
 

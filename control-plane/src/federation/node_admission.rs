@@ -36,7 +36,7 @@ fn kubernetes_issuer_client(api: Option<&KubernetesApi>) -> Result<IssuerClient,
     let api = api.ok_or("a rule without an issuer works only inside Kubernetes")?;
     let claims = jwt::unverified_claims(&api.read_credential("token")?)
         .map_err(|it| format!("this pod's token: {it}"))?;
-    let url = claims.text("iss").unwrap_or_default().to_owned();
+    let url = claims.string_claim("iss").unwrap_or_default().to_owned();
     let issuer = TokenIssuer { url, ca_pem: Some(api.read_credential("ca.crt")?) };
     IssuerClient::new(&issuer, Some(api.clone())).map_err(|error| error.to_string())
 }
@@ -55,7 +55,7 @@ impl NodeAdmission {
             let client = match &rule.issuer {
                 None => kubernetes_issuer_client(api)?,
                 Some(issuer) => {
-                    issuer.check().map_err(|error| error.to_string())?;
+                    issuer.validate().map_err(|error| error.to_string())?;
                     IssuerClient::new(issuer, None).map_err(|error| error.to_string())?
                 }
             };
@@ -71,7 +71,8 @@ impl NodeAdmission {
         now: Timestamp,
     ) -> Result<VerifiedWorkload, LoginError> {
         let claimed = jwt::unverified_claims(token)?;
-        let (issuer, subject) = (claimed.text("iss").unwrap_or_default(), claimed.subject()?);
+        let (issuer, subject) =
+            (claimed.string_claim("iss").unwrap_or_default(), claimed.subject()?);
         let account = subject.strip_prefix("system:serviceaccount:");
         // Only the issuer of a matching rule is contacted, never a URL from the token.
         let matches = |(rule, client): &&(EnrollmentRule, Arc<IssuerClient>)| {

@@ -232,7 +232,7 @@ impl OidcClient {
         let Some(token) = &tokens.extra_fields().id_token else { return Ok(None) };
         let client_id = &self.provider.settings.client_id;
         let claims = self.issuer.verify_token(token, client_id, now).await?;
-        if claims.text("azp").is_some_and(|party| party != client_id) {
+        if claims.string_claim("azp").is_some_and(|party| party != client_id) {
             return Err(super::jwt::JwtError::Audience.into());
         }
         Ok(Some(claims))

@@ -88,7 +88,8 @@ impl FederationService {
             .ok_or_else(login_ended_error)?;
         let state = self.leader.state();
         let via = format!("{} as {}", grant.provider, grant.principal);
-        let generation = state.actor(&grant.principal).map(|actor| actor.token_generation());
+        let generation =
+            state.resolve_actor_chain(&grant.principal).map(|actor| actor.token_generation());
         if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
             return self.record_if_login_refused(&via, Err(login_ended_error())).await;
         }

@@ -5,7 +5,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::scim::query::{DirectoryReader, PAGE_SIZE_MAX, ScimQuery, list_response};
-use writ_control_core::scim::schema::{ResourceKind, json_member};
+use writ_control_core::scim::schema::{ResourceKind, get_field_ignore_case};
 use writ_control_core::scim::{ScimCommand, ScimWrite, scim_refusal};
 use writ_control_core::{ActorName, EventHash, Refusal, RefusalKind};
 use writ_model::Timestamp;
@@ -92,7 +92,7 @@ impl FederationService {
             .state()
             .credentials
             .federation
-            .scim_provider(token)
+            .find_provider_by_scim_token(token)
             .map(|(name, _)| name.clone());
         let (command, result) = match provider {
             Some(name) => {
@@ -175,7 +175,7 @@ impl FederationService {
             let (_, provider) = state
                 .credentials
                 .federation
-                .scim_provider(token)
+                .find_provider_by_scim_token(token)
                 .ok_or_else(ScimError::unauthorized)?;
             let reader = DirectoryReader {
                 directory: &provider.directory,
@@ -204,16 +204,16 @@ fn format_time(at: Timestamp) -> String {
 /// Reads the parameters of a query string or of a `SearchRequest`.
 fn parse_query(parameters: &Value) -> ScimQuery {
     let number = |name| {
-        let value = json_member(parameters, name)?;
+        let value = get_field_ignore_case(parameters, name)?;
         let number = value.as_i64().or_else(|| value.as_str()?.parse().ok())?;
         usize::try_from(number.max(0)).ok()
     };
-    let list = |name| match json_member(parameters, name) {
+    let list = |name| match get_field_ignore_case(parameters, name) {
         Some(Value::String(text)) => text.split(',').map(|it| it.trim().to_owned()).collect(),
         other => other.and_then(|it| serde_json::from_value(it.clone()).ok()).unwrap_or_default(),
     };
     ScimQuery {
-        filter: json_member(parameters, "filter")
+        filter: get_field_ignore_case(parameters, "filter")
             .map(|it| it.as_str().unwrap_or_default().to_owned()),
         start_index: number("startIndex"),
         count: number("count"),

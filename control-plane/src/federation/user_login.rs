@@ -187,12 +187,13 @@ impl FederationService {
             },
         };
         let claims = client.verified_id_token_claims(&tokens, self.leader.now()).await?;
-        let claims =
-            claims.filter(|claims| nonce.is_none() || claims.text("nonce") == nonce.as_deref());
+        let claims = claims
+            .filter(|claims| nonce.is_none() || claims.string_claim("nonce") == nonce.as_deref());
         let claims = claims.ok_or_else(|| {
             LoginError::Refused(format!("{provider} sent no ID token for this login"))
         })?;
-        let (login, authentication) = (self.new_retry_stable_id("login"), claims.authentication());
+        let (login, authentication) =
+            (self.new_retry_stable_id("login"), claims.authentication_facts());
         // The request for a fresh login passes through the browser, which can remove it.
         if authenticated_after.is_some_and(|earliest| authentication.auth_time < earliest) {
             return Err(LoginError::Refused(format!(
@@ -234,7 +235,7 @@ impl FederationService {
         login: Option<String>,
     ) -> Result<Actor, LoginError> {
         let claims = client.add_userinfo_claims(claims, tokens).await?;
-        let issuer = claims.text("iss").unwrap_or_default().to_owned();
+        let issuer = claims.string_claim("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
         let before = self.leader.state();
         if let Some(id) = before
@@ -265,7 +266,7 @@ impl FederationService {
         let id = state.credentials.federation.user_for_account(&issuer, &subject);
         let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
         check_withheld_groups(&state, id)?;
-        Ok(state.actor(id).map_err(Refusal::from)?)
+        Ok(state.resolve_actor_chain(id).map_err(Refusal::from)?)
     }
 }
 
@@ -276,5 +277,7 @@ fn check_withheld_groups(
     let policies = std::cell::LazyCell::new(|| {
         writ_policy::Policies::compile(&writ_policy::with_default_pack(&state.policies)).ok()
     });
-    state.check_withheld(id, |group| policies.as_ref().is_none_or(|it| it.may_restrict(group)))
+    state.check_no_withheld_restriction(id, |group| {
+        policies.as_ref().is_none_or(|it| it.may_restrict(group))
+    })
 }

@@ -420,7 +420,7 @@ pub(crate) fn not_enrolled_error(state: &ControlState, name: &EdgeId, key: &Even
     let text = format!(
         "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
     );
-    match state.departure(name, key) {
+    match state.find_node_departure(name, key) {
         Some((event, gone)) => {
             NodeRemoval { event: event.0, replaced: gone.replaced }.to_status(text)
         }

@@ -232,7 +232,8 @@ impl Subscription {
         if let Err(error) = self.leader.submit(ActorName::System, command.into()).await {
             tracing::warn!(%node, %error, "could not record that a node is ahead of the log");
         }
-        let waits = restore::needs_declaration(&self.leader.state(), self.leader.log_time(), held);
+        let waits =
+            restore::needs_restore_declaration(&self.leader.state(), self.leader.log_time(), held);
         if waits {
             tracing::error!(%node, "{}", restore::UNDECLARED_RESTORE_REASON);
         }

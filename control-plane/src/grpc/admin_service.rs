@@ -350,7 +350,7 @@ impl AdminService for AdminRpcs {
         let id = caller.id().clone();
         // Checked on every change, because permissions can be revoked while the stream is open.
         let visible = move |state: &ControlState, approval: &Approval| {
-            state.actor(&id).is_ok_and(|actor| is_listed_for(state, &actor, approval))
+            state.resolve_actor_chain(&id).is_ok_and(|actor| is_listed_for(state, &actor, approval))
         };
         let right = self.stream_authorization(caller, &[]);
         let stop = self.stop.clone();

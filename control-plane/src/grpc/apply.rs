@@ -44,7 +44,7 @@ impl AdminHandler {
             checks.push((label, target));
         }
         let (state, by) = (self.leader.state(), (&caller.actor_name(), self.leader.log_time()));
-        let results = match batch::decide_each(&state, by, &commands, &|_| Ok(())) {
+        let results = match batch::decide_commands_in_order(&state, by, &commands, &|_| Ok(())) {
             Ok(events) => events
                 .iter()
                 .map(|it| v1::ChangeResult {

@@ -104,7 +104,7 @@ impl AdminHandler {
             self.leader.now(),
         );
         let user = state
-            .actor(caller.id())
+            .resolve_actor_chain(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?
             .principal;
         let amr: Vec<String> =
@@ -116,7 +116,7 @@ impl AdminHandler {
         );
         let (rule, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
-        let (reason, basis) = (request.reason, state.access_basis(&user.id));
+        let (reason, basis) = (request.reason, state.policy_and_groups_digest(&user.id));
         let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
         let command = ApprovalCommand::RequestAccess {
             id: parse_id("id", &self.ids.new_id("apr", now))?,
@@ -200,27 +200,32 @@ impl AdminHandler {
         approval: &Approval,
         wire: v1::Approval,
     ) -> v1::Approval {
-        let rows_estimate = approval.seats.rows_estimate();
+        let rows_estimate = approval.seats.max_row_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
-        let check =
-            || state.check_voter(&caller.actor_name(), self.leader.log_time(), approval).err();
+        let check = || {
+            state.check_voter_eligible(&caller.actor_name(), self.leader.log_time(), approval).err()
+        };
         let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.actor_name());
         let is_open = approval.status == ApprovalStatus::Pending && !confirms;
         let refusal = is_open.then(check).flatten();
         let at = self.leader.log_time();
         let step = is_open
             .then(|| state.first_incomplete_step(&request, &state.valid_approvers(approval, at)));
-        let replaced = state.replaced_templates(approval).next().filter(|_| is_open);
+        let replaced = state.templates_replaced_by(approval).next().filter(|_| is_open);
         let replacing =
             replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
         let requesters = [&request.principal].into_iter().chain(&approval.involved);
         v1::Approval {
-            credential_holders: requesters.flat_map(|it| state.describe_holders(it, at)).collect(),
+            credential_holders: requesters
+                .flat_map(|it| state.describe_credential_holders(it, at))
+                .collect(),
             waits_for: step
                 .flatten()
                 .map(|(_, step)| to_strings(&step.approvers))
                 .unwrap_or_default(),
-            access_ends_at_micros: state.membership(approval, at).map_or(0, |it| it.until.0),
+            access_ends_at_micros: state
+                .membership_granted_by(approval, at)
+                .map_or(0, |it| it.until.0),
             summary: summary::describe_request(&request) + &replacing.unwrap_or_default(),
             consequence: summary::describe_effect(&request),
             link: self

@@ -54,13 +54,13 @@ impl AdminHandler {
             members: members.collect(),
             last_event_in_lake: recorded,
             lake_problem: unrecorded,
-            diverged: if restore::awaits_declaration(&state) {
+            diverged: if restore::awaits_restore_declaration(&state) {
                 restore::UNDECLARED_RESTORE_REASON.to_owned()
             } else {
                 state.log.diverged.clone().unwrap_or_default()
             },
-            restore_undeclared: restore::awaits_declaration(&state),
-            administrators: state.available_administrators(self.leader.log_time()).count() as u64,
+            restore_undeclared: restore::awaits_restore_declaration(&state),
+            administrators: state.admins_able_to_log_in(self.leader.log_time()).count() as u64,
             level: state.log.level,
             now_micros: self.leader.now().0,
             last_backup_micros: self.local.last_backup_micros(&self.leader),

@@ -51,9 +51,9 @@ fn request_status_error(
         false => "then run this command again to get the secret",
     };
     let may_vote = |id: &&writ_model::PrincipalId| {
-        state.check_voter(&ActorName::Principal((*id).clone()), at, approval).is_ok()
+        state.check_voter_eligible(&ActorName::Principal((*id).clone()), at, approval).is_ok()
     };
-    let voters = state.available_administrators(at).filter(may_vote).count() + approval.votes.len();
+    let voters = state.admins_able_to_log_in(at).filter(may_vote).count() + approval.votes.len();
     let stuck = match voters < request.quorum as usize {
         true => {
             ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
@@ -94,7 +94,7 @@ impl AdminHandler {
         if let Some(proposed) = needed.change.policies.clone() {
             let state = self.leader.state();
             let pending = state
-                .pending_change(needed.digest, self.leader.log_time())
+                .find_pending_config_change(needed.digest, self.leader.log_time())
                 .and_then(|it| it.request.config.as_ref());
             let plan = pending.map_or(plan, |it| it.plan.clone());
             if plan.is_empty() {

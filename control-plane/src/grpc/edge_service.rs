@@ -143,7 +143,8 @@ impl EdgeHandler {
 
     /// Validates the host names that a node requests and returns them in canonical form.
     fn validate_host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
-        let names = host_names::validate(asked).map_err(|refusal| invalid_argument(&refusal))?;
+        let names = host_names::validate_and_canonicalize(asked)
+            .map_err(|refusal| invalid_argument(&refusal))?;
         match names.iter().find(|name| self.is_own_host_name(name)) {
             None => Ok(names),
             Some(name) => Err(Status::permission_denied(format!(
@@ -180,7 +181,7 @@ impl EdgeService for EdgeHandler {
         // Check the token before doing any work for an unauthenticated caller.
         self.leader
             .state()
-            .join_token(&token_hash, self.leader.log_time())
+            .require_valid_join_token(&token_hash, self.leader.log_time())
             .map_err(|e| to_status(&e.into()))?;
         let kind = convert::parse_node_kind(kind)?;
         let name: EdgeId = parse_id("name", &name)?;

@@ -85,7 +85,7 @@ impl AdminHandler {
         let (state, now) = (self.leader.state(), self.leader.now());
         let log_time = self.leader.log_time();
         // All of a user's keys have the same id in proofs, so try each one.
-        let keys = state.login_keys(&principal, log_time);
+        let keys = state.valid_login_keys(&principal, log_time);
         let proven = keys.into_iter().find(|login| {
             let keys = [login.key.clone()];
             key_proof::verify(&request.proof, ProofPurpose::Login, &principal, &keys, now).is_ok()
@@ -107,7 +107,9 @@ impl AdminHandler {
     ) -> Result<v1::LogInReply, Status> {
         let now = self.leader.now();
         let state = self.leader.state();
-        let actor = state.actor(principal).map_err(|e| Status::unauthenticated(e.to_string()))?;
+        let actor = state
+            .resolve_actor_chain(principal)
+            .map_err(|e| Status::unauthenticated(e.to_string()))?;
         let expires_at = now.plus(self.token_valid.min(TOKEN_LIFETIME_MAX)).min(ends);
         let times = (now, expires_at);
         let token = sign((&self.keys, &self.ids), &actor, Audience::ControlPlane, times)

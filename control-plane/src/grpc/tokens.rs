@@ -87,7 +87,9 @@ impl AdminHandler {
             if own { (issued, state) } else { self.record_token(caller, issued).await? };
         let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
         let audience: Audience = audience.parse().map_err(invalid_argument)?;
-        let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
+        let actor = state
+            .resolve_actor_chain(&target)
+            .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let by = (!own).then(|| caller.actor());
         let mut claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
         if let Some(authentication) = caller.authentication_facts().filter(|_| own) {

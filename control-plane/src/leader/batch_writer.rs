@@ -149,9 +149,9 @@ fn decide_one(
         sealed.iter().try_for_each(|envelope| next.apply(envelope))?;
     }
     let awaited_approval = match &waiting.submission.command {
-        Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => {
-            next.pending_change(change.digest, waiting.submission.at).map(|it| it.id.clone())
-        }
+        Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => next
+            .find_pending_config_change(change.digest, waiting.submission.at)
+            .map(|it| it.id.clone()),
         _ => None,
     };
     Ok((

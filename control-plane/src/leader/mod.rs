@@ -221,7 +221,7 @@ impl LeaderHandle {
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
         let key = |dedup_key: &RequestId| {
-            command.is_deduplicated().then(|| dedup_key.next_dedup_key(&actor))
+            command.can_reuse_result_on_retry().then(|| dedup_key.next_dedup_key(&actor))
         };
         let dedup_key = REQUEST.try_with(key).ok().flatten();
         let submission = Submission { actor, at: self.log_time(), command };

@@ -317,7 +317,8 @@ fn encode_resources(
                 columns,
                 |state| state.classifications.get(database_key),
                 |columns| {
-                    let columns = columns.effective().iter().map(Into::into).collect();
+                    let columns =
+                        columns.effective_classifications().iter().map(Into::into).collect();
                     let database = name.to_string();
                     Kind::Classification(v1::DatabaseClassification { database, columns })
                 },

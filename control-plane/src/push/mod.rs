@@ -75,8 +75,8 @@ impl ConfigFeed {
             self.nodes = state.nodes.clone();
         }
         if !self.departures.ptr_eq(&state.departures) {
-            self.outdated |= ControlState::recent_departures(&self.departures)
-                != ControlState::recent_departures(&state.departures);
+            self.outdated |= ControlState::recently_departed_nodes(&self.departures)
+                != ControlState::recently_departed_nodes(&state.departures);
             self.departures = state.departures.clone();
         }
         if !self.approvals.ptr_eq(&state.approvals) {
@@ -95,8 +95,8 @@ impl ConfigFeed {
     fn replace_config_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
         let named = ControlState::allowed_peers(&set.state().nodes, environment);
         self.outdated = !named.eq(ControlState::allowed_peers(&self.nodes, environment))
-            || ControlState::recent_departures(&set.state().departures)
-                != ControlState::recent_departures(&self.departures);
+            || ControlState::recently_departed_nodes(&set.state().departures)
+                != ControlState::recently_departed_nodes(&self.departures);
         (self.set, self.is_idle) = (Some(set), false);
     }
 

@@ -292,7 +292,7 @@ impl RaftStore {
             .db
             .get_cf(self.column_family(EVENTS_FAMILY)?, seq.0.to_be_bytes())
             .map_err(to_io_error)?;
-        row.map(|text| ChainLinks::read(&text).map_err(io::Error::other)).transpose()
+        row.map(|text| ChainLinks::parse_and_verify(&text).map_err(io::Error::other)).transpose()
     }
 
     /// Verifies that up to `limit` events after `checked` are intact and correctly chained. Returns
@@ -306,7 +306,7 @@ impl RaftStore {
         let rows = self.iter_rows_from(EVENTS_FAMILY, checked.seq().0.saturating_add(1))?;
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
         rows.take(limit).try_fold(checked, |before, row| {
-            let links = ChainLinks::read(&row?.1).map_err(io::Error::other)?;
+            let links = ChainLinks::parse_and_verify(&row?.1).map_err(io::Error::other)?;
             links.check_follows(&before).map_err(io::Error::other)
         })
     }
@@ -350,7 +350,7 @@ impl RaftStore {
     ) -> io::Result<ChainLinks> {
         let mut batch = WriteBatch::default();
         let last = events.iter().try_fold(last, |last, text| {
-            let links = ChainLinks::read(text.as_bytes()).map_err(io::Error::other)?;
+            let links = ChainLinks::parse_and_verify(text.as_bytes()).map_err(io::Error::other)?;
             let links = links.check_follows(&last).map_err(io::Error::other)?;
             batch.put_cf(self.column_family(EVENTS_FAMILY)?, links.seq().0.to_be_bytes(), text);
             Ok::<_, io::Error>(links)
@@ -366,7 +366,7 @@ impl RaftStore {
         for row in self.iter_rows_from(EVENTS_FAMILY, from.0)?.take(limit) {
             let text = String::from_utf8(row?.1.into_vec()).map_err(io::Error::other)?;
             bytes += text.len();
-            match EventEnvelope::read(&text) {
+            match EventEnvelope::from_stored_json(&text) {
                 Ok(envelope) => page.push(envelope),
                 // Return the earlier events first: one of them may name the version that is
                 // required.

@@ -382,7 +382,7 @@ async fn new_event_kinds_require_upgraded_nodes_and_an_admins_finalize() {
         let invite = cluster::ClusterCommand::InviteNode { hash, expires_at };
         leader.submit(ActorName::System, Command::Cluster(invite))
     };
-    known_to_all.set(Event::ControlNodeRemoved { id: 2 }.level() - 1);
+    known_to_all.set(Event::ControlNodeRemoved { id: 2 }.min_format_level() - 1);
     let refused = invite("too new").await.expect_err("another node would stop");
     assert!(refused.to_string().contains("upgrade them"), "{refused}");
     assert!(leader.state().log.nodes.invitations.is_empty());
@@ -465,7 +465,7 @@ async fn background_chain_verification_detects_a_tampered_event() {
     let row = store.read_events(EventSeq(5_000), 1).expect("read").remove(0);
     let altered = row.stored_json().replacen("user:dana", "user:dora", 1);
     let mut write = rocksdb::WriteBatch::default();
-    let altered = EventEnvelope::read(&altered).expect("an event");
+    let altered = EventEnvelope::from_stored_json(&altered).expect("an event");
     store.put_event(&mut write, &altered).expect("put");
     store.write(write).expect("written");
     let found =

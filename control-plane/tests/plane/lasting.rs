@@ -55,7 +55,7 @@ async fn restart_preserves_the_event_log_and_the_ca() {
     assert_eq!((state.last.0, state.last_hash.0.to_vec()), (last.seq, last.hash.clone()));
     let mut forged = kept;
     let text = forged[2].stored_json().replacen(r#""epoch":1"#, r#""epoch":2"#, 1);
-    forged[2] = EventEnvelope::read(&text).expect("an event");
+    forged[2] = EventEnvelope::from_stored_json(&text).expect("an event");
     let mut state = ControlState::default();
     assert!(forged.iter().try_for_each(|e| state.apply(e)).is_err(), "a forged event is found");
 }

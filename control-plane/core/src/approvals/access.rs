@@ -38,14 +38,14 @@ pub struct PermittedAccess {
     pub rule: RuleId,
     /// The rule's terms.
     pub terms: HoldTerms,
-    /// [`ControlState::access_basis`] in the state on which policy was evaluated.
+    /// [`ControlState::policy_and_groups_digest`] in the state on which policy was evaluated.
     pub basis: BindingDigest,
 }
 
 impl ControlState {
     /// Returns a digest of the inputs that policy has for a user's request: the rules and the groups.
     #[must_use]
-    pub fn access_basis(&self, user: &PrincipalId) -> BindingDigest {
+    pub fn policy_and_groups_digest(&self, user: &PrincipalId) -> BindingDigest {
         let groups = self.principals.get(user).map(|it| &it.groups);
         BindingDigest(
             EventHash::digest(&serde_json::to_vec(&(&self.policies, groups)).unwrap_or_default()).0,
@@ -54,7 +54,11 @@ impl ControlState {
 
     /// Returns the membership that `approval` grants at `at`, if any.
     #[must_use]
-    pub fn membership(&self, approval: &Approval, at: Timestamp) -> Option<&TemporaryMembership> {
+    pub fn membership_granted_by(
+        &self,
+        approval: &Approval,
+        at: Timestamp,
+    ) -> Option<&TemporaryMembership> {
         let user = approval
             .request
             .access
@@ -85,14 +89,14 @@ pub(super) fn admin_approval_terms(
     Ok(HoldTerms {
         approvers: vec![parse_name(crate::GROUP_ADMINS)?],
         // Any administrator may be behind an author that is not a person.
-        quorum: if state.is_person(author) { 1 } else { 2 },
+        quorum: if state.is_individual_human(author) { 1 } else { 2 },
         step_up: state.rule_options.step_up,
         expires: APPROVAL_TIMEOUT_MAX,
         ..HoldTerms::default()
     })
 }
 
-pub(super) fn approval_request(
+pub(super) fn build_access_request(
     state: &ControlState,
     by: (&ApprovalId, &PrincipalId),
     permitted: &PermittedAccess,
@@ -101,12 +105,12 @@ pub(super) fn approval_request(
     Ok(ApprovalRequest {
         reason,
         access: Some(access),
-        ..statementless_request(state, by, (rule, terms), basis)?
+        ..base_request_without_sql(state, by, (rule, terms), basis)?
     })
 }
 
 /// Returns the fields that all requests without a statement share.
-pub(super) fn statementless_request(
+pub(super) fn base_request_without_sql(
     state: &ControlState,
     (id, user): (&ApprovalId, &PrincipalId),
     (rule, terms): (RuleId, HoldTerms),
@@ -158,13 +162,15 @@ pub(super) fn decide_request(
     permitted: &PermittedAccess,
 ) -> Result<Vec<Event>, Refusal> {
     let user = match actor {
-        ActorName::Principal(user) if user.kind() == PrincipalKind::User => state.actor(user)?,
+        ActorName::Principal(user) if user.kind() == PrincipalKind::User => {
+            state.resolve_actor_chain(user)?
+        }
         _ => return Err(Refusal::Invalid("only a user can request temporary access".to_owned())),
     };
     let (access, who) = (&permitted.access, &user.principal.id);
-    let request = Box::new(approval_request(state, (id, who), permitted)?);
+    let request = Box::new(build_access_request(state, (id, who), permitted)?);
     check_request(&request)?;
-    check_basis(state, &request)?;
+    check_policy_and_groups_unchanged(state, &request)?;
     if request.reason.trim().is_empty()
         || !(DurationMs(1)..=DURATION_MAX).contains(&access.duration)
     {
@@ -212,8 +218,11 @@ pub(super) fn decide_request(
 }
 
 /// Fails if a request for access was permitted under other rules, or for a user with other groups.
-pub(super) fn check_basis(state: &ControlState, request: &ApprovalRequest) -> Result<(), Refusal> {
-    if state.access_basis(&request.principal) == request.binding_digest {
+pub(super) fn check_policy_and_groups_unchanged(
+    state: &ControlState,
+    request: &ApprovalRequest,
+) -> Result<(), Refusal> {
+    if state.policy_and_groups_digest(&request.principal) == request.binding_digest {
         return Ok(());
     }
     Err(Refusal::Conflict(format!(
@@ -240,7 +249,7 @@ pub(super) fn early_end_event(
     at: Timestamp,
 ) -> Option<Event> {
     state
-        .membership(approval, at)
+        .membership_granted_by(approval, at)
         .map(|membership| revocation_event(&approval.request.principal, membership))
 }
 

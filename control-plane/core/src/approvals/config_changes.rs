@@ -8,15 +8,15 @@ use writ_model::config::PolicyFile;
 use writ_model::{ApprovalId, BindingDigest, Timestamp};
 
 use super::access::{
-    PLACEHOLDER_EDGE_NAME, admin_approval_terms, parse_name, statementless_request,
+    PLACEHOLDER_EDGE_NAME, admin_approval_terms, base_request_without_sql, parse_name,
 };
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::check_pending_limits;
-use super::summary::format_first_names;
+use super::summary::format_truncated_name_list;
 use super::validation::check_request;
 use crate::command::{Command, Submission};
 use crate::decide::CommandContext;
-use crate::decide::decide_ungated;
+use crate::decide::decide_without_admin_approval;
 use crate::event::{ActorName, Event};
 use crate::gate::{self, UnapprovedChange};
 use crate::refusal::Refusal;
@@ -66,18 +66,23 @@ impl ConfigChange {
 impl ControlState {
     /// Returns the unexpired request for the change with this digest that waits for votes.
     #[must_use]
-    pub fn pending_change(&self, digest: BindingDigest, at: Timestamp) -> Option<&Approval> {
-        self.open_changes(at)
+    pub fn find_pending_config_change(
+        &self,
+        digest: BindingDigest,
+        at: Timestamp,
+    ) -> Option<&Approval> {
+        self.open_config_change_requests(at)
             .find(|it| it.request.binding_digest == digest && it.status == ApprovalStatus::Pending)
     }
 
     /// Iterates over the encrypted settings of all open requests.
     pub fn proposed_secrets(&self) -> impl Iterator<Item = &String> {
-        let changes = self.open_changes(self.log.at).flat_map(|it| &it.request.config);
+        let changes =
+            self.open_config_change_requests(self.log.at).flat_map(|it| &it.request.config);
         changes.flat_map(|it| &it.proposal).flat_map(|it| &it.sealed_settings)
     }
 
-    fn open_changes(&self, at: Timestamp) -> impl Iterator<Item = &Approval> {
+    fn open_config_change_requests(&self, at: Timestamp) -> impl Iterator<Item = &Approval> {
         self.approvals.values().filter(move |it| {
             it.request.config.is_some() && it.status.can_expire() && at < it.expires_at
         })
@@ -108,18 +113,18 @@ pub(crate) fn decide_approved_change(
         command: command.clone(),
     };
     // The policy was compiled when it was requested.
-    let events =
-        decide_ungated(state, &submission, &|_| Ok(())).map_err(|it| outdated(it.to_string()))?;
+    let events = decide_without_admin_approval(state, &submission, &|_| Ok(()))
+        .map_err(|it| outdated(it.to_string()))?;
     let needed = gate::describe_change(state, &submission, &events)?;
     if needed.digest != request.binding_digest {
         return Err(outdated(format!(
             "its objects have changed since it was requested ({})",
-            format_first_names(change.actions.clone(), 3)
+            format_truncated_name_list(change.actions.clone(), 3)
         )));
     }
     let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
     Ok(if is_granted && change.applies_on_approval() {
-        with_grant_use(state, at, (id, &needed), events)
+        prepend_grant_use_events(state, at, (id, &needed), events)
     } else {
         Vec::new()
     })
@@ -137,13 +142,13 @@ pub(crate) fn consume_grant(
             && it.status == ApprovalStatus::Granted
             && state.first_incomplete_step(&it.request, &state.valid_approvers(it, at)).is_none()
     };
-    let Some(Approval { id, .. }) = state.open_changes(at).find(covers) else {
+    let Some(Approval { id, .. }) = state.open_config_change_requests(at).find(covers) else {
         return Err(Refusal::NeedsApproval(Box::new(needed)));
     };
-    Ok(with_grant_use(state, at, (id, &needed), events))
+    Ok(prepend_grant_use_events(state, at, (id, &needed), events))
 }
 
-fn with_grant_use(
+fn prepend_grant_use_events(
     state: &ControlState,
     at: Timestamp,
     (id, needed): (&ApprovalId, &UnapprovedChange),
@@ -161,9 +166,11 @@ fn with_grant_use(
             && needed.change.policies.is_some()
             && it.request.config.iter().any(|it| it.policies.is_some())
     };
-    let cancelled = state.open_changes(at).filter(is_outdated).map(|it| Event::ApprovalCancelled {
-        id: it.id.clone(),
-        reason: format!("{id} changed the policy first"),
+    let cancelled = state.open_config_change_requests(at).filter(is_outdated).map(|it| {
+        Event::ApprovalCancelled {
+            id: it.id.clone(),
+            reason: format!("{id} changed the policy first"),
+        }
     });
     [used].into_iter().chain(cancelled).chain(events).collect()
 }
@@ -178,7 +185,7 @@ pub(super) fn decide_request(
     let ActorName::Principal(author) = actor else {
         return Err(Refusal::Invalid("only a principal can request a change".to_owned()));
     };
-    if state.pending_change(*digest, at).is_some() {
+    if state.find_pending_config_change(*digest, at).is_some() {
         return Ok(Vec::new());
     }
     if state.approvals.contains_key(id) {
@@ -186,12 +193,12 @@ pub(super) fn decide_request(
     }
     let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_approval_terms(state, author)? };
     let request = Box::new(ApprovalRequest {
-        reason: format_first_names(change.actions.clone(), 1)
+        reason: format_truncated_name_list(change.actions.clone(), 1)
             .chars()
             .take(REASON_CHARS_MAX)
             .collect(),
         config: Some(Box::new(change.clone())),
-        ..statementless_request(
+        ..base_request_without_sql(
             state,
             (id, author),
             (parse_name(TWO_ADMIN_RULE_ID)?, terms),
@@ -200,7 +207,11 @@ pub(super) fn decide_request(
     });
     check_request(&request)?;
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    check_pending_limits(state, (&edge, &request.environment), &state.actor(author)?)?;
+    check_pending_limits(
+        state,
+        (&edge, &request.environment),
+        &state.resolve_actor_chain(author)?,
+    )?;
     let expires_at = at.plus(request.expires);
     Ok(vec![Event::ApprovalRequested {
         id: id.clone(),

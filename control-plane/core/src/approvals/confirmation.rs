@@ -43,8 +43,10 @@ impl ControlState {
         request: &ApprovalRequest,
         at: Timestamp,
     ) -> Result<Actor, Refusal> {
-        let Some(named) = &request.delegation else { return Ok(self.actor(&request.principal)?) };
-        let known = self.delegation(&named.id, at).filter(|(given, it)| {
+        let Some(named) = &request.delegation else {
+            return Ok(self.resolve_actor_chain(&request.principal)?);
+        };
+        let known = self.find_active_delegation(&named.id, at).filter(|(given, it)| {
             given.token.principal == request.principal
                 && given.token.audience == format!("edge/{}", request.environment)
                 && request.on_behalf_of.iter().eq(it.terms.acts_for())
@@ -57,7 +59,10 @@ impl ControlState {
 }
 
 /// Checks that a request which needs confirmation has a user to give it.
-pub(super) fn check_confirmer(request: &ApprovalRequest, requester: &Actor) -> Result<(), Refusal> {
+pub(super) fn check_has_human_confirmer(
+    request: &ApprovalRequest,
+    requester: &Actor,
+) -> Result<(), Refusal> {
     let last = requester.chain_ids().last().unwrap_or(&requester.principal.id);
     match request.confirmer() {
         Some(named) if named != last || last.kind() != PrincipalKind::User => {

@@ -16,7 +16,9 @@ use super::{
     ApprovalCommand, access, config_changes, confirmation, deployments, join, observe,
     pre_approval, step_up, templates,
 };
-use crate::decide::{CommandContext, check_length, require_edge, require_member, require_system};
+use crate::decide::{
+    CommandContext, check_length, require_edge_caller, require_group_member, require_system_caller,
+};
 use crate::event::{ActorName, CONSOLE_LEVEL, Event, IMPACT_LEVEL, MIGRATION_LEVEL};
 use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
@@ -58,7 +60,7 @@ pub(crate) fn decide(
         ApprovalCommand::RunOfChange { change, place, places_after, request } => {
             let (edge, _) = require_serving_edge(state, actor, request)?;
             check_request(request)?;
-            pre_approval::claim_position(
+            pre_approval::claim_pre_approved_statement(
                 state,
                 at,
                 edge,
@@ -76,12 +78,12 @@ pub(crate) fn decide(
         } => {
             let (sessions, authenticated_at) = (*sessions, *authenticated_at);
             let vote = ApprovingVote { id, reason, sessions, follow_up, authenticated_at };
-            approve(state, actor, at, &vote)
+            decide_approve_vote(state, actor, at, &vote)
         }
         ApprovalCommand::Vote { id, approve: false, reason, .. } => match find_approval(state, id)?
         {
             own if own.is_confirmer(actor) => confirmation::decline(own, (actor, at), reason),
-            _ => deny(state, actor, at, id, reason),
+            _ => decide_deny_vote(state, actor, at, id, reason),
         },
         ApprovalCommand::Confirm { id, authenticated_at } => {
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
@@ -94,7 +96,7 @@ pub(crate) fn decide(
             finish_statements(state, actor, id.as_ref(), key)
         }
         ApprovalCommand::CancelApproval { id, key, reason } => {
-            cancel(state, actor, id, key, reason)
+            withdraw_waiting_session(state, actor, id, key, reason)
         }
         ApprovalCommand::RevokeApproval { id, reason } => revoke(state, (actor, at), id, reason),
         ApprovalCommand::RequestAccess { id, request } => {
@@ -109,8 +111,12 @@ pub(crate) fn decide(
         ApprovalCommand::ObserveService { id, service, duration, reason } => {
             observe::decide_request(state, (actor, at), (id, service), *duration, reason)
         }
-        ApprovalCommand::SuspendTemplate { id } => templates::suspend(state, actor, id),
-        ApprovalCommand::ExpireDue => require_system(actor).map(|()| expire_due(state, at)),
+        ApprovalCommand::SuspendTemplate { id } => {
+            templates::suspend_outdated_template(state, actor, id)
+        }
+        ApprovalCommand::ExpireDue => {
+            require_system_caller(actor).map(|()| expire_due_approvals(state, at))
+        }
     }
 }
 
@@ -120,7 +126,7 @@ fn require_serving_edge<'s, 'a>(
     actor: &'a ActorName,
     request: &ApprovalRequest,
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
-    let (edge, node) = require_edge(state, actor)?;
+    let (edge, node) = require_edge_caller(state, actor)?;
     if node.environment.as_ref() == Some(&request.environment) && request.has_statement() {
         return Ok((edge, node));
     }
@@ -149,7 +155,7 @@ fn request_approval(
         )));
     }
     check_request(request)?;
-    if state.database_in(&request.environment, &request.database).is_none() {
+    if state.database_in_environment(&request.environment, &request.database).is_none() {
         let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
             "database {} is in environment {}",
@@ -157,8 +163,8 @@ fn request_approval(
         )));
     }
     let requester = state.resolve_requester(request, at)?;
-    confirmation::check_confirmer(request, &requester)?;
-    if let Some(open) = join::find_joinable(state, at, &who, request) {
+    confirmation::check_has_human_confirmer(request, &requester)?;
+    if let Some(open) = join::find_joinable_request(state, at, &who, request) {
         return Ok(vec![Event::ApprovalJoined { id: open.id.clone(), session: Box::new(who) }]);
     }
     if state.find_duplicate_change(at, request).is_some() {
@@ -237,19 +243,20 @@ struct ApprovingVote<'a> {
     authenticated_at: Option<Timestamp>,
 }
 
-fn approve(
+fn decide_approve_vote(
     state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
     ballot: &ApprovingVote<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let (approval, approver) = require_open_vote(state, actor, at, ballot.id, ballot.reason)?;
+    let (approval, approver) =
+        require_pending_and_voter(state, actor, at, ballot.id, ballot.reason)?;
     step_up::check_fresh_login(approval, approver, ballot.authenticated_at, at)?;
     // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
     // request.
-    let seen = join::covered_session_count(approval, ballot.sessions)?;
+    let seen = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
     let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
-    let covered = seen.min(approval.seats.count(ApprovalStatus::Pending));
+    let covered = seen.min(approval.seats.count_with_status(ApprovalStatus::Pending));
     let vote = Vote {
         approver: approver.clone(),
         approve: true,
@@ -300,21 +307,21 @@ pub(super) fn grant_events(
     events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });
     // Emergency access has already started.
     if request.access.is_some() && !approval.awaits_review() {
-        access::check_basis(state, request)?;
-        observe::check_requester(state, request)?;
+        access::check_policy_and_groups_unchanged(state, request)?;
+        observe::check_requester_still_admin(state, request)?;
         events.extend(access::grant_event(id, request, at));
     }
     Ok(events)
 }
 
-fn deny(
+fn decide_deny_vote(
     state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
     id: &ApprovalId,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (approval, approver) = require_open_vote(state, actor, at, id, reason)?;
+    let (approval, approver) = require_pending_and_voter(state, actor, at, id, reason)?;
     let vote = Vote {
         approver: approver.clone(),
         approve: false,
@@ -334,7 +341,7 @@ fn deny(
 
 /// Returns the approval and the voter, or an error unless the request is still open and `actor` may
 /// vote on it.
-fn require_open_vote<'s, 'a>(
+fn require_pending_and_voter<'s, 'a>(
     state: &'s ControlState,
     actor: &'a ActorName,
     at: Timestamp,
@@ -374,7 +381,7 @@ fn use_grant(
     used: &GrantUsage<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let approval = find_approval(state, used.id)?;
-    let seat = require_own_waiter(state, actor, approval, used.key)?;
+    let seat = require_waiter_of_calling_edge(state, actor, approval, used.key)?;
     // C4: a session's grant is used at most once, before it expires, and only for exactly what was
     // approved.
     if seat.status != ApprovalStatus::Granted {
@@ -389,7 +396,7 @@ fn use_grant(
     }
     if approval.request.ahead.is_some()
         && seat.who.place.is_none()
-        && (approval.request.template.is_some() || !approval.used_positions().is_empty())
+        && (approval.request.template.is_some() || !approval.used_statement_positions().is_empty())
     {
         let why = "the change is already running in another session";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
@@ -418,14 +425,14 @@ fn finish_statements(
     id: Option<&ApprovalId>,
     key: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (edge, _) = require_edge(state, actor)?;
+    let (edge, _) = require_edge_caller(state, actor)?;
     let finished = |approval: &Approval, seat: &Waiter| Event::ApprovalFinished {
         id: approval.id.clone(),
         key: seat.who.idempotency_key.clone(),
     };
     if let Some(id) = id {
         let approval = find_approval(state, id)?;
-        let seat = require_own_waiter(state, actor, approval, key)?;
+        let seat = require_waiter_of_calling_edge(state, actor, approval, key)?;
         return Ok(seat.runs.then(|| finished(approval, seat)).into_iter().collect());
     }
     let ran = |seat: &&Waiter| seat.runs && seat.who.edge == *edge;
@@ -434,7 +441,7 @@ fn finish_statements(
 }
 
 /// Withdraws one session from a request. Withdrawing the last session cancels the request.
-fn cancel(
+fn withdraw_waiting_session(
     state: &ControlState,
     actor: &ActorName,
     id: &ApprovalId,
@@ -443,13 +450,15 @@ fn cancel(
 ) -> Result<Vec<Event>, Refusal> {
     check_length("the reason", reason)?;
     let approval = find_approval(state, id)?;
-    let seat = require_own_waiter(state, actor, approval, key)?;
+    let seat = require_waiter_of_calling_edge(state, actor, approval, key)?;
     if !seat.status.can_expire() {
         // Already used or ended, so there is nothing to cancel.
         return Ok(Vec::new());
     }
     let (id, reason) = (id.clone(), reason.to_owned());
-    if approval.seats.active_count() > 1 || approval.seats.count(ApprovalStatus::Used) > 0 {
+    if approval.seats.pending_or_granted_count() > 1
+        || approval.seats.count_with_status(ApprovalStatus::Used) > 0
+    {
         let WaitingSession { edge, idempotency_key: key, .. } = seat.who.clone();
         return Ok(vec![Event::ApprovalLeft { id, edge, key, reason }]);
     }
@@ -474,7 +483,7 @@ fn revoke(
     let own = (approval.request.ahead.is_some() || !approval.request.has_statement())
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
-        require_member(state, actor, &groups)?;
+        require_group_member(state, actor, &groups)?;
     }
     let is_applied = is_change && approval.status == ApprovalStatus::Used;
     if approval.status.is_final()
@@ -495,7 +504,7 @@ fn revoke(
         .collect())
 }
 
-fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {
+fn expire_due_approvals(state: &ControlState, at: Timestamp) -> Vec<Event> {
     let due = state.approvals.values().filter(|a| a.status.can_expire() && a.expires_at <= at);
     due.map(|a| Event::ApprovalExpired { id: a.id.clone() }).collect()
 }
@@ -513,13 +522,13 @@ pub(super) fn find_approval<'s>(
 
 /// Returns the approval's `Waiter` for `key`, or an error unless the session belongs to the calling
 /// edge.
-fn require_own_waiter<'s>(
+fn require_waiter_of_calling_edge<'s>(
     state: &ControlState,
     actor: &ActorName,
     approval: &'s Approval,
     key: &str,
 ) -> Result<&'s Waiter, Refusal> {
-    let (edge, _) = require_edge(state, actor)?;
+    let (edge, _) = require_edge_caller(state, actor)?;
     approval.seats.find(edge, key).ok_or_else(|| Refusal::Forbidden {
         actor: actor.to_string(),
         needs: format!("approval {}: an edge may act only for its own sessions in it", approval.id),

@@ -14,12 +14,14 @@ use writ_model::{
     EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
 };
 
-use super::access::{PLACEHOLDER_EDGE_NAME, check_basis, parse_name, statementless_request};
+use super::access::{
+    PLACEHOLDER_EDGE_NAME, base_request_without_sql, check_policy_and_groups_unchanged, parse_name,
+};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::{check_pending_limits, find_approval};
 use super::validation::{check_request, check_size};
 use crate::IssuedToken;
-use crate::decide::{CommandContext, check_length, require_edge, require_system};
+use crate::decide::{CommandContext, check_length, require_edge_caller, require_system_caller};
 use crate::event::{ActorName, Event};
 use crate::identity::delegations::IssuedDelegation;
 use crate::refusal::Refusal;
@@ -40,7 +42,7 @@ pub struct PermittedDeployment {
     pub terms: HoldTerms,
     /// The digest of the run's secret.
     pub run_key: String,
-    /// [`ControlState::access_basis`] in the state on which policy was evaluated.
+    /// [`ControlState::policy_and_groups_digest`] in the state on which policy was evaluated.
     pub basis: BindingDigest,
 }
 
@@ -72,7 +74,11 @@ impl Approval {
     }
 
     /// Fails unless this is a deployment that `actor` requested with the run's secret.
-    pub fn check_run_key(&self, actor: &ActorName, run_key: &str) -> Result<(), Refusal> {
+    pub fn check_requester_and_run_key(
+        &self,
+        actor: &ActorName,
+        run_key: &str,
+    ) -> Result<(), Refusal> {
         let ApprovalRequest { deployment, principal, idempotency_key, .. } = &self.request;
         if deployment.is_some()
             && *actor == ActorName::Principal(principal.clone())
@@ -139,14 +145,15 @@ pub(super) fn decide(
         DeploymentCommand::Request(permitted) => decide_request(state, (actor, at), id, permitted),
         DeploymentCommand::Start { run_key, login } => {
             let approval = find_approval(state, id)?;
-            approval.check_run_key(actor, run_key)?;
+            approval.check_requester_and_run_key(actor, run_key)?;
             decide_start(state, at, approval, login.clone())
         }
         DeploymentCommand::End { run_key, reason } => {
             let approval = find_approval(state, id)?;
-            run_key
-                .as_ref()
-                .map_or_else(|| require_system(actor), |key| approval.check_run_key(actor, key))?;
+            run_key.as_ref().map_or_else(
+                || require_system_caller(actor),
+                |key| approval.check_requester_and_run_key(actor, key),
+            )?;
             check_length("the outcome", reason)?;
             let withdrawn = Event::ApprovalCancelled { id: id.clone(), reason: reason.clone() };
             Ok(if approval.status.can_expire() {
@@ -156,7 +163,7 @@ pub(super) fn decide(
             })
         }
         DeploymentCommand::Report(found) => {
-            decide_report(state, actor, find_approval(state, id)?, found)
+            decide_edge_report(state, actor, find_approval(state, id)?, found)
         }
     }
 }
@@ -181,7 +188,7 @@ fn decide_request(
         ActorName::Principal(id)
             if matches!(id.kind(), PrincipalKind::User | PrincipalKind::Service) =>
         {
-            state.actor(id)?
+            state.resolve_actor_chain(id)?
         }
         _ => {
             return Err(Refusal::Invalid(
@@ -190,13 +197,17 @@ fn decide_request(
         }
     };
     let known = state
-        .database_in(&environment, &database)
+        .database_in_environment(&environment, &database)
         .zip(rules.first())
         .filter(|_| !state.approvals.contains_key(id));
     let ((_, target), rule) = known
         .ok_or_else(|| Refusal::Conflict("the configuration has changed; try again".to_owned()))?;
-    let common =
-        statementless_request(state, (id, &requester.principal.id), (rule.clone(), terms), basis)?;
+    let common = base_request_without_sql(
+        state,
+        (id, &requester.principal.id),
+        (rule.clone(), terms),
+        basis,
+    )?;
     let request = Box::new(ApprovalRequest {
         idempotency_key: run_key,
         database_owner: target.owner.clone(),
@@ -208,7 +219,7 @@ fn decide_request(
         ..common
     });
     check_request(&request)?;
-    check_basis(state, &request)?;
+    check_policy_and_groups_unchanged(state, &request)?;
     let (edge, expires_at) = (parse_name(PLACEHOLDER_EDGE_NAME)?, at.plus(request.expires));
     check_pending_limits(state, (&edge, &request.environment), &requester)?;
     Ok(vec![Event::ApprovalRequested {
@@ -234,7 +245,7 @@ fn decide_start(
         return Ok(Vec::new());
     };
     let approvers = state.valid_approvers(approval, at);
-    if check_basis(state, request).is_err()
+    if check_policy_and_groups_unchanged(state, request).is_err()
         || state.first_incomplete_step(request, &approvers).is_some()
     {
         let reason =
@@ -246,7 +257,7 @@ fn decide_start(
     let until = at.plus(deployment.duration);
     let terms = Delegation {
         id: parse_name(id.as_str())?,
-        person: state.actor(principal)?.principal.id,
+        person: state.resolve_actor_chain(principal)?.principal.id,
         purpose: reason.clone(),
         budget: DelegationAmounts::default(),
         expires_at: until,
@@ -295,17 +306,18 @@ pub(super) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
 }
 
 /// Adds an edge's report, and masks the copies that it found.
-fn decide_report(
+fn decide_edge_report(
     state: &ControlState,
     actor: &ActorName,
     approval: &Approval,
     found: &DeploymentReport,
 ) -> Result<Vec<Event>, Refusal> {
     let Approval { id, request, run, .. } = approval;
-    let is_own = require_edge(state, actor)?.1.environment.as_ref() == Some(&request.environment);
+    let is_own =
+        require_edge_caller(state, actor)?.1.environment.as_ref() == Some(&request.environment);
     let known = run
         .as_ref()
-        .zip(state.database_in(&request.environment, &request.database))
+        .zip(state.database_in_environment(&request.environment, &request.database))
         .filter(|_| is_own);
     let (run, (database, _)) = known.ok_or_else(|| {
         Refusal::Conflict(format!("{id} is not a deployment in this edge's environment"))
@@ -321,7 +333,11 @@ fn decide_report(
         return Ok(Vec::new());
     }
     // C7: another tag could have a weaker mask, so a report tags only columns that have none.
-    let known = state.classifications.get(&database).map(|it| it.effective()).unwrap_or_default();
+    let known = state
+        .classifications
+        .get(&database)
+        .map(|it| it.effective_classifications())
+        .unwrap_or_default();
     let is_open = |column: &writ_model::ColumnRef| {
         !known.iter().any(|it| {
             it.column == *column

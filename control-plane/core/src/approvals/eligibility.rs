@@ -18,11 +18,16 @@ impl ControlState {
         approval: &'s Approval,
         at: Timestamp,
     ) -> Vec<&'s PrincipalId> {
-        let yes = approval.votes.iter().filter(|vote| vote.approve && self.is_vote_current(vote));
+        let yes = approval
+            .votes
+            .iter()
+            .filter(|vote| vote.approve && self.is_voter_token_generation_current(vote));
         let approvers = yes.map(|vote| &vote.approver);
         let mut seen = std::collections::BTreeSet::new();
         approvers
-            .filter(|id| seen.insert(*id) && check_approver(self, id, at, approval).is_ok())
+            .filter(|id| {
+                seen.insert(*id) && check_approver_eligible(self, id, at, approval).is_ok()
+            })
             .collect()
     }
 
@@ -47,7 +52,7 @@ impl ControlState {
     }
 
     /// Returns an error if `actor` is not an eligible approver of `approval`, or has already voted.
-    pub fn check_voter(
+    pub fn check_voter_eligible(
         &self,
         actor: &ActorName,
         at: Timestamp,
@@ -56,7 +61,7 @@ impl ControlState {
         require_eligible_voter(self, actor, at, approval).map(drop)
     }
 
-    fn is_vote_current(&self, vote: &Vote) -> bool {
+    fn is_voter_token_generation_current(&self, vote: &Vote) -> bool {
         vote.generation == token_generation(self, &vote.approver)
     }
 }
@@ -78,15 +83,13 @@ pub(super) fn require_eligible_voter<'a>(
 ) -> Result<&'a PrincipalId, Refusal> {
     let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
     let ActorName::Principal(id) = actor else { return no("only users may vote") };
-    check_approver(state, id, at, approval)?;
+    check_approver_eligible(state, id, at, approval)?;
     if approval.is_unconfirmed() {
         return no("the person that the requester acts for has not confirmed it yet");
     }
-    if approval
-        .votes
-        .iter()
-        .any(|v| state.may_be_one_person(&v.approver, id, at) && state.is_vote_current(v))
-    {
+    if approval.votes.iter().any(|v| {
+        state.may_be_one_person(&v.approver, id, at) && state.is_voter_token_generation_current(v)
+    }) {
         return no("they have already voted; another approver is required");
     }
     if let Some((_, step)) =
@@ -106,7 +109,7 @@ pub(super) fn require_eligible_voter<'a>(
 ///
 /// An approver must be a person in one of the request's groups. The
 /// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
-fn check_approver(
+fn check_approver_eligible(
     state: &ControlState,
     id: &PrincipalId,
     at: Timestamp,
@@ -115,9 +118,9 @@ fn check_approver(
     let request = &approval.request;
     let groups = request.approver_groups();
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
-    let approver = state.actor(id)?;
+    let approver = state.resolve_actor_chain(id)?;
     match id.kind() {
-        PrincipalKind::User if !state.is_person(id) => {
+        PrincipalKind::User if !state.is_individual_human(id) => {
             return no("the bootstrap account stands for no person; log in under your own name");
         }
         PrincipalKind::User => {}

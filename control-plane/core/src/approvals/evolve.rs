@@ -21,7 +21,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
     else {
         return;
     };
-    evict_ended(state, envelope.at);
+    evict_ended_approvals(state, envelope.at);
     let mut approval = Approval {
         id: id.clone(),
         request: (**request).clone(),
@@ -45,7 +45,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
 
 /// Moves the sessions that a voter did not see to the follow-up request `to`. They keep their
 /// original request times.
-pub(crate) fn apply_moved(
+pub(crate) fn apply_sessions_moved(
     state: &mut ControlState,
     id: &ApprovalId,
     to: &ApprovalId,
@@ -67,7 +67,7 @@ fn approval_mut<'s>(state: &'s mut ControlState, id: &ApprovalId) -> Option<&'s 
     state.approvals.get_mut(id)
 }
 
-pub(crate) fn apply_joined(
+pub(crate) fn apply_session_joined(
     state: &mut ControlState,
     at: Timestamp,
     id: &ApprovalId,
@@ -79,12 +79,14 @@ pub(crate) fn apply_joined(
         seat.status = ApprovalStatus::Granted;
     }
     if approval.request.template.is_some() {
-        approval.seats.retain(|old| old.who.place.is_none() || templates::is_recent_run(old, at));
+        approval.seats.retain(|old| {
+            old.who.place.is_none() || templates::is_recent_or_unfinished_run(old, at)
+        });
     }
     approval.seats.push(seat);
 }
 
-pub(crate) fn apply_left(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_session_left(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalLeft { id, edge, key, reason } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
     approval.seats.cancel_session(edge, key, reason);
@@ -116,7 +118,7 @@ pub(crate) fn apply_step_advanced(
     }
 }
 
-pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(crate) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalUsed { id, key, end_is_told, .. } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
     if let ActorName::Node(edge) = &envelope.actor
@@ -132,7 +134,7 @@ pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
     mark_used_if_done(approval);
 }
 
-pub(crate) fn apply_finished(
+pub(crate) fn apply_statement_finished(
     state: &mut ControlState,
     actor: &ActorName,
     id: &ApprovalId,
@@ -172,9 +174,9 @@ pub(crate) fn apply_ended(
 /// statements may still be running and can be revoked.
 fn mark_used_if_done(approval: &mut Approval) {
     // A template ends as expired, cancelled or revoked, whether or not it was used.
-    let is_used =
-        approval.seats.count(ApprovalStatus::Used) > 0 && approval.request.template.is_none();
-    if approval.seats.active_count() == 0 && is_used {
+    let is_used = approval.seats.count_with_status(ApprovalStatus::Used) > 0
+        && approval.request.template.is_none();
+    if approval.seats.pending_or_granted_count() == 0 && is_used {
         approval.status = ApprovalStatus::Used;
     }
 }
@@ -184,20 +186,22 @@ fn mark_used_if_done(approval: &mut Approval) {
 /// An approval with a running statement is never evicted, so that it can always be revoked (C4).
 /// Older edges do not report when a statement finishes. Used approvals therefore have their own
 /// quota, which unused requests cannot exhaust.
-fn evict_ended(state: &mut ControlState, at: Timestamp) {
-    evict_oldest(state, at, |status| status == ApprovalStatus::Used);
-    evict_oldest(state, at, |status| !status.can_expire() && status != ApprovalStatus::Used);
+fn evict_ended_approvals(state: &mut ControlState, at: Timestamp) {
+    evict_oldest_over_limit(state, at, |status| status == ApprovalStatus::Used);
+    evict_oldest_over_limit(state, at, |status| {
+        !status.can_expire() && status != ApprovalStatus::Used
+    });
 }
 
 /// Returns true if a statement may still be running under `approval` at a live edge. A removed edge
 /// ends its sessions. An edge that let its certificate expire is presumed gone.
-fn may_be_running(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
+fn may_have_running_statement(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
     approval.running_sessions().any(|seat| {
         state.nodes.get(&seat.who.edge).is_some_and(|edge| edge.certificate_expires_at > at)
     })
 }
 
-fn evict_oldest(
+fn evict_oldest_over_limit(
     state: &mut ControlState,
     at: Timestamp,
     is_among: impl Fn(ApprovalStatus) -> bool,
@@ -207,9 +211,9 @@ fn evict_oldest(
         .values()
         .filter(|a| {
             is_among(a.status)
-                && !may_be_running(state, a, at)
+                && !may_have_running_statement(state, a, at)
                 && !a.is_deploying()
-                && state.membership(a, at).is_none()
+                && state.membership_granted_by(a, at).is_none()
         })
         .map(|a| (a.requested_at, a.id.clone(), a.seats.joined_count()))
         .collect();

@@ -20,7 +20,7 @@ pub const JOIN_TIME_LEFT_PERCENT_MIN: u64 = 50;
 /// Returns a pending request that the session may join instead of creating its own.
 ///
 /// A request that has a vote cannot be joined, so that the scope of a vote never grows.
-pub(crate) fn find_joinable<'s>(
+pub(crate) fn find_joinable_request<'s>(
     state: &'s ControlState,
     at: Timestamp,
     who: &WaitingSession,
@@ -57,11 +57,11 @@ pub(crate) fn is_same_request(
 
 /// Returns the number of waiting sessions that an approving vote covers. The voter may omit the
 /// number only if at most one session is waiting.
-pub(crate) fn covered_session_count(
+pub(crate) fn count_sessions_covered_by_vote(
     approval: &Approval,
     said: Option<u32>,
 ) -> Result<usize, Refusal> {
-    let waiting = approval.seats.count(ApprovalStatus::Pending);
+    let waiting = approval.seats.count_with_status(ApprovalStatus::Pending);
     match said {
         None if waiting > 1 => Err(Refusal::HowMany { id: approval.id.to_string(), waiting }),
         None => Ok(1),

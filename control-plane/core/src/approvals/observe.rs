@@ -5,8 +5,8 @@ use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, Requeste
 use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind};
 
 use super::access::{
-    PLACEHOLDER_EDGE_NAME, PermittedAccess, admin_approval_terms, approval_request, grant_event,
-    parse_name,
+    PLACEHOLDER_EDGE_NAME, PermittedAccess, admin_approval_terms, build_access_request,
+    grant_event, parse_name,
 };
 use super::approval::ApprovalRequest;
 use super::decide::check_pending_limits;
@@ -64,13 +64,17 @@ pub(super) fn decide_request(
         reason: reason.to_owned(),
         rule: parse_name(OBSERVE_GROUP)?,
         terms: admin_approval_terms(state, administrator)?,
-        basis: state.access_basis(service),
+        basis: state.policy_and_groups_digest(service),
     };
-    let mut request = Box::new(approval_request(state, (id, service), &permitted)?);
+    let mut request = Box::new(build_access_request(state, (id, service), &permitted)?);
     request.on_behalf_of.push(administrator.clone());
     check_request(&request)?;
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    check_pending_limits(state, (&edge, &request.environment), &state.actor(service)?)?;
+    check_pending_limits(
+        state,
+        (&edge, &request.environment),
+        &state.resolve_actor_chain(service)?,
+    )?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once = grant_event(id, &request, at).filter(|_| !state.needs_two_administrators(at));
     let (involved, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
@@ -83,7 +87,7 @@ pub(super) fn decide_request(
 }
 
 /// Fails if the administrator who requested observe mode no longer is one.
-pub(super) fn check_requester(
+pub(super) fn check_requester_still_admin(
     state: &ControlState,
     request: &ApprovalRequest,
 ) -> Result<(), Refusal> {

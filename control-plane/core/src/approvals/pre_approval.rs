@@ -25,7 +25,7 @@ pub(crate) struct ChangePosition<'a> {
     pub(crate) following_count: u32,
 }
 
-pub(crate) fn validate(ahead: &PreApproval) -> Result<(), Refusal> {
+pub(crate) fn check_size_limits(ahead: &PreApproval) -> Result<(), Refusal> {
     let (statements, things) = (ahead.statements.0.len(), ahead.footing.0.len());
     if (1..=STATEMENTS_MAX).contains(&statements) && things <= DEPENDENCIES_MAX {
         return Ok(());
@@ -45,7 +45,8 @@ impl ControlState {
         request: &ApprovalRequest,
     ) -> Option<&Approval> {
         let ahead = request.ahead.as_ref()?;
-        let unused = |approval: &Approval| approval.seats.count(ApprovalStatus::Used) == 0;
+        let unused =
+            |approval: &Approval| approval.seats.count_with_status(ApprovalStatus::Used) == 0;
         self.approvals.values().find(|approval| {
             approval.status.can_expire()
                 && approval.expires_at > at
@@ -83,19 +84,19 @@ impl ControlState {
 impl Approval {
     /// Returns the positions of the change's statements that have run or are about to run.
     #[must_use]
-    pub fn used_positions(&self) -> BTreeSet<u32> {
+    pub fn used_statement_positions(&self) -> BTreeSet<u32> {
         let taken = |status| matches!(status, ApprovalStatus::Granted | ApprovalStatus::Used);
         self.seats
             .iter()
             .filter(|s| taken(s.status))
-            .flat_map(|seat| seat.who.change_positions())
+            .flat_map(|seat| seat.who.pre_approved_positions())
             .collect()
     }
 }
 
 /// Claims a statement's position in a pre-approved change. The statement gets its own grant, which
 /// can be used immediately. A refusal says why the change does not cover it.
-pub(crate) fn claim_position(
+pub(crate) fn claim_pre_approved_statement(
     state: &ControlState,
     at: Timestamp,
     edge: &EdgeId,
@@ -124,14 +125,16 @@ pub(crate) fn claim_position(
         return no("the approval is for another principal or another database");
     }
     if let Some(template) = &known.template {
-        templates::run_refusal(state, at, (approval, template), request)?
+        templates::template_run_refusal_reason(state, at, (approval, template), request)?
             .map_or(Ok(Vec::new()), no)?;
     } else if (&known.principal, &known.delegation) != (&request.principal, &request.delegation) {
         return no("the approval is for another principal or another database");
     } else {
         let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
         let last = place.number.saturating_add(place.following_count);
-        if last >= count || approval.used_positions().range(place.number..=last).next().is_some() {
+        if last >= count
+            || approval.used_statement_positions().range(place.number..=last).next().is_some()
+        {
             return no("this statement of the change has already run");
         }
     }

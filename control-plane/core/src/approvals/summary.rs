@@ -22,7 +22,7 @@ pub fn describe_request(request: &ApprovalRequest) -> String {
     if let Some(change) = &request.config {
         return format!(
             "{who} wants to {}",
-            format_first_names(change.actions.clone(), LISTED_NAMES_MAX)
+            format_truncated_name_list(change.actions.clone(), LISTED_NAMES_MAX)
         );
     }
     if let Some(deployment) = &request.deployment {
@@ -97,7 +97,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     }
     let limit =
         request.impact.as_ref().and_then(|it| it.limit.as_ref()).or(measured_row_counts(request));
-    if let Some((kind, rows, others)) = measured_change(request, limit) {
+    if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }
     match (&request.ahead, estimated_row_change(request)) {
@@ -107,7 +107,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
                 "{kind} about {} {}{}",
                 format_thousands(rows),
                 row_or_rows(rows),
-                cascade_clause(request)
+                describe_cascaded_changes(request)
             )
         }
         (None, None) => describe_action(request),
@@ -125,8 +125,8 @@ pub fn principal_label(id: &PrincipalId) -> String {
 }
 
 fn describe_action(request: &ApprovalRequest) -> String {
-    let (written, keywords) = (table_names(request, true), statement_keywords(request));
-    if let Some((_, rows, others)) = measured_change(request, measured_row_counts(request)) {
+    let (written, keywords) = (table_names(request, true), format_statement_kinds(request));
+    if let Some((_, rows, others)) = dry_run_row_change(request, measured_row_counts(request)) {
         return format!(
             "{keywords} {} in {}{others}",
             pluralize(rows, "row"),
@@ -142,7 +142,7 @@ fn describe_action(request: &ApprovalRequest) -> String {
         return format!(
             "{keywords} about {count}{share} {noun} in {}{}",
             format_tables(&written),
-            cascade_clause(request)
+            describe_cascaded_changes(request)
         );
     }
     let changed = &written | &changed_object_names(request);
@@ -163,7 +163,7 @@ fn describe_action(request: &ApprovalRequest) -> String {
 }
 
 /// Like [`estimated_row_change`] with the counts of a dry run, and a clause for all other changed rows.
-fn measured_change<'r>(
+fn dry_run_row_change<'r>(
     request: &'r ApprovalRequest,
     counts: Option<&RowCounts>,
 ) -> Option<(&'r str, u64, String)> {
@@ -200,7 +200,7 @@ fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
 }
 
-fn statement_keywords(request: &ApprovalRequest) -> String {
+fn format_statement_kinds(request: &ApprovalRequest) -> String {
     let keyword = |kind: &String| match kind.as_str() {
         "transaction" | "empty" => None,
         "copy_in" => Some("COPY FROM".to_owned()),
@@ -228,7 +228,7 @@ fn changed_object_names(request: &ApprovalRequest) -> BTreeSet<String> {
 }
 
 /// Returns the clause for the rows that a row change affects beyond its estimate.
-fn cascade_clause(request: &ApprovalRequest) -> String {
+fn describe_cascaded_changes(request: &ApprovalRequest) -> String {
     let tables = changed_object_names(request);
     if tables.is_empty() {
         String::new()
@@ -238,11 +238,11 @@ fn cascade_clause(request: &ApprovalRequest) -> String {
 }
 
 fn format_tables(tables: &BTreeSet<String>) -> String {
-    format_first_names(tables.iter().cloned().collect(), LISTED_NAMES_MAX)
+    format_truncated_name_list(tables.iter().cloned().collect(), LISTED_NAMES_MAX)
 }
 
 /// Lists the first `count` of `names`, and counts the others.
-pub(super) fn format_first_names(mut names: Vec<String>, count: usize) -> String {
+pub(super) fn format_truncated_name_list(mut names: Vec<String>, count: usize) -> String {
     let more = names.len().saturating_sub(count);
     names.truncate(count);
     names.extend((more > 0).then(|| format!("{more} more")));

@@ -7,7 +7,7 @@ use writ_model::{ApprovalId, DurationMs, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::waiters::Waiter;
-use crate::decide::require_edge;
+use crate::decide::require_edge_caller;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -16,7 +16,7 @@ const HOUR: DurationMs = DurationMs::from_seconds(60 * 60);
 
 impl ControlState {
     /// Returns the active templates that have the name which `new` proposes.
-    pub fn replaced_templates(&self, new: &Approval) -> impl Iterator<Item = &Approval> {
+    pub fn templates_replaced_by(&self, new: &Approval) -> impl Iterator<Item = &Approval> {
         let name = new.request.template.as_ref().map(|template| &template.name);
         let active = self.approved_templates(&new.request.environment);
         active.filter(move |(_, it)| Some(&it.name) == name).map(|(old, _)| old)
@@ -38,19 +38,21 @@ impl ControlState {
 }
 
 /// Returns true if `seat` is a run that still counts towards the rate, or has not finished.
-pub(super) fn is_recent_run(seat: &Waiter, at: Timestamp) -> bool {
+pub(super) fn is_recent_or_unfinished_run(seat: &Waiter, at: Timestamp) -> bool {
     seat.runs || at < seat.asked_at.plus(HOUR)
 }
 
 /// Returns the reason why a template does not cover a run, if it does not.
-pub(super) fn run_refusal(
+pub(super) fn template_run_refusal_reason(
     state: &ControlState,
     at: Timestamp,
     (approval, template): (&Approval, &Template),
     request: &ApprovalRequest,
 ) -> Result<Option<&'static str>, Refusal> {
-    let runs =
-        approval.seats.iter().filter(|seat| seat.who.place.is_some() && is_recent_run(seat, at));
+    let runs = approval
+        .seats
+        .iter()
+        .filter(|seat| seat.who.place.is_some() && is_recent_or_unfinished_run(seat, at));
     Ok(if !template.is_usable_by(&state.resolve_requester(request, at)?) {
         Some("the template is for other principals")
     } else if runs.count() >= template.runs_per_hour as usize {
@@ -65,16 +67,16 @@ pub(super) fn end_replaced_versions(state: &ControlState, new: &Approval) -> Vec
     let reason = format!("replaced by {}", new.id);
     let ended =
         |old: &Approval| Event::ApprovalCancelled { id: old.id.clone(), reason: reason.clone() };
-    state.replaced_templates(new).map(ended).collect()
+    state.templates_replaced_by(new).map(ended).collect()
 }
 
 /// Decides an edge's report that the objects of a template have changed.
-pub(super) fn suspend(
+pub(super) fn suspend_outdated_template(
     state: &ControlState,
     actor: &ActorName,
     id: &ApprovalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let (_, node) = require_edge(state, actor)?;
+    let (_, node) = require_edge_caller(state, actor)?;
     let is_its_own = node
         .environment
         .iter()

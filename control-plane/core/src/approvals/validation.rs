@@ -50,10 +50,10 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         deployment,
     } = request;
     deployment.as_deref().map_or(Ok(()), |it| super::deployments::validate_request(it, reason))?;
-    check_details(request)?;
+    check_steps_impact_and_template(request)?;
     check_size(SHOWN_TEXT_BYTES_MAX, "its plan", config.as_ref().map_or(0, |it| it.plan.len()))?;
     delegation.as_ref().map_or(Ok(()), |it| check_length("the purpose", &it.purpose))?;
-    change.as_deref().map_or(Ok(()), pre_approval::validate)?;
+    change.as_deref().map_or(Ok(()), pre_approval::check_size_limits)?;
     check_length("the reason", reason)?;
     check_length("the idempotency key", idempotency_key)?;
     check_length("the database's owner", database_owner)?;
@@ -78,7 +78,7 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
 }
 
 /// Checks the steps, the impact report and the template.
-fn check_details(request: &ApprovalRequest) -> Result<(), Refusal> {
+fn check_steps_impact_and_template(request: &ApprovalRequest) -> Result<(), Refusal> {
     let ApprovalRequest { earlier_steps, impact, template, ahead, .. } = request;
     let is_valid =
         |step: &ApprovalStep| !step.approvers.is_empty() && (1..=QUORUM_MAX).contains(&step.quorum);

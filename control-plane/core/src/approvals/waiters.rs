@@ -56,7 +56,7 @@ impl WaitingSession {
     }
 
     /// Returns the places of all statements of a change that this session runs with its grant.
-    pub fn change_positions(&self) -> impl Iterator<Item = u32> {
+    pub fn pre_approved_positions(&self) -> impl Iterator<Item = u32> {
         self.place.into_iter().flat_map(|first| first..=first.saturating_add(self.places_after))
     }
 
@@ -134,13 +134,13 @@ impl WaiterList {
 
     /// Returns the number of sessions with this status.
     #[must_use]
-    pub fn count(&self, status: ApprovalStatus) -> usize {
+    pub fn count_with_status(&self, status: ApprovalStatus) -> usize {
         self.iter().filter(|seat| seat.status == status).count()
     }
 
     /// Returns the number of sessions that are waiting for votes or have an unused grant.
     #[must_use]
-    pub fn active_count(&self) -> usize {
+    pub fn pending_or_granted_count(&self) -> usize {
         self.iter().filter(|seat| seat.status.can_expire()).count()
     }
 
@@ -163,7 +163,7 @@ impl WaiterList {
 
     /// Returns the largest row estimate of any session.
     #[must_use]
-    pub fn rows_estimate(&self) -> Option<u64> {
+    pub fn max_row_estimate(&self) -> Option<u64> {
         self.iter().filter_map(|seat| seat.who.rows_estimate).max()
     }
 

@@ -51,7 +51,7 @@ impl ClassifiedColumns {
 
     /// Returns one classification per column, preferring overrides.
     #[must_use]
-    pub fn effective(&self) -> Vec<ColumnClassification> {
+    pub fn effective_classifications(&self) -> Vec<ColumnClassification> {
         let both = self.detected.iter().chain(self.overrides.iter());
         let by_column: BTreeMap<&ColumnRef, &ColumnClassification> =
             both.map(|c| (&c.column, c)).collect();
@@ -72,7 +72,7 @@ impl ClassifiedColumns {
             let detected = place.ok().and_then(|place| self.detected.get(place)).cloned();
             (detected.unwrap_or(ColumnClassification { tag: None, ..entry }), untrusted)
         };
-        self.effective().into_iter().map(split).collect()
+        self.effective_classifications().into_iter().map(split).collect()
     }
 }
 
@@ -103,13 +103,14 @@ pub(crate) fn apply_reset(state: &mut ControlState, database: &DatabaseKey, colu
     }
 }
 
-pub(crate) fn decide_report(
+pub(crate) fn decide_detection_report(
     state: &ControlState,
     environment: Option<&EnvironmentName>,
     name: &DatabaseName,
     columns: &[ColumnClassification],
 ) -> Result<Vec<Event>, Refusal> {
-    let Some((key, _)) = environment.and_then(|environment| state.database_in(environment, name))
+    let Some((key, _)) =
+        environment.and_then(|environment| state.database_in_environment(environment, name))
     else {
         let (_, elsewhere) = state.find_database(name)?;
         let needs = format!("environment {}", elsewhere.environment);
@@ -142,7 +143,7 @@ pub(crate) fn decide_report(
     if state.classifications.get(&key).is_some_and(is_known) {
         return Ok(Vec::new());
     }
-    Ok(split_report(&key, columns))
+    Ok(split_report_into_events(&key, columns))
 }
 
 /// Returns events that adopt each sensitive tag in `told`, a node's classifications, where the
@@ -153,7 +154,7 @@ pub(crate) fn adopt_sensitive_tags(
     told: &[ColumnClassification],
 ) -> Vec<Event> {
     let here = state.classifications.get(database).cloned().unwrap_or_default();
-    let effective = here.effective();
+    let effective = here.effective_classifications();
     let tag = |column: &ColumnRef| {
         let place = effective.binary_search_by(|known| known.column.cmp(column)).ok()?;
         effective.get(place)?.tag.as_ref()
@@ -184,13 +185,16 @@ pub(crate) fn adopt_sensitive_tags(
     let all = here.detected.iter().cloned().chain(found);
     let all: BTreeMap<ColumnRef, ColumnClassification> =
         all.map(|known| (known.column.clone(), known)).collect();
-    events.extend(split_report(database, all.into_values().collect()));
+    events.extend(split_report_into_events(database, all.into_values().collect()));
     events
 }
 
 /// Splits a report into several events. A database with 100,000 columns is common, and does not fit
 /// in one.
-fn split_report(database: &DatabaseKey, columns: Vec<ColumnClassification>) -> Vec<Event> {
+fn split_report_into_events(
+    database: &DatabaseKey,
+    columns: Vec<ColumnClassification>,
+) -> Vec<Event> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for column in columns {
         // A serialization error is reported later, when the event is sealed.
@@ -275,7 +279,7 @@ fn override_events(
 }
 
 /// Removes a column's override, so that the detected classification applies again.
-pub(crate) fn decide_reset(
+pub(crate) fn decide_remove_override(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -310,7 +314,7 @@ fn check_column_exists(
     let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {
         return Ok(());
     };
-    // `decide_report` sorted them.
+    // `decide_detection_report` sorted them.
     if known.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
         return Ok(());
     }

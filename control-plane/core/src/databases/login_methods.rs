@@ -17,7 +17,7 @@ pub const CLIENT_CA_BYTES_MAX: usize = 64 * 1024;
 /// The maximum length of an issuer URL, and of a scope, in bytes.
 pub const ISSUER_BYTES_MAX: usize = 1_024;
 
-pub(crate) fn set_environment(
+pub(crate) fn decide_set_environment(
     state: &ControlState,
     new: &Environment,
 ) -> Result<Vec<Event>, Refusal> {
@@ -25,7 +25,7 @@ pub(crate) fn set_environment(
     let known = state.environments.get(&new.name);
     if known.is_none() {
         let all = state.environments.keys().map(EnvironmentName::as_str);
-        confusable_names::check_distinct(new.name.as_str(), all)?;
+        confusable_names::check_not_confusable(new.name.as_str(), all)?;
     }
     // An environment is protected unless the command says otherwise, or it is older than the setting.
     let is_older = known.is_some_and(|known| known.protected.is_none());

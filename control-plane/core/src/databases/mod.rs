@@ -8,7 +8,7 @@ use writ_model::database_reference::{self, ReferenceError, qualified_name};
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
-use crate::decide::{CommandContext, check_length, require_edge, require_member};
+use crate::decide::{CommandContext, check_length, require_edge_caller, require_group_member};
 use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -62,29 +62,38 @@ pub(crate) fn decide(
     let (actor, _) = by;
     match command {
         DatabaseCommand::SetEnvironment { environment } => {
-            require_member(state, actor, &[GROUP_ADMINS])?;
-            login_methods::set_environment(state, environment)
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
+            login_methods::decide_set_environment(state, environment)
         }
         DatabaseCommand::SetDatabase { database } => {
-            require_member(state, actor, &[GROUP_ADMINS])?;
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
             set_database(state, database)
         }
         DatabaseCommand::RemoveDatabase { name } => {
-            require_member(state, actor, &[GROUP_ADMINS])?;
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
             Ok(vec![Event::DatabaseRemoved { name: state.find_database(name)?.0.clone() }])
         }
         DatabaseCommand::ReportClassification { database, columns } => {
-            let (_, node) = require_edge(state, actor)?;
-            classifications::decide_report(state, node.environment.as_ref(), database, columns)
+            let (_, node) = require_edge_caller(state, actor)?;
+            classifications::decide_detection_report(
+                state,
+                node.environment.as_ref(),
+                database,
+                columns,
+            )
         }
         DatabaseCommand::OverrideClassification { database, column, tag, reason, ahead } => {
-            require_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
+            require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             let (key, _) = state.find_database(database)?;
             classifications::decide_override(state, key, (column, *ahead), tag.as_ref(), reason)
         }
         DatabaseCommand::ResetClassification { database, column } => {
-            require_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
-            Ok(classifications::decide_reset(state, state.find_database(database)?.0, column))
+            require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
+            Ok(classifications::decide_remove_override(
+                state,
+                state.find_database(database)?.0,
+                column,
+            ))
         }
     }
 }
@@ -124,7 +133,7 @@ pub(crate) fn require_environment(
 impl ControlState {
     /// Returns the database of `environment` that has this name, with its key.
     #[must_use]
-    pub fn database_in(
+    pub fn database_in_environment(
         &self,
         environment: &EnvironmentName,
         name: &DatabaseName,
@@ -155,7 +164,7 @@ impl ControlState {
     }
 }
 
-fn check_limited_login(database: &Database, kind: LoginKind) -> Result<(), Refusal> {
+fn check_restricted_or_writer_role(database: &Database, kind: LoginKind) -> Result<(), Refusal> {
     let Some(login) = database.limited_login(kind) else { return Ok(()) };
     let is_shared = |other: LoginKind| {
         other != kind
@@ -214,18 +223,23 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             database.name
         )));
     }
-    LoginKind::LIMITED.into_iter().try_for_each(|kind| check_limited_login(database, kind))?;
-    let key = match state.database_in(&database.environment, &database.name) {
+    LoginKind::LIMITED
+        .into_iter()
+        .try_for_each(|kind| check_restricted_or_writer_role(database, kind))?;
+    let key = match state.database_in_environment(&database.environment, &database.name) {
         Some((_, known)) if known == database => return Ok(Vec::new()),
         Some((key, _)) => key,
-        None => new_database_key(state, database)?,
+        None => allocate_database_key(state, database)?,
     };
     let key = Some(key).filter(|key| key.as_str() != database.name.as_str());
     Ok(vec![Event::DatabaseSet { database: database.clone(), key }])
 }
 
 /// Checks that a database may be added, and returns its key.
-fn new_database_key(state: &ControlState, database: &Database) -> Result<DatabaseKey, Refusal> {
+fn allocate_database_key(
+    state: &ControlState,
+    database: &Database,
+) -> Result<DatabaseKey, Refusal> {
     let name = database.name.as_str();
     if state.databases.len() >= DATABASES_MAX {
         return Err(Refusal::Conflict(format!(
@@ -246,6 +260,6 @@ fn new_database_key(state: &ControlState, database: &Database) -> Result<Databas
     if names().any(|known| known == name) {
         return Ok(later);
     }
-    confusable_names::check_distinct(name, names())?;
+    confusable_names::check_not_confusable(name, names())?;
     Ok(DatabaseKey::from_unique_name(&database.name))
 }

@@ -1,7 +1,7 @@
 //! The events of the log.
 //!
 //! The names and fields here are the log format. Existing ones never change (C1). A new field needs
-//! `serde(default)`, and every addition must be declared in [`Event::level`].
+//! `serde(default)`, and every addition must be declared in [`Event::min_format_level`].
 
 mod hash;
 mod properties;

@@ -134,14 +134,14 @@ impl Event {
     /// An event kind added after a release needs the next level. So does a new field, whenever it
     /// is present.
     #[must_use]
-    pub fn level(&self) -> u32 {
-        self.kind_level().max(self.field_level())
+    pub fn min_format_level(&self) -> u32 {
+        self.format_level_of_kind().max(self.format_level_of_fields())
     }
 
     /// Returns the level of the newest optional field that the event uses.
-    fn field_level(&self) -> u32 {
+    fn format_level_of_fields(&self) -> u32 {
         match self {
-            Self::DatabaseSet { database, .. } if has_newer_credential(database) => {
+            Self::DatabaseSet { database, .. } if needs_credential_format_level(database) => {
                 CREDENTIAL_LEVEL
             }
             Self::DatabaseSet { database, .. } if database.tls == UpstreamTls::VerifyCa => {
@@ -185,7 +185,7 @@ impl Event {
             // The restricted role, and several statements of a change in one query string.
             Self::DatabaseSet { database, .. } => 5 * u32::from(database.restricted.is_some()),
             Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
-            Self::ApprovalRequested { request, .. } => request_level(request),
+            Self::ApprovalRequested { request, .. } => format_level_of_request(request),
             // Pre-approved changes.
             Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
             // Tracking of statements that still run under an approval.
@@ -198,7 +198,7 @@ impl Event {
 
     /// Returns the level that introduced the event's kind. The match is exhaustive, so that a new
     /// kind must be assigned a level.
-    fn kind_level(&self) -> u32 {
+    fn format_level_of_kind(&self) -> u32 {
         match self {
             Self::ClusterBootstrapped { .. }
             | Self::PrincipalAdded { .. }
@@ -304,7 +304,7 @@ impl Event {
 }
 
 /// Returns the level of the newest optional field that a request uses.
-fn request_level(request: &crate::ApprovalRequest) -> u32 {
+fn format_level_of_request(request: &crate::ApprovalRequest) -> u32 {
     let has_limit = request.impact.as_ref().is_some_and(|it| it.limit.is_some());
     let has_terms =
         request.template.is_some() || request.access.is_some() || !request.earlier_steps.is_empty();
@@ -324,7 +324,7 @@ fn request_level(request: &crate::ApprovalRequest) -> u32 {
 }
 
 /// Returns true if a node below [`CREDENTIAL_LEVEL`] cannot parse one of the credentials.
-fn has_newer_credential(database: &Database) -> bool {
+fn needs_credential_format_level(database: &Database) -> bool {
     let limited = database.restricted.iter().chain(&database.writer).map(|it| &it.credential);
     limited.chain([&database.credential]).any(|it| match it {
         CredentialRef::Vault(reference) => reference.path().split('/').nth(1) != Some("data"),

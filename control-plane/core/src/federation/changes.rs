@@ -5,7 +5,7 @@ use writ_model::{PrincipalId, PrincipalKind, ProviderName, Timestamp};
 use super::memberships::replace_mappings;
 use super::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, check_text};
 use super::{ExternalAccount, Federation, not_found};
-use crate::decide::{CommandContext, require_member};
+use crate::decide::{CommandContext, require_group_member};
 use crate::event::Event;
 use crate::identity::{administrators, principals};
 use crate::refusal::Refusal;
@@ -74,9 +74,9 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
     let federation = &state.credentials.federation;
     match trust {
         Trust::Provider { name, settings } => {
-            settings.check()?;
+            settings.validate()?;
             let names = federation.providers.keys().map(ProviderName::as_str);
-            confusable_names::check_distinct(name.as_str(), names)?;
+            confusable_names::check_not_confusable(name.as_str(), names)?;
             // Names and issuers correspond one to one, so a mapping never moves to another issuer.
             let clash = federation.providers.iter().find(|(other, known)| {
                 (*other == name) != (known.settings.issuer.url == settings.issuer.url)
@@ -95,14 +95,17 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
         }
         Trust::ScimToken { provider, hash } => {
             federation.provider(provider)?;
-            match federation.scim_provider(*hash).filter(|(other, _)| *other != provider) {
+            match federation
+                .find_provider_by_scim_token(*hash)
+                .filter(|(other, _)| *other != provider)
+            {
                 Some((other, _)) => Err(Refusal::Conflict(format!("{other} has this SCIM token"))),
                 None => Ok(()),
             }
         }
         Trust::Workload { name: _, rule } => {
             check_principal_kind(state, &rule.service, PrincipalKind::Service)?;
-            rule.check()
+            rule.validate()
         }
         Trust::Link { provider, subject, user } => {
             check_principal_kind(state, user, PrincipalKind::User)?;
@@ -141,11 +144,12 @@ fn add_trust_events(
             // Policies can name the group before its first member logs in.
             events.extend(principals::add_missing_groups(state, &[mapping.group.clone()].into())?);
             let provider = state.credentials.federation.provider(provider)?;
-            let grants = provider.directory.members_for(mapping).into_iter().filter_map(|id| {
-                let account = state.credentials.federation.accounts.get(id)?;
-                let granted = account.granted.iter().chain([mapping]).cloned().collect();
-                (account.issuer == provider.settings.issuer.url).then_some((id, granted))
-            });
+            let grants =
+                provider.directory.members_for_mapping(mapping).into_iter().filter_map(|id| {
+                    let account = state.credentials.federation.accounts.get(id)?;
+                    let granted = account.granted.iter().chain([mapping]).cloned().collect();
+                    (account.issuer == provider.settings.issuer.url).then_some((id, granted))
+                });
             events.extend(replace_mappings(state, at, grants)?);
         }
         // The new rule may be narrower than the one that it replaces.
@@ -164,13 +168,13 @@ pub(super) fn remove_trust(
     (actor, at): CommandContext<'_>,
     removal: &TrustRemoval,
 ) -> Result<Vec<Event>, Refusal> {
-    require_member(state, actor, &[GROUP_ADMINS])?;
+    require_group_member(state, actor, &[GROUP_ADMINS])?;
     let federation = &state.credentials.federation;
     let mut events = vec![Event::TrustRemoved { removal: removal.clone() }];
     match removal {
         TrustRemoval::Provider { name } => {
             let issuer = &federation.provider(name)?.settings.issuer.url;
-            events.extend(withdraw_groups((state, at), issuer, |_| true)?);
+            events.extend(withdraw_mapped_groups((state, at), issuer, |_| true)?);
             let users = federation.accounts.iter().filter(|(_, known)| known.issuer == *issuer);
             events.extend(users.map(|(id, _)| Event::TokensEnded { id: id.clone() }));
         }
@@ -181,7 +185,8 @@ pub(super) fn remove_trust(
                 return Err(not_found("group mapping", &name));
             }
             let issuer = &provider.settings.issuer.url;
-            events.extend(withdraw_groups((state, at), issuer, |granted| granted == mapping)?);
+            events
+                .extend(withdraw_mapped_groups((state, at), issuer, |granted| granted == mapping)?);
         }
         TrustRemoval::ScimToken { provider } => {
             if federation.provider(provider)?.directory.token.is_none() {
@@ -200,7 +205,7 @@ pub(super) fn remove_trust(
 
 /// Returns the events that take away the groups that users of `issuer` hold through the selected
 /// mappings.
-fn withdraw_groups(
+fn withdraw_mapped_groups(
     (state, at): (&ControlState, Timestamp),
     issuer: &str,
     is_withdrawn: impl Fn(&GroupMapping) -> bool,

@@ -10,7 +10,7 @@ use writ_model::{AuthenticationFacts, PrincipalId, PrincipalKind};
 use super::IdentityProvider;
 use super::trust::{GroupMapping, check_text};
 use crate::refusal::Refusal;
-use crate::scim::mapped_id;
+use crate::scim::group_id_from_mapping;
 
 /// The maximum length of a subject, in bytes. OpenID Connect allows 255, and the subjects of CI
 /// platforms can be longer.
@@ -68,19 +68,22 @@ impl ClaimedGroup {
 
     /// Returns true if a mapping that refers to a name probably means an ID: it is this group's ID, or this group has it as a
     /// name in the form of its own ID.
-    fn is_probably_id(&self, value: &str) -> bool {
+    fn is_name_mapping_likely_an_id(&self, value: &str) -> bool {
         let is_number = |it: &str| it.bytes().all(|it| it.is_ascii_digit());
         let is_code =
             |it: &str| it.len() == value.len() && it.contains(|it: char| it.is_ascii_digit());
         let is_alike =
             |id: &String| (is_number(id) && is_number(value)) || (is_code(id) && is_code(value));
         let [is_id, is_name] = [&self.ids, &self.names].map(|all| all.iter().any(|it| it == value));
-        mapped_id(value).is_none() && is_id != is_name && (is_id || self.ids.iter().any(is_alike))
+        group_id_from_mapping(value).is_none()
+            && is_id != is_name
+            && (is_id || self.ids.iter().any(is_alike))
     }
 
     /// C6: a mapping refers to an ID or to a name, because a group's owner could rename it to the ID of another group.
-    fn is_mapped_by(&self, value: &str) -> bool {
-        let (texts, wanted) = mapped_id(value).map_or((&self.names, value), |id| (&self.ids, id));
+    fn matches_mapping_value(&self, value: &str) -> bool {
+        let (texts, wanted) =
+            group_id_from_mapping(value).map_or((&self.names, value), |id| (&self.ids, id));
         texts.iter().any(|it| it == wanted)
     }
 }
@@ -108,14 +111,14 @@ impl Claims {
 
     /// Returns a claim, if it is a string.
     #[must_use]
-    pub fn text(&self, claim: &str) -> Option<&str> {
+    pub fn string_claim(&self, claim: &str) -> Option<&str> {
         self.get(claim)?.as_str()
     }
 
     /// Returns the elements of a list claim, or the only value of another claim. Numbers and
     /// booleans are converted to text.
     #[must_use]
-    pub fn values(&self, claim: &str) -> Vec<String> {
+    pub fn claim_as_strings(&self, claim: &str) -> Vec<String> {
         let scalar = |value: &Value| match value {
             Value::String(text) => Some(text.clone()),
             Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
@@ -134,16 +137,18 @@ impl Claims {
 
     fn require_identifier(&self, claim: &str) -> Result<&str, Refusal> {
         let is_valid = |subject: &&str| (1..=SUBJECT_BYTES_MAX).contains(&subject.len());
-        let subject = self.text(claim).filter(is_valid);
+        let subject = self.string_claim(claim).filter(is_valid);
         subject.ok_or_else(|| Refusal::Login(format!("the token has no valid `{claim}` claim")))
     }
 
     /// Returns the facts of the login that policies can use.
     #[must_use]
-    pub fn authentication(&self) -> AuthenticationFacts {
-        let acr = self.text("acr").filter(|acr| acr.len() <= ACR_BYTES_MAX);
-        let amr =
-            self.values("amr").into_iter().filter(|method| method.len() <= AMR_VALUE_BYTES_MAX);
+    pub fn authentication_facts(&self) -> AuthenticationFacts {
+        let acr = self.string_claim("acr").filter(|acr| acr.len() <= ACR_BYTES_MAX);
+        let amr = self
+            .claim_as_strings("amr")
+            .into_iter()
+            .filter(|method| method.len() <= AMR_VALUE_BYTES_MAX);
         let seconds = |claim: &str| self.0.get(claim).and_then(Value::as_i64);
         // A time in the future would satisfy every rule about a recent login.
         let latest = seconds("iat").map_or(i64::MAX, |iat| iat.saturating_add(SKEW_SECONDS_MAX));
@@ -160,7 +165,7 @@ impl ClaimConditions {
     #[must_use]
     pub fn first_unmet(&self, claims: &Claims) -> Option<&str> {
         let is_met = |claim: &str, wanted: &str| {
-            claims.values(claim).iter().any(|value| match wanted.strip_suffix('*') {
+            claims.claim_as_strings(claim).iter().any(|value| match wanted.strip_suffix('*') {
                 Some(prefix) => value.starts_with(prefix),
                 None => value == wanted,
             })
@@ -168,7 +173,7 @@ impl ClaimConditions {
         self.0.iter().find(|(claim, wanted)| !is_met(claim, wanted)).map(|(claim, _)| &**claim)
     }
 
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn validate(&self) -> Result<(), Refusal> {
         if self.0.len() > CONDITIONS_MAX {
             return Err(Refusal::Invalid(format!("use at most {CONDITIONS_MAX} claim conditions")));
         }
@@ -212,7 +217,7 @@ impl IdentityProvider {
     #[must_use]
     pub fn lacks_login_claims(&self, claims: &Claims) -> bool {
         self.user_id(claims).is_err()
-            || self.granted_mappings(claims).is_err()
+            || self.matching_group_mappings(claims).is_err()
             || self.settings.required_claims.first_unmet(claims).is_some()
     }
 
@@ -224,10 +229,10 @@ impl IdentityProvider {
 
     /// Returns the user's name as the provider sent it.
     pub(super) fn user_name<'a>(&self, claims: &'a Claims) -> Result<&'a str, Refusal> {
-        let verified = claims.values("email_verified");
+        let verified = claims.claim_as_strings("email_verified");
         let default = if verified == ["true"] { "email" } else { "preferred_username" };
         let claim = self.settings.name_claim.as_deref().unwrap_or(default);
-        let name = claims.text(claim).ok_or_else(|| {
+        let name = claims.string_claim(claim).ok_or_else(|| {
             Refusal::Login(format!(
                 "the identity provider sent no `{claim}` claim to name the user; an administrator can choose another claim with --name-claim"
             ))
@@ -243,9 +248,9 @@ impl IdentityProvider {
     /// Returns the groups in the value of a groups claim, or `None` if any part of it has an unknown form.
     fn parse_groups(&self, value: &Value) -> Option<Vec<ClaimedGroup>> {
         let is_mapped = |text: &str| {
-            self.mappings
-                .iter()
-                .any(|it| mapped_id(&it.provider_group).unwrap_or(&it.provider_group) == text)
+            self.mappings.iter().any(|it| {
+                group_id_from_mapping(&it.provider_group).unwrap_or(&it.provider_group) == text
+            })
         };
         match value {
             Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
@@ -275,7 +280,7 @@ impl IdentityProvider {
     ///
     /// A missing claim is an error, not an empty list: policies can forbid things to a group, so
     /// dropping groups could widen access.
-    pub(super) fn granted_mappings(
+    pub(super) fn matching_group_mappings(
         &self,
         claims: &Claims,
     ) -> Result<BTreeSet<GroupMapping>, Refusal> {
@@ -292,10 +297,12 @@ impl IdentityProvider {
             Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
         })?;
         let applies = |mapping: &&GroupMapping| {
-            groups.iter().any(|it| it.is_mapped_by(&mapping.provider_group))
+            groups.iter().any(|it| it.matches_mapping_value(&mapping.provider_group))
         };
         let mut mapped = self.mappings.iter().map(|it| &it.provider_group);
-        if let Some(id) = mapped.find(|value| groups.iter().any(|it| it.is_probably_id(value))) {
+        if let Some(id) =
+            mapped.find(|value| groups.iter().any(|it| it.is_name_mapping_likely_an_id(value)))
+        {
             return Err(Refusal::Login(format!(
                 "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{id}\" instead"
             )));

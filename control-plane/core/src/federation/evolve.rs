@@ -91,8 +91,10 @@ pub(crate) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelo
     let old = state.credentials.federation.accounts.get(id);
     let gained =
         account.granted.iter().filter(|it| old.is_none_or(|old| !old.granted.contains(it)));
-    let gained: Vec<_> =
-        gained.filter(|it| is_unapproved && !state.are_open_groups([&it.group])).cloned().collect();
+    let gained: Vec<_> = gained
+        .filter(|it| is_unapproved && !state.are_all_groups_unguarded([&it.group]))
+        .cloned()
+        .collect();
     state.credentials.federation.unapproved.update(id, |mappings| {
         mappings.retain(|it| account.granted.contains(it));
         mappings.extend(gained);

@@ -36,7 +36,7 @@ pub(super) fn log_in_user(
     let provider = state.credentials.federation.provider(name)?;
     let (issuer, subject) = (&provider.settings.issuer.url, provider.subject(claims)?);
     // The provider may have been replaced since the shell verified the claims.
-    if claims.text("iss") != Some(issuer) {
+    if claims.string_claim("iss") != Some(issuer) {
         return Err(Refusal::Login(format!("the token was not issued by {name}")));
     }
     if let Some(claim) = provider.settings.required_claims.first_unmet(claims) {
@@ -46,26 +46,26 @@ pub(super) fn log_in_user(
     }
     let id = match state.credentials.federation.user_for_account(issuer, subject) {
         Some(id) => id.clone(),
-        None => unclaimed_id(state, (name, provider), claims)?,
+        None => choose_id_for_new_account(state, (name, provider), claims)?,
     };
     let mut granted = mappings_allowed_by_scim(state, at, &id, provider.provisioned_mappings(&id));
     // A guarded membership that only claims have confirmed ends when they no longer do.
     let unapproved = state.credentials.federation.unapproved.get(&id);
     granted.retain(|it| {
-        state.are_open_groups([&it.group])
+        state.are_all_groups_unguarded([&it.group])
             || unapproved.is_none_or(|all| !all.contains(it))
             || !state.needs_two_administrators(at)
     });
-    match provider.granted_mappings(claims) {
+    match provider.matching_group_mappings(claims) {
         // Provisioned groups make the claim optional.
         Err(_)
-            if provider.directory.has_groups_of(&id)
+            if provider.directory.knows_groups_of_user(&id)
                 && claims.is_absent(&provider.settings.groups_claim) => {}
         claimed => granted.extend(claimed?),
     }
     let groups = groups_after_mapping(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
-        state.actor(&id)?;
+        state.resolve_actor_chain(&id)?;
         principals::set_groups(state, at, &id, &groups)?
     } else {
         principals::add_principal(state, &new_user(&id, claims, groups))?
@@ -73,7 +73,7 @@ pub(super) fn log_in_user(
     let known = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if known.is_some() {
-        events.extend(check_name_at_provider((state, at), (name, provider), &id, claims)?);
+        events.extend(check_name_matches_provider((state, at), (name, provider), &id, claims)?);
     }
     if known != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
@@ -83,7 +83,7 @@ pub(super) fn log_in_user(
         via: name.to_string(),
         subject: subject.to_owned(),
         login: login.to_owned(),
-        authentication: claims.authentication(),
+        authentication: claims.authentication_facts(),
     }));
     Ok(events)
 }
@@ -91,7 +91,7 @@ pub(super) fn log_in_user(
 /// Compares a user's name with the provider's, if SCIM or a link chose the user's account.
 ///
 /// C7: an administrator can give any name to an account of their own in these ways.
-fn check_name_at_provider(
+fn check_name_matches_provider(
     (state, at): (&ControlState, Timestamp),
     (name, provider): (&ProviderName, &IdentityProvider),
     id: &PrincipalId,
@@ -101,7 +101,10 @@ fn check_name_at_provider(
         (&state.credentials.holders, state.credentials.federation.linked.contains_key(id));
     let own = provider.user_id(claims).ok();
     let agrees = own.as_ref().is_some_and(|it| it == id || local_part(it) == id.name());
-    if agrees || holders.login_names.contains_key(id) || (state.has_signed_in(id) && !is_linked) {
+    if agrees
+        || holders.login_names.contains_key(id)
+        || (state.has_logged_in_with_sso(id) && !is_linked)
+    {
         return Ok(None);
     }
     let administrators =
@@ -110,7 +113,7 @@ fn check_name_at_provider(
     let mut hides = |own| suspects.any(|it| it == own && it != local_part(id));
     if !is_linked
         && state.needs_two_administrators(at)
-        && (!state.are_open_groups(&state.groups_of(id))
+        && (!state.are_all_groups_unguarded(&state.groups_of(id))
             || own.as_ref().is_none_or(|it| hides(local_part(it))))
     {
         let subject = provider.subject(claims)?;
@@ -127,7 +130,7 @@ fn check_name_at_provider(
 ///
 /// C6: a name never selects an existing user, because users can often choose their names. The only
 /// exception is the first administrator, once.
-fn unclaimed_id(
+fn choose_id_for_new_account(
     state: &ControlState,
     (name, provider): (&ProviderName, &IdentityProvider),
     claims: &Claims,
@@ -147,7 +150,7 @@ fn unclaimed_id(
 }
 
 fn new_user(id: &PrincipalId, claims: &Claims, groups: BTreeSet<GroupName>) -> Principal {
-    let name = claims.text("name").unwrap_or(id.name());
+    let name = claims.string_claim("name").unwrap_or(id.name());
     Principal {
         id: id.clone(),
         display_name: name.chars().take(DISPLAY_NAME_CHARS_MAX).collect(),
@@ -161,8 +164,8 @@ fn new_user(id: &PrincipalId, claims: &Claims, groups: BTreeSet<GroupName>) -> P
 
 impl WorkloadRule {
     fn matches(&self, claims: &Claims) -> bool {
-        claims.text("iss") == Some(&self.issuer.url)
-            && claims.values("aud").contains(&self.audience)
+        claims.string_claim("iss") == Some(&self.issuer.url)
+            && claims.claim_as_strings("aud").contains(&self.audience)
             && self.claims.first_unmet(claims).is_none()
     }
 }
@@ -175,7 +178,7 @@ impl Federation {
         claims: &Claims,
     ) -> Result<(&WorkloadName, &WorkloadRule), Refusal> {
         let mut matching = self.workloads.iter().filter(|(_, rule)| rule.matches(claims));
-        let first = matching.next().ok_or_else(|| no_workload_rule(claims))?;
+        let first = matching.next().ok_or_else(|| no_workload_rule_refusal(claims))?;
         if matching.any(|(_, other)| other.service != first.1.service) {
             return Err(Refusal::Login(
                 "the token matches the workload rules of several services; an administrator must narrow them".to_owned(),
@@ -185,10 +188,15 @@ impl Federation {
     }
 }
 
-fn no_workload_rule(claims: &Claims) -> Refusal {
+fn no_workload_rule_refusal(claims: &Claims) -> Refusal {
     // The claims are not verified yet, so they are shortened and quoted.
     let shown = |claim| {
-        claims.values(claim).join(" ").chars().take(SHOWN_CLAIM_CHARS_MAX).collect::<String>()
+        claims
+            .claim_as_strings(claim)
+            .join(" ")
+            .chars()
+            .take(SHOWN_CLAIM_CHARS_MAX)
+            .collect::<String>()
     };
     let [issuer, audience, subject] = ["iss", "aud", "sub"].map(shown);
     Refusal::Login(format!(
@@ -203,8 +211,8 @@ pub(super) fn log_in_workload(
     login: &str,
 ) -> Result<Vec<Event>, Refusal> {
     let rule = state.credentials.federation.workloads.get(name).filter(|rule| rule.matches(claims));
-    let service = &rule.ok_or_else(|| no_workload_rule(claims))?.service;
-    state.actor(service)?;
+    let service = &rule.ok_or_else(|| no_workload_rule_refusal(claims))?.service;
+    state.resolve_actor_chain(service)?;
     Ok(vec![Event::LoggedIn {
         id: service.clone(),
         via: name.to_string(),
@@ -225,6 +233,6 @@ pub(super) fn end_login(
         return Vec::new();
     }
     let expires_at = at.plus(LOGIN_REVOCATION_RETENTION).max(usable_until.unwrap_or_default());
-    let delegations = crate::identity::delegations::end_with_login(state, at, login);
+    let delegations = crate::identity::delegations::end_delegations_of_login(state, at, login);
     [vec![Event::TokenRevoked { id, expires_at }], delegations].concat()
 }

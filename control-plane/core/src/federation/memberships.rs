@@ -45,7 +45,9 @@ pub(crate) fn mappings_allowed_by_scim(
         groups.contains(&it.group) && account.is_some_and(|known| known.granted.contains(it))
     };
     mappings.retain(|it| {
-        state.are_open_groups([&it.group]) || is_held(it) || !state.needs_two_administrators(at)
+        state.are_all_groups_unguarded([&it.group])
+            || is_held(it)
+            || !state.needs_two_administrators(at)
     });
     mappings
 }
@@ -56,7 +58,10 @@ impl ControlState {
     pub fn withheld_memberships(&self) -> BTreeSet<(&PrincipalId, &GroupName)> {
         let providers = self.credentials.federation.providers.values();
         let mappings = providers.flat_map(|provider| {
-            provider.mappings.iter().map(|it| (provider.directory.members_for(it), &it.group))
+            provider
+                .mappings
+                .iter()
+                .map(|it| (provider.directory.members_for_mapping(it), &it.group))
         });
         let asserted =
             mappings.flat_map(|(members, group)| members.into_iter().map(move |id| (id, group)));
@@ -69,7 +74,7 @@ impl ControlState {
 
     /// Fails if a withheld membership of `id` may restrict the user, who would otherwise escape that restriction.
     /// `policy_restricts` answers that question for the policy in force.
-    pub fn check_withheld(
+    pub fn check_no_withheld_restriction(
         &self,
         id: &PrincipalId,
         policy_restricts: impl Fn(&GroupName) -> bool,

@@ -18,7 +18,7 @@ use writ_model::{PrincipalId, ProviderName, Timestamp, WorkloadName};
 
 use self::claims::Claims;
 use self::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, WorkloadRule};
-use crate::decide::{CommandContext, require_system};
+use crate::decide::{CommandContext, require_system_caller};
 use crate::event::Event;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
@@ -129,23 +129,23 @@ pub(crate) fn decide(
         FederationCommand::AddTrust { trust } => changes::add_trust(state, by, trust),
         FederationCommand::RemoveTrust { removal } => changes::remove_trust(state, by, removal),
         FederationCommand::BootstrapProvider { name, settings, admin } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             changes::bootstrap_provider(state, at, name, settings, admin)
         }
         FederationCommand::LogInUser { provider, claims, login } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             login::log_in_user(state, at, provider, claims, login.as_deref())
         }
         FederationCommand::LogInWorkload { rule, claims, login } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             login::log_in_workload(state, rule, claims, login)
         }
         FederationCommand::Provision { request } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             scim::decide(state, at, request)
         }
         FederationCommand::EndLogin { login, usable_until } => {
-            require_system(actor)?;
+            require_system_caller(actor)?;
             Ok(login::end_login(state, at, login, *usable_until))
         }
     }

@@ -132,7 +132,7 @@ pub(super) fn check_text(what: &str, text: &str) -> Result<(), Refusal> {
 
 impl TokenIssuer {
     /// Checks the form of the URL and the size of the certificates.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn validate(&self) -> Result<(), Refusal> {
         let Self { url, ca_pem } = self;
         let has_tls = url.strip_prefix("https://").is_some_and(|host| !host.is_empty());
         let is_plain = url.bytes().all(|b| b.is_ascii_graphic() && !b"?#@\"\\<>".contains(&b));
@@ -169,8 +169,8 @@ impl ProviderSettings {
     }
 
     /// Checks the settings without contacting the provider.
-    pub fn check(&self) -> Result<(), Refusal> {
-        self.issuer.check()?;
+    pub fn validate(&self) -> Result<(), Refusal> {
+        self.issuer.validate()?;
         check_text("the client ID", &self.client_id)?;
         check_text("the groups claim", &self.groups_claim)?;
         check_length(
@@ -203,14 +203,14 @@ impl ProviderSettings {
                     .to_owned(),
             ));
         }
-        self.required_claims.check()
+        self.required_claims.validate()
     }
 }
 
 impl WorkloadRule {
     /// Checks the rule without contacting the issuer.
-    pub fn check(&self) -> Result<(), Refusal> {
-        self.issuer.check()?;
+    pub fn validate(&self) -> Result<(), Refusal> {
+        self.issuer.validate()?;
         check_text("the audience", &self.audience)?;
         // On a shared platform, any customer can get a token with this issuer and audience.
         if self.claims.0.keys().all(|claim| claim == "iss" || claim == "aud") {
@@ -219,6 +219,6 @@ impl WorkloadRule {
                     .to_owned(),
             ));
         }
-        self.claims.check()
+        self.claims.validate()
     }
 }

@@ -35,7 +35,11 @@ impl ControlState {
     /// Returns the event by which `key` lost `name`. Returns `None` if the key never had the name,
     /// still has it, or the departure was evicted.
     #[must_use]
-    pub fn departure(&self, name: &EdgeId, key: &EventHash) -> Option<(EventSeq, &DepartedNode)> {
+    pub fn find_node_departure(
+        &self,
+        name: &EdgeId,
+        key: &EventHash,
+    ) -> Option<(EventSeq, &DepartedNode)> {
         let found = |(_, gone): &(&EventSeq, &DepartedNode)| gone.name == *name && gone.key == *key;
         self.departures.iter().rev().find(found).map(|(event, gone)| (*event, gone))
     }
@@ -43,7 +47,7 @@ impl ControlState {
 
 /// Returns true if `name` belonged to a different key in a different environment. That node's
 /// records are stored under the name, and a new holder could add to them (C6).
-pub(crate) fn was_in_other_environment(
+pub(crate) fn was_name_in_other_environment(
     state: &ControlState,
     name: &EdgeId,
     key: &EventHash,

@@ -8,7 +8,7 @@ use writ_model::{DurationMs, EdgeId, EnvironmentName, Timestamp};
 use super::{FleetNode, JoinToken, departure, host_names};
 use crate::confusable_names;
 use crate::databases::require_environment;
-use crate::decide::require_node;
+use crate::decide::require_node_caller;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -28,13 +28,17 @@ impl FleetNode {
 
 impl ControlState {
     /// Returns the join token with this SHA-256, or an error unless it is valid at `at`.
-    pub fn join_token(&self, hash: &EventHash, at: Timestamp) -> Result<&JoinToken, Refusal> {
+    pub fn require_valid_join_token(
+        &self,
+        hash: &EventHash,
+        at: Timestamp,
+    ) -> Result<&JoinToken, Refusal> {
         let token = self.join_tokens.get(hash);
         let token = token.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
         if token.expires_at <= at {
             return Err(Refusal::JoinToken("has expired"));
         }
-        if !token.by.as_ref().is_none_or(|by| self.is_issuer_authorized(by)) {
+        if !token.by.as_ref().is_none_or(|by| self.is_system_or_current_admin(by)) {
             return Err(Refusal::JoinToken(
                 "was issued by someone who is no longer an administrator",
             ));
@@ -43,7 +47,7 @@ impl ControlState {
     }
 }
 
-fn check_kind_environment(
+fn check_environment_for_node_kind(
     kind: NodeKind,
     environment: Option<&EnvironmentName>,
 ) -> Result<(), Refusal> {
@@ -73,7 +77,7 @@ pub(crate) fn issue_join_token(
     asked: &JoinTokenParams<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let JoinTokenParams { hash, kind, environment, expires_at, replaces } = *asked;
-    check_kind_environment(kind, environment)?;
+    check_environment_for_node_kind(kind, environment)?;
     if let Some(environment) = environment {
         require_environment(state, environment)?;
     }
@@ -95,7 +99,7 @@ fn check_replaceable(
     kind: NodeKind,
     environment: Option<&EnvironmentName>,
 ) -> Result<(), Refusal> {
-    let node = state.nodes.get(name).ok_or_else(|| unknown_node(name))?;
+    let node = state.nodes.get(name).ok_or_else(|| unknown_node_refusal(name))?;
     if node.kind == kind && node.environment.as_ref() == environment {
         return Ok(());
     }
@@ -106,7 +110,7 @@ fn check_replaceable(
     )))
 }
 
-pub(crate) fn unknown_node(name: &EdgeId) -> Refusal {
+pub(crate) fn unknown_node_refusal(name: &EdgeId) -> Refusal {
     Refusal::NotFound { what: "node", name: name.to_string(), list: "writ edges list" }
 }
 
@@ -127,14 +131,14 @@ pub(crate) fn enroll(
     new: &EnrolmentParams<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let EnrolmentParams { name, kind, environment, host_names, certificate_expires_at, key } = *new;
-    let token = state.join_token(token_hash, at)?;
+    let token = state.require_valid_join_token(token_hash, at)?;
     if token.kind != kind || token.environment.as_ref() != environment {
         return Err(Refusal::JoinToken("is for another kind of node or another environment"));
     }
     if token.replaces.as_ref().is_some_and(|replaced| replaced != name) {
         return Err(Refusal::JoinToken("was issued to replace a different node"));
     }
-    let host_names = host_names::validate(host_names)?;
+    let host_names = host_names::validate_and_canonicalize(host_names)?;
     check_name_ownership(state, name, &key, token)?;
     Ok(vec![
         Event::JoinTokenUsed { hash: *token_hash },
@@ -149,13 +153,13 @@ pub(crate) fn enroll(
     ])
 }
 
-pub(crate) fn renew(
+pub(crate) fn renew_node_certificate(
     state: &ControlState,
     actor: &ActorName,
     certificate_expires_at: Timestamp,
     key: EventHash,
 ) -> Result<Vec<Event>, Refusal> {
-    let (name, node) = require_node(state, actor)?;
+    let (name, node) = require_node_caller(state, actor)?;
     // C6: brief access to the certificate must not be enough to take over the name.
     if !node.is_bound_to_key(&key) {
         return Err(Refusal::Conflict(format!(
@@ -181,7 +185,7 @@ fn check_new_node_name(state: &ControlState, name: &EdgeId) -> Result<(), Refusa
             "{like} already exists; choose a name other than {name}"
         )));
     }
-    confusable_names::check_distinct(text, known())
+    confusable_names::check_not_confusable(text, known())
 }
 
 /// Checks that `key` may enrol under `name` (C6).
@@ -196,7 +200,7 @@ fn check_name_ownership(
     token: &JoinToken,
 ) -> Result<(), Refusal> {
     let Some(known) = state.nodes.get(name) else {
-        if departure::was_in_other_environment(state, name, key, token.environment.as_ref()) {
+        if departure::was_name_in_other_environment(state, name, key, token.environment.as_ref()) {
             return Err(Refusal::Conflict(format!(
                 "{name} was used by a machine in another environment, and its records still carry that name; choose another name"
             )));

@@ -30,7 +30,7 @@ pub fn is_loopback(canonical: &str) -> bool {
 
 /// Validates the host names for a node's certificate, and returns them in canonical form without
 /// duplicates.
-pub fn validate(names: &[String]) -> Result<Vec<String>, Refusal> {
+pub fn validate_and_canonicalize(names: &[String]) -> Result<Vec<String>, Refusal> {
     if names.is_empty() || names.len() > HOST_NAMES_MAX {
         return Err(Refusal::Invalid(format!("a node must have 1 to {HOST_NAMES_MAX} host names")));
     }
@@ -85,12 +85,15 @@ mod tests {
             "::1",
             "xn--bcher-kva.example",
         ]);
-        let kept = validate(&good).expect("ordinary names");
+        let kept = validate_and_canonicalize(&good).expect("ordinary names");
         assert_eq!(kept, ["db-1.example", "db_2", "10.0.0.1", "::1", "xn--bcher-kva.example"]);
         for bad in ["", ".", "*.example", "a b", "b\u{fc}cher.example", "a/b", &"x".repeat(254)] {
-            assert!(matches!(validate(&names(&[bad])), Err(Refusal::Invalid(_))), "{bad}");
+            assert!(
+                matches!(validate_and_canonicalize(&names(&[bad])), Err(Refusal::Invalid(_))),
+                "{bad}"
+            );
         }
-        assert!(validate(&vec!["a".to_owned(); HOST_NAMES_MAX + 1]).is_err());
-        assert!(validate(&[]).is_err());
+        assert!(validate_and_canonicalize(&vec!["a".to_owned(); HOST_NAMES_MAX + 1]).is_err());
+        assert!(validate_and_canonicalize(&[]).is_err());
     }
 }

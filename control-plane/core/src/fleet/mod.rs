@@ -5,7 +5,8 @@ use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, EventSeq, Timestamp};
 
 use crate::decide::{
-    CommandContext, check_length, require_edge, require_member, require_node, require_system,
+    CommandContext, check_length, require_edge_caller, require_group_member, require_node_caller,
+    require_system_caller,
 };
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
@@ -165,7 +166,7 @@ pub(crate) fn decide(
     (actor, at): CommandContext<'_>,
     command: &FleetCommand,
 ) -> Result<Vec<Event>, Refusal> {
-    let administers = || require_member(state, actor, &[GROUP_ADMINS]).map(drop);
+    let administers = || require_group_member(state, actor, &[GROUP_ADMINS]).map(drop);
     match command {
         FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
@@ -195,27 +196,28 @@ pub(crate) fn decide(
             enrolment::enroll(state, at, token_hash, &new)
         }
         FleetCommand::AdmitWorkload { hash, workload, members } => {
-            workloads::admit_workload(state, (actor, at), *hash, workload, members)
+            workloads::issue_workload_join_token(state, (actor, at), *hash, workload, members)
         }
         FleetCommand::RenewNode { certificate_expires_at, key } => {
-            enrolment::renew(state, actor, *certificate_expires_at, *key)
+            enrolment::renew_node_certificate(state, actor, *certificate_expires_at, *key)
         }
         FleetCommand::RemoveNode { name } => {
             administers()?;
-            state.nodes.get(name).ok_or_else(|| enrolment::unknown_node(name))?;
+            state.nodes.get(name).ok_or_else(|| enrolment::unknown_node_refusal(name))?;
             Ok(vec![Event::NodeRemoved { name: name.clone() }])
         }
-        FleetCommand::PassEpoch { held, known } => require_node(state, actor)
+        FleetCommand::PassEpoch { held, known } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *held, known.as_deref())),
         FleetCommand::GoOnFromCopy => {
-            require_system(actor).map(|()| restore::restore_events(state))
+            require_system_caller(actor).map(|()| restore::events_for_declared_restore(state))
         }
-        FleetCommand::NoteNodeAhead { node, held, is_declared } => require_system(actor)
-            .map(|()| restore::node_ahead_events(state, at, node, *held, *is_declared)),
-        FleetCommand::ReportDivergence { reason } => report_divergence(state, actor, reason),
-        FleetCommand::ReportLogDiverged { source, reason } => {
-            require_system(actor).map(|()| report_log_diverged(state, source, reason))
+        FleetCommand::NoteNodeAhead { node, held, is_declared } => require_system_caller(actor)
+            .map(|()| restore::events_for_node_ahead_of_log(state, at, node, *held, *is_declared)),
+        FleetCommand::ReportDivergence { reason } => {
+            report_edge_record_divergence(state, actor, reason)
         }
+        FleetCommand::ReportLogDiverged { source, reason } => require_system_caller(actor)
+            .map(|()| report_control_log_divergence(state, source, reason)),
         FleetCommand::KillSession { target, reason } => {
             operations::kill_session(state, actor, target, reason)
         }
@@ -241,7 +243,7 @@ fn advance_epoch_past(
     let adds_nothing = known.is_none() && state.log.lost.is_some() && held.epoch < state.epoch;
     if adds_nothing
         || !restore::is_newest_version(state, at, held)
-        || restore::needs_declaration(state, at, held)
+        || restore::needs_restore_declaration(state, at, held)
     {
         return Vec::new();
     }
@@ -257,18 +259,22 @@ fn advance_epoch_past(
     events
 }
 
-fn report_log_diverged(state: &ControlState, source: &EdgeId, reason: &str) -> Vec<Event> {
+fn report_control_log_divergence(
+    state: &ControlState,
+    source: &EdgeId,
+    reason: &str,
+) -> Vec<Event> {
     // Log each divergence once. It is detected again on every connection to the lake.
     let event = || Event::RecordsDiverged { name: source.clone(), reason: reason.to_owned() };
     (state.log.diverged.as_deref() != Some(reason)).then(event).into_iter().collect()
 }
 
-fn report_divergence(
+fn report_edge_record_divergence(
     state: &ControlState,
     actor: &ActorName,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let (name, node) = require_edge(state, actor)?;
+    let (name, node) = require_edge_caller(state, actor)?;
     check_length("the reason", reason)?;
     // Log it once. A divergence does not resolve by itself.
     if node.diverged {
@@ -331,7 +337,7 @@ pub(crate) fn apply_removed(state: &mut ControlState, event: EventSeq, name: &Ed
     state.nodes.remove(name);
 }
 
-pub(crate) fn apply_diverged(
+pub(crate) fn apply_records_diverged(
     state: &mut ControlState,
     actor: &ActorName,
     name: &EdgeId,

@@ -5,7 +5,7 @@ use writ_model::{DatabaseName, DurationMs, EdgeId, PrincipalId, SessionId, Times
 
 use super::FleetNode;
 use crate::GROUP_ADMINS;
-use crate::decide::{check_length, require_member};
+use crate::decide::{check_length, require_group_member};
 use crate::event::{ActorName, Event, NodeKind};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -42,7 +42,7 @@ impl ControlState {
     /// Returns the database that `edge` serves under this name.
     #[must_use]
     pub fn database_of_edge(&self, edge: &EdgeId, name: &DatabaseName) -> Option<&Database> {
-        Some(self.database_in(self.nodes.get(edge)?.environment.as_ref()?, name)?.1)
+        Some(self.database_in_environment(self.nodes.get(edge)?.environment.as_ref()?, name)?.1)
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn kill_session(
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
     check_required_text("the reason", reason)?;
-    require_member(
+    require_group_member(
         state,
         actor,
         &session_admin_groups(state.database_of_edge(&target.edge, &target.database)),

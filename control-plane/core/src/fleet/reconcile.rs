@@ -30,7 +30,7 @@ fn database_key(
     known: &EdgeConfig,
     name: &DatabaseName,
 ) -> Option<DatabaseKey> {
-    Some(state.database_in(&known.environment.as_ref()?.name, name)?.0)
+    Some(state.database_in_environment(&known.environment.as_ref()?.name, name)?.0)
 }
 
 /// Returns events that remove from `state` the access which the newer configuration `known` no

@@ -11,7 +11,7 @@ use writ_model::{DurationMs, EdgeId, EnvironmentName};
 
 use crate::cluster::{self, ClusterCommand};
 use crate::confusable_names;
-use crate::decide::{CommandContext, check_length, require_system};
+use crate::decide::{CommandContext, check_length, require_system_caller};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
@@ -69,14 +69,14 @@ pub struct WorkloadHistory {
 ///
 /// C6: a JWT enrolls one node, and a name is at most one member. A stolen copy of the JWT is therefore
 /// useless once its pod has enrolled.
-pub(super) fn admit_workload(
+pub(super) fn issue_workload_join_token(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     hash: EventHash,
     workload: &VerifiedWorkload,
     members: &BTreeSet<u64>,
 ) -> Result<Vec<Event>, Refusal> {
-    require_system(actor)?;
+    require_system_caller(actor)?;
     let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
     check_length("the subject", &subject)?;
     let history = state.credentials.workloads.get(&name);
@@ -105,7 +105,7 @@ pub(super) fn admit_workload(
         }
         WorkloadRole::Lake => vec![token(NodeKind::Lake, None)],
         WorkloadRole::Edge(environment) => {
-            let created = create_environment(state, &environment)?;
+            let created = create_environment_if_missing(state, &environment)?;
             created.into_iter().chain([token(NodeKind::Edge, Some(environment))]).collect()
         }
     };
@@ -137,14 +137,14 @@ pub(crate) fn record_token_use(state: &mut ControlState, hash: &EventHash, membe
     }
 }
 
-fn create_environment(
+fn create_environment_if_missing(
     state: &ControlState,
     name: &EnvironmentName,
 ) -> Result<Option<Event>, Refusal> {
     if state.environments.contains_key(name) {
         return Ok(None);
     }
-    confusable_names::check_distinct(
+    confusable_names::check_not_confusable(
         name.as_str(),
         state.environments.keys().map(EnvironmentName::as_str),
     )?;

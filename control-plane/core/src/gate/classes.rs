@@ -79,21 +79,23 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         // A new principal must have no credential. An agent has its sponsor's, and a client CA may have issued one.
         Event::PrincipalAdded { principal } => {
             principal.id.kind() == PrincipalKind::Agent
-                || !state.are_open_groups(&principal.groups)
+                || !state.are_all_groups_unguarded(&principal.groups)
                 || state.environments.values().any(|it| it.logins.certificates.is_some())
         }
         Event::PrincipalGroupsSet { id, groups } => {
-            !state.are_open_groups(groups.symmetric_difference(&state.groups_of(id)))
+            !state.are_all_groups_unguarded(groups.symmetric_difference(&state.groups_of(id)))
         }
         // Revoking all of a user's tokens disables and enables the user in one command.
         Event::PrincipalEnabled { id } => state.principals.get(id).is_none_or(|it| it.disabled),
-        Event::ExternalAccountSet { id, account } => !changes_only_open_groups(state, id, account),
-        Event::TokenIssued { token } => !acts_for_its_issuer(state, token),
+        Event::ExternalAccountSet { id, account } => {
+            !changes_only_unguarded_groups(state, id, account)
+        }
+        Event::TokenIssued { token } => !is_delegation_or_own_agent_token(state, token),
         Event::TrustRemoved { removal } => withdraws_guarded_group(state, removal),
         Event::EnvironmentSet { environment } => !state
             .environments
             .get(&environment.name)
-            .is_some_and(|old| is_stricter(old, environment)),
+            .is_some_and(|old| is_at_least_as_strict(old, environment)),
         // It would lack its manual tags when it is added again.
         Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
         // A new tag ends the screening of the column for the readers of that tag.
@@ -104,9 +106,11 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
                 Some(_) => !is_marked_harmless(state, database, &new.column),
             }
         }
-        Event::ClassificationReset { database, column } => override_tag(state, database, column)
-            .flatten()
-            .is_some_and(|it| it.as_str() != TRUSTED_TEXT),
+        Event::ClassificationReset { database, column } => {
+            find_column_override(state, database, column)
+                .flatten()
+                .is_some_and(|it| it.as_str() != TRUSTED_TEXT)
+        }
         // Without the lake, nobody sees the audit records.
         Event::NodeRemoved { name } => {
             state.nodes.get(name).is_none_or(|it| it.kind != NodeKind::Edge)
@@ -133,28 +137,38 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
     }
 }
 
-fn changes_only_open_groups(state: &ControlState, id: &PrincipalId, new: &ExternalAccount) -> bool {
+fn changes_only_unguarded_groups(
+    state: &ControlState,
+    id: &PrincipalId,
+    new: &ExternalAccount,
+) -> bool {
     let ExternalAccount { issuer, subject, granted } = new;
     state.credentials.federation.accounts.get(id).is_some_and(|old| {
         (&old.issuer, &old.subject) == (issuer, subject)
-            && state.are_open_groups(old.granted.symmetric_difference(granted).map(|it| &it.group))
+            && state.are_all_groups_unguarded(
+                old.granted.symmetric_difference(granted).map(|it| &it.group),
+            )
     })
 }
 
 /// Returns true for a delegation, and for a token of a user's own agent. Only that user can issue it.
-fn acts_for_its_issuer(state: &ControlState, token: &IssuedToken) -> bool {
-    let last = state.actor(&token.principal).ok().and_then(|it| it.chain_ids().last().cloned());
+fn is_delegation_or_own_agent_token(state: &ControlState, token: &IssuedToken) -> bool {
+    let last = state
+        .resolve_actor_chain(&token.principal)
+        .ok()
+        .and_then(|it| it.chain_ids().last().cloned());
     token.delegation.is_some() || last.is_some_and(|it| it.kind() == PrincipalKind::User)
 }
 
 /// Leaving a group can lift a rule, and so can never joining it.
 fn withdraws_guarded_group(state: &ControlState, removal: &TrustRemoval) -> bool {
     match removal {
-        TrustRemoval::Mapping { mapping, .. } => !state.are_open_groups([&mapping.group]),
+        TrustRemoval::Mapping { mapping, .. } => !state.are_all_groups_unguarded([&mapping.group]),
         TrustRemoval::Provider { name } => {
             let provider = state.credentials.federation.providers.get(name);
-            !provider
-                .is_some_and(|it| state.are_open_groups(it.mappings.iter().map(|it| &it.group)))
+            !provider.is_some_and(|it| {
+                state.are_all_groups_unguarded(it.mappings.iter().map(|it| &it.group))
+            })
         }
         TrustRemoval::Workload { .. }
         | TrustRemoval::ScimToken { .. }
@@ -163,7 +177,7 @@ fn withdraws_guarded_group(state: &ControlState, removal: &TrustRemoval) -> bool
 }
 
 /// Returns true if no setting of `new` allows more than `old` does. Every field is named, so that a new one gets a decision.
-fn is_stricter(old: &Environment, new: &Environment) -> bool {
+fn is_at_least_as_strict(old: &Environment, new: &Environment) -> bool {
     let Environment { name: _, staleness_max, when_stale, protected: _, logins } = new;
     let LoginOptions { certificates, oauth } = logins;
     let leniency = |action: &StaleConfigAction| match action {
@@ -179,7 +193,7 @@ fn is_stricter(old: &Environment, new: &Environment) -> bool {
 }
 
 /// Returns a column's override. The inner `None` marks it as harmless.
-pub(super) fn override_tag<'s>(
+pub(super) fn find_column_override<'s>(
     state: &'s ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -190,7 +204,7 @@ pub(super) fn override_tag<'s>(
 
 /// Returns true if a column is marked as harmless by hand, and so is neither masked nor screened.
 fn is_marked_harmless(state: &ControlState, database: &DatabaseKey, column: &ColumnRef) -> bool {
-    override_tag(state, database, column) == Some(None)
+    find_column_override(state, database, column) == Some(None)
 }
 
 /// Returns the number of a database's overrides that protect a column.

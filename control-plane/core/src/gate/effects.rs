@@ -8,7 +8,7 @@ use writ_model::config::{ColumnClassification, Database, Environment};
 use writ_model::text::pluralize;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
 
-use super::classes::{count_protective_tags, needs_second_admin, override_tag};
+use super::classes::{count_protective_tags, find_column_override, needs_second_admin};
 use crate::event::{Event, EventHash};
 use crate::federation::trust::{Trust, TrustRemoval};
 use crate::state::ControlState;
@@ -40,7 +40,7 @@ pub(super) struct Effect {
 
 impl Effect {
     /// Returns the effect that adds, changes or removes an object. `None` stands for no object.
-    fn for_object<T: Serialize>(object: String, old: Option<T>, new: Option<T>) -> Self {
+    fn from_object_change<T: Serialize>(object: String, old: Option<T>, new: Option<T>) -> Self {
         let verb = match (&old, &new) {
             (None, _) => "add",
             (_, None) => "remove",
@@ -51,7 +51,7 @@ impl Effect {
     }
 
     /// Returns an effect that its phrase describes in full. `basis` is the state that it depends on.
-    fn from_phrase(action: String, basis: impl Serialize) -> Self {
+    fn from_description(action: String, basis: impl Serialize) -> Self {
         Self { action, object: String::new(), old: json!(basis), new: json!(basis) }
     }
 
@@ -136,7 +136,7 @@ fn flatten_settings(path: &str, value: &Value) -> BTreeMap<String, String> {
 /// Returns the effect of `event`, or `None` if it only accompanies another event.
 pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -> Option<Effect> {
     let channel = |name, new| {
-        Effect::for_object(
+        Effect::from_object_change(
             format!("channel {name}"),
             state.channel(name).ok().map(|it| &it.channel),
             new,
@@ -144,7 +144,7 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
     };
     Some(match event {
         Event::PoliciesApplied { files } => {
-            Effect::from_phrase("change the policy".to_owned(), (&state.policies, files))
+            Effect::from_description("change the policy".to_owned(), (&state.policies, files))
         }
         Event::PrincipalAdded { principal } => {
             let (id, groups) = (&principal.id, &principal.groups);
@@ -153,37 +153,40 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             let new = json!({ "name": principal.display_name, "groups": groups, "on_behalf_of": principal.on_behalf_of, "disabled": principal.disabled.then_some(true) });
             Effect { action, object: id.to_string(), old: Value::Null, new }
         }
-        Event::PrincipalGroupsSet { id, groups } => set_groups_effect(state, at, id, groups),
-        Event::PrincipalEnabled { id } => enable_effect(state, at, id),
-        Event::PrincipalDisabled { id } => Effect::from_phrase(format!("disable {id}"), ()),
+        Event::PrincipalGroupsSet { id, groups } => effect_of_setting_groups(state, at, id, groups),
+        Event::PrincipalEnabled { id } => effect_of_enabling_principal(state, at, id),
+        Event::PrincipalDisabled { id } => Effect::from_description(format!("disable {id}"), ()),
         Event::ClassificationOverridden { database, classification } => {
             classification_effect(state, database, &classification.column, Some(classification))
         }
         Event::ClassificationReset { database, column } => {
             classification_effect(state, database, column, None)
         }
-        Event::DatabaseSet { database, .. } => set_database_effect(state, database),
+        Event::DatabaseSet { database, .. } => effect_of_setting_database(state, database),
         Event::DatabaseRemoved { name } => {
-            let effect =
-                Effect::for_object(format!("database {name}"), state.databases.get(name), None);
+            let effect = Effect::from_object_change(
+                format!("database {name}"),
+                state.databases.get(name),
+                None,
+            );
             let tags = pluralize(count_protective_tags(state, name) as u64, "manual tag");
             Effect { action: format!("remove the database {name} with {tags}"), ..effect }
         }
-        Event::EnvironmentSet { environment } => set_environment_effect(state, environment),
-        Event::TrustAdded { trust, .. } => add_trust_effect(state, trust),
-        Event::TrustRemoved { removal } => remove_trust_effect(state, removal)?,
+        Event::EnvironmentSet { environment } => effect_of_setting_environment(state, environment),
+        Event::TrustAdded { trust, .. } => effect_of_adding_trust(state, trust),
+        Event::TrustRemoved { removal } => effect_of_removing_trust(state, removal)?,
         Event::ChannelSet { channel: new } => channel(&new.name, Some(new)),
         Event::ChannelRemoved { name } => channel(name, None),
-        Event::NodeRemoved { name } => Effect::from_phrase(
+        Event::NodeRemoved { name } => Effect::from_description(
             format!("remove the node {name}"),
             state.nodes.get(name).map(|it| it.key),
         ),
-        Event::EdgeResumed { name } => resume_edge_effect(state, name),
-        Event::ApprovalRevoked { id, .. } => Effect::from_phrase(format!("revoke {id}"), ()),
+        Event::EdgeResumed { name } => effect_of_resuming_edge(state, name),
+        Event::ApprovalRevoked { id, .. } => Effect::from_description(format!("revoke {id}"), ()),
         Event::TwoAdministratorRuleSet { enabled: false, .. } => {
-            Effect::from_phrase("turn off the two-administrator rule".to_owned(), ())
+            Effect::from_description("turn off the two-administrator rule".to_owned(), ())
         }
-        Event::TwoAdministratorOptionsSet { options } => Effect::for_object(
+        Event::TwoAdministratorOptionsSet { options } => Effect::from_object_change(
             "options of the two-administrator rule".to_owned(),
             Some(&state.rule_options),
             Some(options),
@@ -191,8 +194,10 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         Event::ExternalAccountSet { .. } => return None,
         _ if !needs_second_admin(state, event) => return None,
         _ => match describe_new_secret(state, at, event) {
-            Some(action) => Effect::from_phrase(action, ()),
-            None => Effect::for_object(format!("event {}", event.kind()), None, Some(event)),
+            Some(action) => Effect::from_description(action, ()),
+            None => {
+                Effect::from_object_change(format!("event {}", event.kind()), None, Some(event))
+            }
         },
     })
 }
@@ -253,11 +258,11 @@ fn describe_principal(state: &ControlState, id: &PrincipalId) -> String {
 
 /// Returns a remark about the other people who would gain what `id` gains, or an empty text.
 fn credential_holders_note(state: &ControlState, at: Timestamp, id: &PrincipalId) -> String {
-    let all = state.describe_holders(id, at);
+    let all = state.describe_credential_holders(id, at);
     if all.is_empty() { String::new() } else { format!(" ({})", all.join("; ")) }
 }
 
-fn set_groups_effect(
+fn effect_of_setting_groups(
     state: &ControlState,
     at: Timestamp,
     id: &PrincipalId,
@@ -275,7 +280,7 @@ fn set_groups_effect(
     Effect { action, object: id.to_string(), old, new }
 }
 
-fn enable_effect(state: &ControlState, at: Timestamp, id: &PrincipalId) -> Effect {
+fn effect_of_enabling_principal(state: &ControlState, at: Timestamp, id: &PrincipalId) -> Effect {
     let has_account = state.credentials.federation.accounts.contains_key(id);
     let mapped = if has_account { ", with all groups that their provider grants" } else { "" };
     let generation = state.principals.get(id).map(|it| it.token_generation);
@@ -292,11 +297,11 @@ fn enable_effect(state: &ControlState, at: Timestamp, id: &PrincipalId) -> Effec
     }
 }
 
-fn resume_edge_effect(state: &ControlState, name: &writ_model::EdgeId) -> Effect {
+fn effect_of_resuming_edge(state: &ControlState, name: &writ_model::EdgeId) -> Effect {
     let drain = state.nodes.get(name).and_then(|it| it.drain.as_ref());
     Effect {
         action: format!("let the edge {name} accept sessions again"),
-        ..Effect::for_object(format!("drain of {name}"), drain, None)
+        ..Effect::from_object_change(format!("drain of {name}"), drain, None)
     }
 }
 
@@ -326,15 +331,18 @@ fn classification_effect(
     Effect {
         action,
         object,
-        old: value(override_tag(state, database, column), None),
+        old: value(find_column_override(state, database, column), None),
         new: value(new, reason),
     }
 }
 
-fn set_database_effect(state: &ControlState, new: &Database) -> Effect {
-    let old = state.database_in(&new.environment, &new.name).map(|(_, it)| it);
-    let mut effect =
-        Effect::for_object(format!("database {}/{}", new.environment, new.name), old, Some(new));
+fn effect_of_setting_database(state: &ControlState, new: &Database) -> Effect {
+    let old = state.database_in_environment(&new.environment, &new.name).map(|(_, it)| it);
+    let mut effect = Effect::from_object_change(
+        format!("database {}/{}", new.environment, new.name),
+        old,
+        Some(new),
+    );
     // Another name for a database has none of its manual tags, and escapes the rules that name it.
     let is_twin = |it: &&Database| {
         Some(*it) != old
@@ -348,25 +356,28 @@ fn set_database_effect(state: &ControlState, new: &Database) -> Effect {
     effect
 }
 
-fn set_environment_effect(state: &ControlState, new: &Environment) -> Effect {
+fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Effect {
     let old = state.environments.get(&new.name);
     let value = |it: &Environment| {
         let Environment { name: _, staleness_max, when_stale, protected: _, logins } = it;
         json!({ "staleness_max_ms": staleness_max, "when_stale": when_stale, "protected": it.is_protected(), "logins": logins })
     };
-    let mut effect =
-        Effect::for_object(format!("environment {}", new.name), old.map(value), Some(value(new)));
+    let mut effect = Effect::from_object_change(
+        format!("environment {}", new.name),
+        old.map(value),
+        Some(value(new)),
+    );
     if !new.is_protected() && old.is_none_or(Environment::is_protected) {
         effect.action += " and make it unprotected";
     }
     effect
 }
 
-fn add_trust_effect(state: &ControlState, trust: &Trust) -> Effect {
+fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
     let federation = &state.credentials.federation;
     let issuer = |name| federation.providers.get(name).map(|it| &it.settings.issuer.url);
     match trust {
-        Trust::Provider { name, settings } => Effect::for_object(
+        Trust::Provider { name, settings } => Effect::from_object_change(
             format!("identity provider {name}"),
             federation.providers.get(name).map(|it| &it.settings),
             Some(settings),
@@ -374,14 +385,14 @@ fn add_trust_effect(state: &ControlState, trust: &Trust) -> Effect {
         Trust::Mapping { provider, mapping } => {
             let new =
                 json!({ "issuer": issuer(provider), "provider_group": mapping.provider_group });
-            Effect::for_object(
+            Effect::from_object_change(
                 format!("mapping from {provider} to {}", mapping.group),
                 None,
                 Some(new),
             )
         }
         Trust::Workload { name, rule } => {
-            let effect = Effect::for_object(
+            let effect = Effect::from_object_change(
                 format!("workload rule {name}"),
                 federation.workloads.get(name),
                 Some(rule),
@@ -408,7 +419,7 @@ fn add_trust_effect(state: &ControlState, trust: &Trust) -> Effect {
         },
         Trust::ScimToken { provider, hash: _ } => {
             let old = federation.providers.get(provider).map(|it| it.directory.token);
-            Effect::from_phrase(
+            Effect::from_description(
                 format!("get a new SCIM token for {provider}"),
                 (issuer(provider), old),
             )
@@ -416,7 +427,7 @@ fn add_trust_effect(state: &ControlState, trust: &Trust) -> Effect {
     }
 }
 
-fn remove_trust_effect(state: &ControlState, removal: &TrustRemoval) -> Option<Effect> {
+fn effect_of_removing_trust(state: &ControlState, removal: &TrustRemoval) -> Option<Effect> {
     let federation = &state.credentials.federation;
     Some(match removal {
         TrustRemoval::Provider { name } => {
@@ -424,20 +435,20 @@ fn remove_trust_effect(state: &ControlState, removal: &TrustRemoval) -> Option<E
                 .providers
                 .get(name)
                 .map(|it| json!({ "issuer": it.settings.issuer.url, "mappings": it.mappings }));
-            Effect::for_object(format!("identity provider {name}"), old, None)
+            Effect::from_object_change(format!("identity provider {name}"), old, None)
         }
-        TrustRemoval::Mapping { provider, mapping } => Effect::for_object(
+        TrustRemoval::Mapping { provider, mapping } => Effect::from_object_change(
             format!("mapping from {provider} to {}", mapping.group),
             Some(mapping),
             None,
         ),
-        TrustRemoval::Workload { name } => Effect::for_object(
+        TrustRemoval::Workload { name } => Effect::from_object_change(
             format!("workload rule {name}"),
             federation.workloads.get(name),
             None,
         ),
         TrustRemoval::ScimToken { provider } => {
-            Effect::from_phrase(format!("revoke the SCIM token of {provider}"), ())
+            Effect::from_description(format!("revoke the SCIM token of {provider}"), ())
         }
         TrustRemoval::Proposal { .. } => return None,
     })

@@ -60,10 +60,9 @@ pub(crate) fn enforce_approval(
             events,
         ),
         ActorName::System | ActorName::Node(_) => {
-            match events
-                .iter()
-                .find(|it| needs_second_admin(state, it) && !is_exempt(state, command, it))
-            {
+            match events.iter().find(|it| {
+                needs_second_admin(state, it) && !is_exempt_from_approval(state, command, it)
+            }) {
                 None => Ok(events),
                 Some(event) => Err(Refusal::Conflict(format!(
                     "{actor} cannot cause the event {}; two administrators must make this change",
@@ -75,7 +74,7 @@ pub(crate) fn enforce_approval(
 }
 
 /// Returns true if a command that no principal sent may cause a guarded event.
-fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
+fn is_exempt_from_approval(state: &ControlState, command: &Command, event: &Event) -> bool {
     use Command::{Cluster, Federation, Fleet, Identity};
     use FederationCommand::{LogInUser, Provision};
     match (command, event) {
@@ -88,7 +87,7 @@ fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
         ) => true,
         // An administrator has seen the SCIM token, so it adds nobody to a guarded group.
         (Federation(Provision { .. }), Event::PrincipalGroupsSet { id, groups }) => {
-            state.are_open_groups(groups.difference(&state.groups_of(id)))
+            state.are_all_groups_unguarded(groups.difference(&state.groups_of(id)))
         }
         (
             Federation(Provision { .. }),

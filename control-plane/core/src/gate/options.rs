@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::approval::access::OBSERVE_GROUP;
 use writ_model::{GroupName, PrincipalId};
 
-use crate::decide::require_member;
+use crate::decide::require_group_member;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::ControlState;
@@ -37,7 +37,7 @@ impl Default for RuleOptions {
 
 impl ControlState {
     /// Returns true if none of `groups` is guarded.
-    pub(crate) fn are_open_groups<'g>(
+    pub(crate) fn are_all_groups_unguarded<'g>(
         &self,
         groups: impl IntoIterator<Item = &'g GroupName>,
     ) -> bool {
@@ -56,7 +56,7 @@ pub(crate) fn set_options(
     open_groups: Option<&BTreeSet<GroupName>>,
     step_up: Option<bool>,
 ) -> Result<Vec<Event>, Refusal> {
-    require_member(state, actor, &[GROUP_ADMINS])?;
+    require_group_member(state, actor, &[GROUP_ADMINS])?;
     let old = &state.rule_options;
     let options = RuleOptions {
         open_groups: open_groups.unwrap_or(&old.open_groups).clone(),

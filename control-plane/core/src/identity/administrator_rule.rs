@@ -48,23 +48,26 @@ impl ControlState {
     /// Returns true if the two-administrator rule is on.
     #[must_use]
     pub fn needs_two_administrators(&self, at: Timestamp) -> bool {
-        self.remembered.rule.as_ref().map_or_else(|| self.infer_legacy_rule(at), |it| it.enabled)
+        self.remembered
+            .rule
+            .as_ref()
+            .map_or_else(|| self.infer_legacy_two_admin_rule(at), |it| it.enabled)
     }
 
     /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
-    pub(crate) fn is_person(&self, id: &PrincipalId) -> bool {
+    pub(crate) fn is_individual_human(&self, id: &PrincipalId) -> bool {
         id.kind() == PrincipalKind::User
             && (id.name() != BOOTSTRAP_USER || !self.has_two_human_admins())
     }
 
     /// Iterates over the people in `admins` who can log in. This only informs users; the rule does not depend on it.
-    pub fn available_administrators(&self, at: Timestamp) -> impl Iterator<Item = &PrincipalId> {
+    pub fn admins_able_to_log_in(&self, at: Timestamp) -> impl Iterator<Item = &PrincipalId> {
         let can_log_in = move |id| {
             self.credentials.federation.accounts.contains_key(id)
-                || !self.login_keys(id, at).is_empty()
+                || !self.valid_login_keys(id, at).is_empty()
         };
         self.principals.keys().filter(move |id| {
-            self.is_person(id) && self.is_member(id, &[GROUP_ADMINS]) && can_log_in(id)
+            self.is_individual_human(id) && self.is_member(id, &[GROUP_ADMINS]) && can_log_in(id)
         })
     }
 
@@ -73,7 +76,7 @@ impl ControlState {
     }
 
     /// Returns true if `id` has logged in through an identity provider. An earlier version's log does not tell.
-    pub(crate) fn has_signed_in(&self, id: &PrincipalId) -> bool {
+    pub(crate) fn has_logged_in_with_sso(&self, id: &PrincipalId) -> bool {
         let has_account = || self.credentials.federation.accounts.contains_key(id);
         self.remembered.rule.as_ref().map_or_else(has_account, |it| it.signed_in.contains_key(id))
     }
@@ -82,7 +85,7 @@ impl ControlState {
 /// Returns true for a person who is an administrator and has logged in.
 fn is_logged_in_human_admin(state: &ControlState, id: &PrincipalId) -> bool {
     id.name() != BOOTSTRAP_USER
-        && (state.has_signed_in(id) || state.credentials.keys.contains_key(id))
+        && (state.has_logged_in_with_sso(id) || state.credentials.keys.contains_key(id))
         && state.is_member(id, &[GROUP_ADMINS])
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use writ_model::ids::PrincipalKind;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
-use crate::decide::require_member;
+use crate::decide::require_group_member;
 use crate::event::ActorName;
 use crate::persistent_map::PersistentMap;
 use crate::refusal::Refusal;
@@ -29,7 +29,7 @@ pub struct UserHistory {
     pub rule: Option<super::administrator_rule::AdministratorRule>,
 }
 
-fn is_recent(since: Timestamp, at: Timestamp) -> bool {
+fn is_within_admin_grace_period(since: Timestamp, at: Timestamp) -> bool {
     since.plus(LEGACY_ADMIN_GRACE_PERIOD) > at
 }
 
@@ -45,7 +45,7 @@ impl ControlState {
     /// event, so its grace period is applied here.
     fn is_active_admin(&self, id: &PrincipalId, at: Timestamp) -> bool {
         let keys = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
-        let has_key = keys.iter().any(|key| is_recent(key.expires_at, at));
+        let has_key = keys.iter().any(|key| is_within_admin_grace_period(key.expires_at, at));
         self.is_member(id, &[GROUP_ADMINS])
             && (has_key || self.credentials.federation.accounts.contains_key(id))
     }
@@ -53,7 +53,7 @@ impl ControlState {
     /// Returns true if `by` is the system or is still an administrator. Invitations and join tokens
     /// are valid only while this holds for their issuer, so a former administrator leaves no back
     /// door (C6).
-    pub(crate) fn is_issuer_authorized(&self, by: &ActorName) -> bool {
+    pub(crate) fn is_system_or_current_admin(&self, by: &ActorName) -> bool {
         match by {
             ActorName::Principal(id) => self.is_member(id, &[GROUP_ADMINS]),
             ActorName::System => true,
@@ -62,10 +62,11 @@ impl ControlState {
     }
 
     /// Returns the state of the rule in a log from an earlier version, which inferred it. The upgrade stores the result.
-    pub(super) fn infer_legacy_rule(&self, at: Timestamp) -> bool {
+    pub(super) fn infer_legacy_two_admin_rule(&self, at: Timestamp) -> bool {
         let remembered = self.remembered.administrators.iter();
-        let remembered =
-            remembered.filter(move |(_, since)| is_recent(**since, at)).map(|(id, _)| id);
+        let remembered = remembered
+            .filter(move |(_, since)| is_within_admin_grace_period(**since, at))
+            .map(|(id, _)| id);
         let users = self.credentials.keys.keys().chain(self.credentials.federation.accounts.keys());
         let now = users.filter(move |id| self.is_active_admin(id, at));
         remembered.chain(now).collect::<std::collections::BTreeSet<_>>().len() > 1
@@ -78,7 +79,7 @@ pub(crate) fn require_human_admin<'a>(
     state: &ControlState,
     actor: &'a ActorName,
 ) -> Result<&'a PrincipalId, Refusal> {
-    let id = require_member(state, actor, &[GROUP_ADMINS])?;
+    let id = require_group_member(state, actor, &[GROUP_ADMINS])?;
     if id.kind() == PrincipalKind::User {
         return Ok(id);
     }
@@ -101,7 +102,7 @@ pub(crate) fn record_admin_status(
     let (administers, logged_in) =
         (is_first || state.is_active_admin(id, at), state.has_ever_logged_in(id));
     let UserHistory { administrators, people, rule } = &mut state.remembered;
-    administrators.retain(|_, since| is_recent(*since, at));
+    administrators.retain(|_, since| is_within_admin_grace_period(*since, at));
     if administers && rule.is_none() {
         administrators.insert(id.clone(), at);
     }

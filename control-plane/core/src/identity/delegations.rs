@@ -31,27 +31,31 @@ pub struct IssuedDelegation {
 
 impl ControlState {
     /// Returns the delegations that have neither expired nor been stopped, each with its token.
-    pub fn delegations(
+    pub fn active_delegations(
         &self,
         at: Timestamp,
     ) -> impl Iterator<Item = (&OutstandingToken, &IssuedDelegation)> {
-        self.credentials.tokens.given.values().filter_map(move |given| active_delegation(given, at))
+        self.credentials
+            .tokens
+            .given
+            .values()
+            .filter_map(move |given| delegation_if_unexpired(given, at))
     }
 
     /// Returns one active delegation, with its token.
     #[must_use]
-    pub fn delegation(
+    pub fn find_active_delegation(
         &self,
         id: &DelegationId,
         at: Timestamp,
     ) -> Option<(&OutstandingToken, &IssuedDelegation)> {
-        active_delegation(self.credentials.tokens.given.get(&id.to_string())?, at)
+        delegation_if_unexpired(self.credentials.tokens.given.get(&id.to_string())?, at)
     }
 
     /// Returns the enabled agents. The one that `person` gets by default is first, if there is one:
     /// the only agent, or the only one that the person sponsors.
     #[must_use]
-    pub fn agents_for(&self, person: &PrincipalId) -> (Vec<&PrincipalId>, bool) {
+    pub fn enabled_agents_default_first(&self, person: &PrincipalId) -> (Vec<&PrincipalId>, bool) {
         let is_agent = |id: &PrincipalId| id.kind() == PrincipalKind::Agent;
         let agents = self.principals.values().filter(|it| is_agent(&it.id) && !it.disabled);
         let (own, others): (Vec<_>, Vec<_>) =
@@ -61,7 +65,7 @@ impl ControlState {
     }
 }
 
-fn active_delegation(
+fn delegation_if_unexpired(
     given: &OutstandingToken,
     at: Timestamp,
 ) -> Option<(&OutstandingToken, &IssuedDelegation)> {
@@ -83,7 +87,7 @@ pub(super) fn start(
     let agent = &token.principal;
     writ_model::config::resolve_delegated(state, agent, Some(person))?;
     let amounts = [budget.rows, budget.bytes, budget.statements];
-    let own = state.delegations(at).filter(|(_, it)| it.terms.person == *person).count();
+    let own = state.active_delegations(at).filter(|(_, it)| it.terms.person == *person).count();
     let problem = if agent.kind() != PrincipalKind::Agent {
         format!("{agent} is not an agent; name one such as agent:assistant")
     } else if purpose.trim().is_empty() || purpose.len() > PURPOSE_BYTES_MAX {
@@ -104,8 +108,12 @@ pub(super) fn start(
 }
 
 /// Returns the events that end the delegations which were started with a single sign-on login.
-pub(crate) fn end_with_login(state: &ControlState, at: Timestamp, login: &str) -> Vec<Event> {
-    let started = state.delegations(at).filter(|(_, it)| it.login.as_deref() == Some(login));
+pub(crate) fn end_delegations_of_login(
+    state: &ControlState,
+    at: Timestamp,
+    login: &str,
+) -> Vec<Event> {
+    let started = state.active_delegations(at).filter(|(_, it)| it.login.as_deref() == Some(login));
     let revoked = |IssuedToken { id, expires_at, .. }: &IssuedToken| Event::TokenRevoked {
         id: id.clone(),
         expires_at: *expires_at,

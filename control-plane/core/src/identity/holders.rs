@@ -107,7 +107,7 @@ impl Holding {
     }
 
     /// Returns the step that takes the credential from its holder. Tokens end with their issuer.
-    fn remedy(&self, owner: &str) -> Option<String> {
+    fn revocation_advice(&self, owner: &str) -> Option<String> {
         Some(match &self.credential {
             Credential::Token => return None,
             Credential::Password(number) => format!(
@@ -132,7 +132,11 @@ pub(crate) fn local_part(id: &PrincipalId) -> String {
 }
 
 impl ControlState {
-    fn active_holdings(&self, id: &PrincipalId, at: Timestamp) -> impl Iterator<Item = &Holding> {
+    fn active_credential_holdings(
+        &self,
+        id: &PrincipalId,
+        at: Timestamp,
+    ) -> impl Iterator<Item = &Holding> {
         self.credentials
             .holders
             .for_owner(id)
@@ -142,9 +146,9 @@ impl ControlState {
 
     /// Returns one sentence for each credential with which another person could be acting as `id`.
     #[must_use]
-    pub fn describe_holders(&self, id: &PrincipalId, at: Timestamp) -> Vec<String> {
+    pub fn describe_credential_holders(&self, id: &PrincipalId, at: Timestamp) -> Vec<String> {
         let held = self
-            .active_holdings(id, at)
+            .active_credential_holdings(id, at)
             .filter(|it| it.holder != *id)
             .map(|it| it.describe(&id.to_string()));
         let login = self.credentials.holders.login_names.get(id);
@@ -164,7 +168,7 @@ impl ControlState {
         let own =
             all.filter(|(_, it)| it.holder == *person && it.ends.is_none_or(|ends| at < ends));
         own.filter_map(|(owner, it)| {
-            Some(format!("{}, and {}", it.describe(owner), it.remedy(owner)?))
+            Some(format!("{}, and {}", it.describe(owner), it.revocation_advice(owner)?))
         })
         .collect()
     }
@@ -178,7 +182,7 @@ impl ControlState {
         let (mut found, mut next) = (BTreeSet::new(), vec![id]);
         while let Some(id) = next.pop() {
             if found.insert(id) {
-                next.extend(self.active_holdings(id, at).map(|it| &it.holder));
+                next.extend(self.active_credential_holdings(id, at).map(|it| &it.holder));
             }
         }
         found

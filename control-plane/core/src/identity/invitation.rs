@@ -86,7 +86,7 @@ impl ControlState {
     /// Returns the login keys of `id` that are valid at `at`. Access obtained with a key ends when
     /// the key expires.
     #[must_use]
-    pub fn login_keys(&self, id: &PrincipalId, at: Timestamp) -> Vec<&LoginKey> {
+    pub fn valid_login_keys(&self, id: &PrincipalId, at: Timestamp) -> Vec<&LoginKey> {
         let all = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         all.iter().filter(|key| key.expires_at > at).collect()
     }
@@ -105,7 +105,7 @@ pub(crate) fn invite(
         administrators::require_human_admin(state, actor)?;
     }
     principals::find_principal(state, id)?;
-    state.actor(id)?;
+    state.resolve_actor_chain(id)?;
     if id.kind() != PrincipalKind::User {
         return Err(Refusal::Invalid(format!(
             "only users can be invited, and {id} is not a user; give it a token with `writ token issue {id}`"
@@ -135,7 +135,7 @@ pub(crate) fn redeem(
     if known.expires_at <= at {
         return Err(Refusal::Invitation("has expired"));
     }
-    if !state.is_issuer_authorized(&known.by) {
+    if !state.is_system_or_current_admin(&known.by) {
         return Err(Refusal::Invitation("was issued by someone who is no longer an administrator"));
     }
     if *actor != ActorName::Principal(known.principal.clone()) {
@@ -144,7 +144,7 @@ pub(crate) fn redeem(
     if key.ed25519_public.len() != KEY_BYTES {
         return Err(Refusal::Invalid(format!("a login key must have {KEY_BYTES} bytes")));
     }
-    state.actor(&known.principal)?;
+    state.resolve_actor_chain(&known.principal)?;
     // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
     let confirmed = known.approved
         || known.by == ActorName::System
@@ -152,7 +152,8 @@ pub(crate) fn redeem(
         || !state.needs_two_administrators(at);
     let user = &known.principal;
     if !confirmed
-        && (state.has_ever_logged_in(user) || !state.are_open_groups(&state.groups_of(user)))
+        && (state.has_ever_logged_in(user)
+            || !state.are_all_groups_unguarded(&state.groups_of(user)))
     {
         return Err(Refusal::Invitation(
             "needs a second administrator's approval, because the two-administrator rule is now on",
@@ -169,14 +170,14 @@ pub(crate) fn redeem(
 
 /// Issues a token for a service or agent that the caller is responsible for. Users get their own
 /// tokens by logging in.
-pub(crate) fn issue_token(
+pub(crate) fn issue_service_or_agent_token(
     state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     issued: &IssuedToken,
 ) -> Result<Vec<Event>, Refusal> {
     let id = &issued.principal;
     principals::find_principal(state, id)?;
-    let chain = state.actor(id)?.chain;
+    let chain = state.resolve_actor_chain(id)?.chain;
     match id.kind() {
         PrincipalKind::User => {
             return Err(Refusal::Invalid(format!(

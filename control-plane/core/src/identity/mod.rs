@@ -6,7 +6,7 @@ use writ_model::config::TokenKey;
 use writ_model::{EnvironmentName, GroupName, Principal, PrincipalId, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, require_member};
+use crate::decide::{CommandContext, require_group_member};
 use crate::event::{Event, EventHash};
 use crate::federation::memberships;
 use crate::refusal::Refusal;
@@ -98,7 +98,7 @@ pub(crate) fn decide(
     command: &IdentityCommand,
 ) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
-    let administers = || require_member(state, actor, &[GROUP_ADMINS]).map(drop);
+    let administers = || require_group_member(state, actor, &[GROUP_ADMINS]).map(drop);
     // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
     let in_person = || administrators::require_human_admin(state, actor).map(drop);
     let gives_groups = |groups: &BTreeSet<GroupName>| match administrators::has_privileged_group(
@@ -140,10 +140,10 @@ pub(crate) fn decide(
         IdentityCommand::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
         IdentityCommand::IssueToken { token } => match &token.delegation {
             Some(delegation) => delegations::start(state, by, token, &delegation.terms),
-            None => invitation::issue_token(state, by, token),
+            None => invitation::issue_service_or_agent_token(state, by, token),
         },
         IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
-        IdentityCommand::Review { accounts } => review::decide_review(state, by, accounts),
+        IdentityCommand::Review { accounts } => review::decide_access_review(state, by, accounts),
         IdentityCommand::NoteRefused { command, reason, unnamed } => {
             Ok(vec![Event::CommandRefused {
                 command: command.clone(),

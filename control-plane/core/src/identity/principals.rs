@@ -51,7 +51,7 @@ pub(crate) fn add_missing_groups(
     }
     let unknown = groups.difference(&state.groups);
     for name in unknown.clone() {
-        confusable_names::check_distinct(
+        confusable_names::check_not_confusable(
             name.as_str(),
             state.groups.iter().map(GroupName::as_str),
         )?;
@@ -77,7 +77,7 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
             new.id, new.id
         )));
     }
-    confusable_names::check_distinct(
+    confusable_names::check_not_confusable(
         new.id.name(),
         state.principals.keys().map(PrincipalId::name),
     )?;
@@ -152,7 +152,7 @@ pub(crate) fn set_groups(
     events.push(Event::PrincipalGroupsSet { id: id.clone(), groups: groups.clone() });
     if state.is_member(id, &[GROUP_ADMINS]) && !groups.iter().any(|it| it.as_str() == GROUP_ADMINS)
     {
-        events.extend(tokens::revoke_issued_by(state, at, id));
+        events.extend(tokens::revoke_admin_issued_tokens(state, at, id));
     }
     Ok(events)
 }
@@ -165,7 +165,7 @@ fn check_not_last_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(
     let stays = |id: &PrincipalId| {
         id != leaving
             && state.is_member(id, &[GROUP_ADMINS])
-            && state.actor(id).is_ok_and(|actor| !actor.involves(leaving))
+            && state.resolve_actor_chain(id).is_ok_and(|actor| !actor.involves(leaving))
     };
     if state.principals.keys().any(stays) {
         return Ok(());
@@ -204,7 +204,7 @@ pub(crate) fn apply_disabled(state: &mut ControlState, at: Timestamp, id: &Princ
     administrators::record_admin_status(state, at, id, false);
     invitation::remove_login_credentials(state, id);
     // C6: outstanding tokens are revoked for good, even if the principal is re-enabled.
-    apply_tokens_ended(state, id);
+    apply_all_tokens_revoked(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.disabled = true;
         principal.temporary.clear();
@@ -229,8 +229,8 @@ pub(crate) fn apply_groups_set(
     }
 }
 
-pub(crate) fn apply_tokens_ended(state: &mut ControlState, id: &PrincipalId) {
-    tokens::unlist_tokens_of(state, id);
+pub(crate) fn apply_all_tokens_revoked(state: &mut ControlState, id: &PrincipalId) {
+    tokens::remove_outstanding_tokens_of(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.token_generation = principal.token_generation.saturating_add(1);
     }

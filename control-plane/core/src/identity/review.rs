@@ -35,13 +35,13 @@ pub struct ReviewedAccount {
 }
 
 /// Records a review, and disables the accounts that are not kept.
-pub(crate) fn decide_review(
+pub(crate) fn decide_access_review(
     state: &ControlState,
     (actor, _): CommandContext<'_>,
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
     let reviewer = super::administrators::require_human_admin(state, actor)?;
-    let signs = state.actor(reviewer)?;
+    let signs = state.resolve_actor_chain(reviewer)?;
     if accounts.is_empty() || accounts.len() > ACCOUNTS_PER_REVIEW_MAX {
         let count = accounts.len();
         return Err(Refusal::Invalid(format!(
@@ -55,7 +55,7 @@ pub(crate) fn decide_review(
         let known = principals::find_principal(state, id)?;
         // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
         let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
-            || state.actor(id).is_ok_and(|account| account.involves(reviewer));
+            || state.resolve_actor_chain(id).is_ok_and(|account| account.involves(reviewer));
         if signs.involves(id) || is_own {
             return Err(Refusal::Forbidden {
                 actor: reviewer.to_string(),

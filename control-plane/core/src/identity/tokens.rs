@@ -11,7 +11,7 @@ use writ_model::{PrincipalId, Timestamp};
 use super::invitation::IssuedToken;
 use super::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, require_member};
+use crate::decide::{CommandContext, require_group_member};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::persistent_map::PersistentMap;
@@ -52,13 +52,13 @@ impl ControlState {
         let acts_for = match given.token.delegation {
             // The agent's sponsor has no part in another person's delegation.
             Some(_) => given.token.principal == *id,
-            None => self.acts_for(&given.token.principal, id),
+            None => self.is_or_acts_for(&given.token.principal, id),
         };
         given.by == ActorName::Principal(id.clone()) || acts_for
     }
 
     /// Returns true if `id` is `behind` or acts for it, even if either is disabled.
-    fn acts_for(&self, id: &PrincipalId, behind: &PrincipalId) -> bool {
+    fn is_or_acts_for(&self, id: &PrincipalId, behind: &PrincipalId) -> bool {
         let next = |id: &&PrincipalId| self.principals.get(id)?.on_behalf_of.as_ref();
         let chain = std::iter::successors(Some(id), next).take(DELEGATION_DEPTH_MAX + 1);
         chain.into_iter().any(|one| one == behind)
@@ -76,7 +76,7 @@ pub(crate) fn revoke_all(
     if *actor == ActorName::Principal(id.clone()) {
         return Ok(vec![Event::TokensEnded { id: id.clone() }]);
     }
-    require_member(state, actor, &[GROUP_ADMINS])?;
+    require_group_member(state, actor, &[GROUP_ADMINS])?;
     if known.disabled || id.kind() != PrincipalKind::User {
         return Ok(vec![Event::TokensEnded { id: id.clone() }]);
     }
@@ -99,8 +99,8 @@ pub(crate) fn revoke(
     let known = given.get(&id).filter(|known| known.token.expires_at > at);
     let answers = |by: &PrincipalId| known.is_some_and(|known| state.can_manage_token(by, known));
     match actor {
-        ActorName::Principal(by) if answers(by) => drop(state.actor(by)?),
-        _ => drop(require_member(state, actor, &[GROUP_ADMINS])?),
+        ActorName::Principal(by) if answers(by) => drop(state.resolve_actor_chain(by)?),
+        _ => drop(require_group_member(state, actor, &[GROUP_ADMINS])?),
     }
     if revoked.contains_key(&id) {
         return Ok(Vec::new());
@@ -110,7 +110,7 @@ pub(crate) fn revoke(
 }
 
 /// C6: revokes the tokens that `person` could issue only as an administrator.
-pub(super) fn revoke_issued_by(
+pub(super) fn revoke_admin_issued_tokens(
     state: &ControlState,
     at: Timestamp,
     person: &PrincipalId,
@@ -120,7 +120,9 @@ pub(super) fn revoke_issued_by(
         state.credentials.tokens.given.values().filter(|it| it.by == issuer).map(|it| &it.token);
     issued
         .filter(|it| {
-            at < it.expires_at && it.delegation.is_none() && !state.acts_for(&it.principal, person)
+            at < it.expires_at
+                && it.delegation.is_none()
+                && !state.is_or_acts_for(&it.principal, person)
         })
         .map(|it| Event::TokenRevoked { id: it.id.clone(), expires_at: it.expires_at })
         .collect()
@@ -182,7 +184,7 @@ pub(crate) fn apply_revoked(
 
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the
 /// principals.
-pub(crate) fn unlist_tokens_of(state: &mut ControlState, id: &PrincipalId) {
+pub(crate) fn remove_outstanding_tokens_of(state: &mut ControlState, id: &PrincipalId) {
     let tokens = state.credentials.tokens.given.iter();
     let over = tokens.filter(|(_, known)| state.can_manage_token(id, known));
     let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();

@@ -135,12 +135,12 @@ impl Notification {
     pub fn from_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         match envelope.event.approval_id() {
             Some(id) => Self::from_approval_event(state, envelope, id),
-            None => Self::from_rule_event(state, envelope)
+            None => Self::from_admin_safeguard_event(state, envelope)
                 .or_else(|| Self::from_edge_event(state, envelope)),
         }
     }
 
-    fn from_rule_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
+    fn from_admin_safeguard_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         let (title, summary) = match &envelope.event {
             Event::TwoAdministratorRuleSet { enabled, cause } => {
                 let state = if *enabled { "on" } else { "off" };

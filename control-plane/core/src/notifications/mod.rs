@@ -12,7 +12,7 @@ use writ_model::{ChannelName, EdgeId, EnvironmentName, EventSeq, GroupName, Time
 
 use self::message::NotificationKind;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, check_length, require_member, require_system};
+use crate::decide::{CommandContext, check_length, require_group_member, require_system_caller};
 use crate::envelope::EventEnvelope;
 use crate::event::Event;
 use crate::persistent_map::PersistentMap;
@@ -151,9 +151,9 @@ pub(crate) fn decide(
     use NotificationCommand as Command;
     match command {
         Command::AddChannel { .. } | Command::RemoveChannel { .. } => {
-            require_member(state, actor, &[GROUP_ADMINS])?;
+            require_group_member(state, actor, &[GROUP_ADMINS])?;
         }
-        _ => require_system(actor)?,
+        _ => require_system_caller(actor)?,
     }
     let NotificationState { channels: _, silent, gaps } = &state.log.notifications;
     let event = match command.clone() {

@@ -3,14 +3,17 @@
 use scim_v2::filter::{AttrExp, AttrPath, CompValue, CompareOp, Filter, ValFilter};
 use serde_json::Value;
 
-use super::schema::{elements, json_member};
+use super::schema::{get_field_ignore_case, value_as_slice};
 
 /// Returns true if `resource` matches `filter`.
 pub(super) fn matches(filter: &Filter, resource: &Value) -> bool {
     match filter {
         Filter::Attr(test) => attribute_matches(test, resource),
-        Filter::ValuePath(path) => json_member(resource, &path.attr.name)
-            .is_some_and(|list| elements(list).iter().any(|it| element_matches(&path.filter, it))),
+        Filter::ValuePath(path) => {
+            get_field_ignore_case(resource, &path.attr.name).is_some_and(|list| {
+                value_as_slice(list).iter().any(|it| element_matches(&path.filter, it))
+            })
+        }
         Filter::Not(inner) => !matches(inner, resource),
         Filter::And(all) => all.as_slice().iter().all(|it| matches(it, resource)),
         Filter::Or(any) => any.as_slice().iter().any(|it| matches(it, resource)),
@@ -53,16 +56,16 @@ fn attribute_matches(test: &AttrExp, object: &Value) -> bool {
             // A complex attribute is compared by its `value`.
             let mut found = values_at_path(path, object)
                 .into_iter()
-                .map(|it| json_member(it, "value").unwrap_or(it));
+                .map(|it| get_field_ignore_case(it, "value").unwrap_or(it));
             found.any(|value| compare(value, operator, wanted, is_exact))
         }
     }
 }
 
 fn values_at_path<'a>(path: &AttrPath, object: &'a Value) -> Vec<&'a Value> {
-    let all = json_member(object, &path.name).map_or(&[][..], elements).iter();
+    let all = get_field_ignore_case(object, &path.name).map_or(&[][..], value_as_slice).iter();
     match &path.sub_attr {
-        Some(part) => all.filter_map(|element| json_member(element, part)).collect(),
+        Some(part) => all.filter_map(|element| get_field_ignore_case(element, part)).collect(),
         None => all.collect(),
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::filter::{as_equality, element_matches};
 use super::patch::{self, PatchAction, PatchOperation};
 use super::schema::ResourceKind::Group;
-use super::schema::{elements, json_member};
+use super::schema::{get_field_ignore_case, value_as_slice};
 use super::{
     Members, ScimGroup, ScimResource, ScimWrite, WriteContext, resource_not_found, scim_refusal,
 };
@@ -30,7 +30,8 @@ pub(super) fn decide(
     let before = context.provider.directory.groups.get(id);
     let known = || before.ok_or_else(|| resource_not_found(Group, id));
     let listed = |body| {
-        let ids = json_member(body, "members").map(member_ids).transpose()?.unwrap_or_default();
+        let ids =
+            get_field_ignore_case(body, "members").map(member_ids).transpose()?.unwrap_or_default();
         Ok::<_, Refusal>((Group.normalize(body)?, ids.into_iter().map(|id| (id, ())).collect()))
     };
     let (attributes, members): (_, Members) = match write {
@@ -65,7 +66,7 @@ fn set_group(
 ) -> Result<Vec<Event>, Refusal> {
     let (directory, ScimGroup { resource, members }) = (&context.provider.directory, group);
     if members.len() > MEMBERS_MAX {
-        return Err(too_many_members());
+        return Err(too_many_members_refusal());
     }
     if before.is_none() && directory.groups.len() >= GROUPS_MAX {
         return Err(scim_refusal(
@@ -128,7 +129,7 @@ fn with_membership_events<'a>(
 
 fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Result<(), Refusal> {
     match (operation.action, &operation.filter, operation.value) {
-        (PatchAction::Remove, Some(filter), _) => match selected_id(filter) {
+        (PatchAction::Remove, Some(filter), _) => match member_id_from_filter(filter) {
             Some(id) => _ = members.remove(&id.to_owned()),
             None => members.retain(|id, ()| !element_matches(filter, &json!({ "value": id }))),
         },
@@ -152,21 +153,23 @@ fn patch_members(members: &mut Members, operation: &PatchOperation<'_>) -> Resul
 }
 
 /// Returns the id in a filter of the form `value eq "ID"`.
-fn selected_id(filter: &ValFilter) -> Option<&str> {
+fn member_id_from_filter(filter: &ValFilter) -> Option<&str> {
     let ValFilter::Attr(test) = filter else { return None };
     as_equality(test).filter(|(name, _)| name.eq_ignore_ascii_case("value")).map(|(_, id)| id)
 }
 
 fn member_ids(list: &Value) -> Result<Vec<String>, Refusal> {
-    if elements(list).len() > MEMBERS_MAX {
-        return Err(too_many_members());
+    if value_as_slice(list).len() > MEMBERS_MAX {
+        return Err(too_many_members_refusal());
     }
-    let id = |element| json_member(element, "value").and_then(Value::as_str).map(str::to_owned);
-    let ids = elements(list).iter().map(id).collect::<Option<_>>();
+    let id = |element| {
+        get_field_ignore_case(element, "value").and_then(Value::as_str).map(str::to_owned)
+    };
+    let ids = value_as_slice(list).iter().map(id).collect::<Option<_>>();
     ids.ok_or_else(|| scim_refusal("invalidValue", "each member needs a user's id as its value"))
 }
 
-fn too_many_members() -> Refusal {
+fn too_many_members_refusal() -> Refusal {
     let advice = "push only the groups that are mapped in Writ, or split the group";
     scim_refusal("tooMany", format!("a group can have at most {MEMBERS_MAX} members; {advice}"))
 }

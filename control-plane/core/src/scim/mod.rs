@@ -99,7 +99,7 @@ pub struct ScimDirectory {
 }
 
 /// Returns the ID that a mapping refers to: a UUID, or the text after `id:`. Any other value is a group's name.
-pub(crate) fn mapped_id(value: &str) -> Option<&str> {
+pub(crate) fn group_id_from_mapping(value: &str) -> Option<&str> {
     value.strip_prefix("id:").or(is_uuid(value).then_some(value))
 }
 
@@ -115,10 +115,10 @@ impl ScimResource {
 
     /// Returns true if a mapping refers to this group, by its `externalId` or by its name. C6: never both, because a group's
     /// owner could rename it to the ID of another group.
-    fn is_mapped_by(&self, mapping: &GroupMapping) -> bool {
+    fn matches_group_mapping(&self, mapping: &GroupMapping) -> bool {
         let value = mapping.provider_group.as_str();
         let (attribute, wanted) =
-            mapped_id(value).map_or(("displayName", value), |id| ("externalId", id));
+            group_id_from_mapping(value).map_or(("displayName", value), |id| ("externalId", id));
         self.text_attribute(attribute) == Some(wanted)
     }
 
@@ -135,13 +135,14 @@ impl ScimDirectory {
     }
 
     /// Returns true if the directory knows the groups of `user`.
-    pub(crate) fn has_groups_of(&self, user: &PrincipalId) -> bool {
+    pub(crate) fn knows_groups_of_user(&self, user: &PrincipalId) -> bool {
         !self.groups.is_empty() && self.by_principal.contains_key(user)
     }
 
     /// Returns the principals in the groups that `mapping` refers to.
-    pub(crate) fn members_for(&self, mapping: &GroupMapping) -> BTreeSet<&PrincipalId> {
-        let groups = self.groups.values().filter(|group| group.resource.is_mapped_by(mapping));
+    pub(crate) fn members_for_mapping(&self, mapping: &GroupMapping) -> BTreeSet<&PrincipalId> {
+        let groups =
+            self.groups.values().filter(|group| group.resource.matches_group_mapping(mapping));
         let ids = groups.flat_map(|group| group.members.keys());
         ids.filter_map(|id| self.users.get(id)).map(|user| &user.principal).collect()
     }
@@ -152,16 +153,21 @@ impl IdentityProvider {
     pub(crate) fn provisioned_mappings(&self, user: &PrincipalId) -> BTreeSet<GroupMapping> {
         let Some(id) = self.directory.by_principal.get(user) else { return BTreeSet::new() };
         let own = self.directory.groups.values().filter(|group| group.members.contains_key(id));
-        own.flat_map(|group| self.mappings.iter().filter(|it| group.resource.is_mapped_by(it)))
-            .cloned()
-            .collect()
+        own.flat_map(|group| {
+            self.mappings.iter().filter(|it| group.resource.matches_group_mapping(it))
+        })
+        .cloned()
+        .collect()
     }
 }
 
 impl Federation {
     /// Returns the provider whose SCIM token has this hash.
     #[must_use]
-    pub fn scim_provider(&self, token: EventHash) -> Option<(&ProviderName, &IdentityProvider)> {
+    pub fn find_provider_by_scim_token(
+        &self,
+        token: EventHash,
+    ) -> Option<(&ProviderName, &IdentityProvider)> {
         self.providers.iter().find(|(_, provider)| provider.directory.token == Some(token))
     }
 }
@@ -181,7 +187,7 @@ pub fn scim_refusal(scim_type: &'static str, detail: impl Into<String>) -> Refus
 }
 
 fn resource_not_found(kind: ResourceKind, id: &str) -> Refusal {
-    Refusal::NotFound { what: kind.name(), name: id.to_owned(), list: kind.list_request() }
+    Refusal::NotFound { what: kind.name(), name: id.to_owned(), list: kind.list_method_and_path() }
 }
 
 pub(crate) fn decide(
@@ -192,7 +198,7 @@ pub(crate) fn decide(
     let ScimCommand { token, kind, id, write } = command;
     let revoked = || Refusal::Login("the SCIM token was revoked".to_owned());
     let (name, provider) =
-        state.credentials.federation.scim_provider(*token).ok_or_else(revoked)?;
+        state.credentials.federation.find_provider_by_scim_token(*token).ok_or_else(revoked)?;
     let context = WriteContext { state, at, name, provider };
     match kind {
         ResourceKind::User => users::decide(context, id, write),

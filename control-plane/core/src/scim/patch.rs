@@ -5,7 +5,9 @@ use scim_v2::filter::{PatchPath, ValFilter};
 use serde_json::{Value, json};
 
 use super::filter::{as_equality, element_matches};
-use super::schema::{AttributeType, ResourceKind, elements, json_member, normalize_value};
+use super::schema::{
+    AttributeType, ResourceKind, get_field_ignore_case, normalize_value, value_as_slice,
+};
 use super::{Attributes, scim_refusal};
 use crate::refusal::Refusal;
 
@@ -32,26 +34,29 @@ pub(super) struct PatchOperation<'a> {
 /// Parses a request body. Operations on the attributes of other schemas are dropped.
 pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperation<'_>>, Refusal> {
     let syntax = |detail: &str| scim_refusal("invalidSyntax", detail);
-    let given = json_member(body, "Operations").and_then(Value::as_array);
+    let given = get_field_ignore_case(body, "Operations").and_then(Value::as_array);
     let given = given.ok_or_else(|| syntax("Operations must be a list"))?;
     let mut targets = Vec::new();
     for operation in given {
-        let name =
-            json_member(operation, "op").and_then(Value::as_str).map(str::to_ascii_lowercase);
+        let name = get_field_ignore_case(operation, "op")
+            .and_then(Value::as_str)
+            .map(str::to_ascii_lowercase);
         let action = match name.as_deref() {
             Some("add") => PatchAction::Add,
             Some("replace") => PatchAction::Replace,
             Some("remove") => PatchAction::Remove,
             _ => return Err(syntax("op must be add, replace or remove")),
         };
-        let value = json_member(operation, "value").unwrap_or(&Value::Null);
-        match (json_member(operation, "path").and_then(Value::as_str), value) {
+        let value = get_field_ignore_case(operation, "value").unwrap_or(&Value::Null);
+        match (get_field_ignore_case(operation, "path").and_then(Value::as_str), value) {
             (Some(path), _) => targets.push((action, path, value)),
             // Without a path, each key of the value is one.
             (None, Value::Object(all)) if action != PatchAction::Remove => {
                 // The attributes may also be nested under the URN of their schema.
-                let (nested, plain) =
-                    (json_member(value, &kind.urn()).and_then(Value::as_object), all.iter());
+                let (nested, plain) = (
+                    get_field_ignore_case(value, &kind.urn()).and_then(Value::as_object),
+                    all.iter(),
+                );
                 let all = plain.chain(nested.into_iter().flatten());
                 targets.extend(all.map(|(path, value)| (action, path.as_str(), value)));
             }
@@ -99,7 +104,7 @@ pub(super) fn apply(
         let mut definitions = kind.attributes().iter();
         let known = definitions.find(|(name, _)| name.eq_ignore_ascii_case(&operation.attribute));
         let Some(&(name, shape)) = known else { continue };
-        if operation.is_removal() && name == kind.key_attribute() {
+        if operation.is_removal() && name == kind.unique_attribute_name() {
             return Err(scim_refusal(
                 "mutability",
                 format!("{name} is required, and cannot be removed"),
@@ -126,7 +131,7 @@ impl PatchOperation<'_> {
             AttributeType::List(_) if !is_whole => self.apply_to_elements(current)?,
             AttributeType::List(_) if self.action == PatchAction::Add => {
                 let known = current.as_array().map_or(&[][..], Vec::as_slice);
-                let new = elements(self.value).iter().filter(|value| !known.contains(value));
+                let new = value_as_slice(self.value).iter().filter(|value| !known.contains(value));
                 known.iter().chain(new).cloned().collect()
             }
             _ if is_whole => self.value.clone(),

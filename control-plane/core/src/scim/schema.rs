@@ -57,7 +57,7 @@ impl ResourceKind {
         }
     }
 
-    pub(super) fn list_request(self) -> &'static str {
+    pub(super) fn list_method_and_path(self) -> &'static str {
         match self {
             Self::User => "GET /Users",
             Self::Group => "GET /Groups",
@@ -78,7 +78,7 @@ impl ResourceKind {
     }
 
     /// Returns the attribute that is required and unique.
-    pub(super) fn key_attribute(self) -> &'static str {
+    pub(super) fn unique_attribute_name(self) -> &'static str {
         match self {
             Self::User => "userName",
             Self::Group => "displayName",
@@ -88,10 +88,10 @@ impl ResourceKind {
     /// Returns the known attributes of a request body, with canonical names and types.
     pub(super) fn normalize(self, body: &Value) -> Result<Attributes, Refusal> {
         let attributes = normalize_object(self.attributes(), body)?;
-        if !attributes.contains_key(self.key_attribute()) {
+        if !attributes.contains_key(self.unique_attribute_name()) {
             return Err(scim_refusal(
                 "invalidValue",
-                format!("{} is required", self.key_attribute()),
+                format!("{} is required", self.unique_attribute_name()),
             ));
         }
         Ok(attributes.into_iter().collect())
@@ -103,7 +103,7 @@ impl ResourceKind {
         // `externalId` is common to all resources, and is not part of a schema.
         let own = self.attributes().iter().filter(|(name, _)| *name != "externalId");
         let mut all: Vec<Value> = own.map(describe_attribute).collect();
-        for key in all.iter_mut().filter(|it| it["name"] == self.key_attribute()) {
+        for key in all.iter_mut().filter(|it| it["name"] == self.unique_attribute_name()) {
             (key["required"], key["uniqueness"]) = (json!(true), json!("server"));
         }
         if self == Self::Group {
@@ -135,13 +135,13 @@ fn describe_attribute((name, kind): &AttributeDefinition) -> Value {
 
 /// Returns a member of a JSON object. Attribute names are case-insensitive in SCIM.
 #[must_use]
-pub fn json_member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+pub fn get_field_ignore_case<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     let found = object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map(|(_, value)| value).filter(|value| !value.is_null())
 }
 
 /// Returns the elements of a list, or a single value by itself.
-pub(super) fn elements(value: &Value) -> &[Value] {
+pub(super) fn value_as_slice(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
@@ -154,8 +154,8 @@ fn normalize_object(
     }
     let mut normalized = Map::new();
     for definition in definitions {
-        let given =
-            json_member(object, definition.0).map(|value| normalize_value(*definition, value));
+        let given = get_field_ignore_case(object, definition.0)
+            .map(|value| normalize_value(*definition, value));
         let is_empty = |value: &Value| [json!(""), json!([]), json!({})].contains(value);
         if let Some(value) = given.transpose()?.filter(|value| !is_empty(value)) {
             normalized.insert(definition.0.to_owned(), value);
@@ -179,7 +179,7 @@ pub(super) fn normalize_value(
             text.to_ascii_lowercase().parse().map(Value::Bool).map_err(|_| invalid())
         }
         (Object(parts), _) => normalize_object(parts, value).map(Value::Object),
-        (List(parts), _) if elements(value).len() <= VALUES_MAX => elements(value)
+        (List(parts), _) if value_as_slice(value).len() <= VALUES_MAX => value_as_slice(value)
             .iter()
             .map(|it| normalize_object(parts, it).map(Value::Object))
             .collect(),

@@ -29,7 +29,7 @@ pub(super) fn decide(
             let attributes = &known()?.resource.attributes;
             (Some(known()?), patch::apply(User, attributes, &patch::parse(User, body)?)?)
         }
-        ScimWrite::Delete => return delete(context, id, known()?),
+        ScimWrite::Delete => return deprovision_user(context, id, known()?),
     };
     let created = before.map_or(context.at, |user| user.resource.created);
     let mut resource = ScimResource { attributes, created, modified: context.at };
@@ -39,15 +39,14 @@ pub(super) fn decide(
     let active = resource.attributes.get("active").and_then(Value::as_bool);
     let (principal, mut events) = match before {
         Some(user) => (user.principal.clone(), Vec::new()),
-        None => find_or_create(context, id, &resource, active == Some(false))?,
+        None => find_or_create_principal(context, id, &resource, active == Some(false))?,
     };
     let is_new = !events.is_empty();
     // C7: somebody who returns gets back no guarded group that was assigned by hand.
-    let returns = directory
-        .deleted
-        .get(&principal)
-        .map(|it| &it.1)
-        .filter(|_| context.state.are_open_groups(&context.state.groups_of(&principal)));
+    let returns =
+        directory.deleted.get(&principal).map(|it| &it.1).filter(|_| {
+            context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
+        });
     let mut disabled_by_scim = before.or(returns).is_some_and(|user| user.disabled_by_scim);
     match active.or(returns.map(|_| true)) {
         _ if is_new => disabled_by_scim = active == Some(false),
@@ -103,7 +102,7 @@ impl WriteContext<'_> {
 /// Returns the principal for a new SCIM user, and the events that create it if it is new.
 ///
 /// C6: only `externalId`, which must be the user's subject, selects an existing principal.
-fn find_or_create(
+fn find_or_create_principal(
     context: WriteContext<'_>,
     scim_id: &str,
     resource: &ScimResource,
@@ -164,7 +163,11 @@ fn next_unused_id(context: WriteContext<'_>, first: &PrincipalId) -> PrincipalId
 
 /// Disables the principal and takes away its mapped groups. The principal stays, because the audit
 /// log names it.
-fn delete(context: WriteContext<'_>, id: &str, known: &ScimUser) -> Result<Vec<Event>, Refusal> {
+fn deprovision_user(
+    context: WriteContext<'_>,
+    id: &str,
+    known: &ScimUser,
+) -> Result<Vec<Event>, Refusal> {
     let user = &known.principal;
     let mut events = context.disable_account_owner(&known.resource, user)?;
     if context.has_account_for(user) {

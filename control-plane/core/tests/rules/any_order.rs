@@ -321,7 +321,7 @@ fn violation_checker_detects_reused_uncovered_and_self_approved_grants() {
     let own = |e: &EventEnvelope| {
         let text =
             e.stored_json().replace(r#"{"approver":"user:ben""#, r#"{"approver":"user:dana""#);
-        EventEnvelope::read(&text).expect("an event")
+        EventEnvelope::from_stored_json(&text).expect("an event")
     };
     let alone: Vec<EventEnvelope> = log.iter().map(own).collect();
     assert_eq!(count_violations(&alone, &said).0, 1, "a vote of the requester");

@@ -210,7 +210,10 @@ fn departure_records_the_event_that_replaced_or_removed_a_node_key() {
     let mut world = World::new();
     let name = "edge-1".parse().expect("id");
     let gone = |world: &World, key| {
-        world.state.departure(&name, &key_of(key)).map(|(event, gone)| (event, gone.replaced))
+        world
+            .state
+            .find_node_departure(&name, &key_of(key))
+            .map(|(event, gone)| (event, gone.replaced))
     };
     let remove = || Command::Fleet(fleet::FleetCommand::RemoveNode { name: name.clone() });
     assert_eq!(
@@ -259,9 +262,9 @@ fn legacy_renewal_with_a_new_key_marks_the_old_key_as_replaced() {
         world.state.apply(&envelope).expect("applied");
     }
     let edge = "edge-1".parse().expect("id");
-    let gone = world.state.departure(&edge, &key_of(HASH));
+    let gone = world.state.find_node_departure(&edge, &key_of(HASH));
     assert_eq!(gone.map(|(event, gone)| (event, gone.replaced)), Some((world.state.last, true)));
-    assert!(world.state.departure(&edge, &key_of(OTHER)).is_none());
+    assert!(world.state.find_node_departure(&edge, &key_of(OTHER)).is_none());
 }
 
 #[test]

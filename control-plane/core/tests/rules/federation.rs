@@ -237,7 +237,7 @@ fn an_invited_user_and_their_namesake_at_a_provider_count_as_one_person() {
 fn an_authentication_time_in_the_future_is_ignored() {
     let auth_time = |at: i64| {
         let claims = json!({ "iat": 1_000, "auth_time": at });
-        serde_json::from_value::<Claims>(claims).expect("claims").authentication().auth_time
+        serde_json::from_value::<Claims>(claims).expect("claims").authentication_facts().auth_time
     };
     assert_eq!([auth_time(900), auth_time(1_030), auth_time(9_000)], [900, 1_030, 0]);
 }
@@ -310,7 +310,7 @@ fn a_workload_must_match_issuer_audience_and_every_claim() {
 
 #[test]
 fn an_issuer_needs_tls_unless_it_is_on_this_machine() {
-    let is_valid = |url: &str| TokenIssuer { url: url.into(), ca_pem: None }.check().is_ok();
+    let is_valid = |url: &str| TokenIssuer { url: url.into(), ca_pem: None }.validate().is_ok();
     assert!(is_valid("https://id.example/realms/a") && is_valid("http://127.0.0.1:7406"));
     for url in
         ["", "https://", "http://id.example", "http://localhost.evil", "http://localhost:1@evil"]
@@ -318,7 +318,9 @@ fn an_issuer_needs_tls_unless_it_is_on_this_machine() {
         assert!(!is_valid(url), "{url}");
     }
     assert!(
-        ProviderSettings::new("https://accounts.google.com".into(), "id".into()).check().is_err()
+        ProviderSettings::new("https://accounts.google.com".into(), "id".into())
+            .validate()
+            .is_err()
     );
 }
 

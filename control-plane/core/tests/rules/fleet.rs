@@ -133,7 +133,7 @@ fn resetting_an_override_restores_the_detected_classification() {
     assert!(matches!(world.refused(person("user:dana"), reset()), Refusal::Forbidden { .. }));
     assert_eq!(world.ok(person("user:ben"), reset()).len(), 1);
     let known = &world.state.classifications[&"shop".parse().expect("id")];
-    assert_eq!(known.effective(), before);
+    assert_eq!(known.effective_classifications(), before);
     assert!(world.ok(person("user:ben"), reset()).is_empty(), "nothing to take back");
 }
 

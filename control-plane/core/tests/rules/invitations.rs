@@ -55,7 +55,7 @@ impl World {
     }
 
     fn keys(&self, who: &str) -> Vec<TokenKey> {
-        let keys = self.state.login_keys(&id(who), self.now);
+        let keys = self.state.valid_login_keys(&id(who), self.now);
         keys.into_iter().map(|login| login.key.clone()).collect()
     }
 

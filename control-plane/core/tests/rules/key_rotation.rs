@@ -96,7 +96,7 @@ fn an_early_end_or_a_restore_ends_the_overlap_and_voids_join_tokens() {
 fn the_default_overlap_outlasts_every_issued_token() {
     let mut world = World::new();
     let (login, day) = (DurationMs(3_600_000), DurationMs(86_400_000));
-    assert_eq!(world.state.overlap_for_all_tokens(world.now, login), login);
+    assert_eq!(world.state.min_overlap_covering_tokens(world.now, login), login);
     world.ok(person(ADMIN), issue_token("service:batch", world.now.plus(day)));
-    assert_eq!(world.state.overlap_for_all_tokens(world.now, login), day);
+    assert_eq!(world.state.min_overlap_covering_tokens(world.now, login), day);
 }

@@ -173,7 +173,8 @@ fn restore_recovers_edge_removals_and_sensitive_tags_from_a_node() {
     later.ok(node("edge-1"), report(seen));
     let known = edge_config(&later);
     let tags = |world: &World| {
-        let known = world.state.classifications[&"shop".parse().expect("id")].effective();
+        let known =
+            world.state.classifications[&"shop".parse().expect("id")].effective_classifications();
         let tag = |c: ColumnClassification| c.tag.map(|tag| tag.to_string()).unwrap_or_default();
         known.into_iter().map(tag).collect::<Vec<_>>()
     };
@@ -250,6 +251,6 @@ fn a_report_of_the_lake_does_not_hide_an_undeclared_restore() {
             ActorName::System,
             ReportLogDiverged { source: name(), reason: "other events".into() }.into(),
         );
-        assert_eq!(restore::awaits_declaration(&world.state), !is_declared);
+        assert_eq!(restore::awaits_restore_declaration(&world.state), !is_declared);
     }
 }

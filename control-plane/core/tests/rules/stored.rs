@@ -20,7 +20,7 @@ const LATER: &str = include_str!("../data/events.jsonl");
 fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<ControlState, String> {
     let mut state = ControlState::default();
     for line in lines {
-        let envelope = EventEnvelope::read(line).map_err(|e| e.to_string())?;
+        let envelope = EventEnvelope::from_stored_json(line).map_err(|e| e.to_string())?;
         state.apply(&envelope).map_err(|e| e.to_string())?;
     }
     Ok(state)
@@ -30,7 +30,9 @@ fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<ControlState, 
 fn logs_of_earlier_versions_replay() {
     let old = replay(NOVEMBER.lines()).expect("replayed");
     assert_eq!((old.last.0, old.databases.len(), old.approvals.len()), (36, 1, 4));
-    assert!(old.approvals.values().any(|a| a.seats.count(ApprovalStatus::Revoked) == 1));
+    assert!(
+        old.approvals.values().any(|a| a.seats.count_with_status(ApprovalStatus::Revoked) == 1)
+    );
     let new = replay(DECEMBER.lines()).expect("replayed");
     assert_eq!((new.last.0, new.databases.len(), new.approvals.len()), (46, 1, 5));
     let whole = replay(BEFORE_LEVELS.lines()).expect("replayed");
@@ -66,14 +68,14 @@ fn replayed_fixture_logs_match_the_pinned_state_digests() {
 #[test]
 fn parsed_event_serializes_to_its_original_bytes() {
     for line in NOVEMBER.lines().chain(DECEMBER.lines()) {
-        let envelope = EventEnvelope::read(line).expect("an event");
+        let envelope = EventEnvelope::from_stored_json(line).expect("an event");
         assert_eq!(envelope.stored_json(), line);
         assert_eq!(serde_json::to_string(&envelope).expect("json"), line);
         let payload = format!(r#","event":{},"previous_hash":"#, envelope.payload_json());
         assert!(line.contains(&payload), "{payload}");
     }
     let set = NOVEMBER.lines().find(|l| l.contains("database_set")).expect("a database");
-    let envelope = EventEnvelope::read(set).expect("an event");
+    let envelope = EventEnvelope::from_stored_json(set).expect("an event");
     let today = serde_json::to_string(&envelope.event).expect("json");
     assert_ne!(today, envelope.payload_json(), "today's structs have more fields");
 }
@@ -84,7 +86,7 @@ fn stored_event_can_be_rebuilt_from_its_lake_record() {
     for log in [NOVEMBER, DECEMBER, BEFORE_LEVELS] {
         let (mut epoch, mut previous) = (Epoch(0), EventHash::default());
         for line in log.lines() {
-            let envelope = EventEnvelope::read(line).expect("an event");
+            let envelope = EventEnvelope::from_stored_json(line).expect("an event");
             let actor = envelope.actor.to_string();
             let recorded = RecordedEvent {
                 seq: envelope.seq,
@@ -113,7 +115,7 @@ fn every_event_kind_has_a_fixture_that_still_parses() {
     let later = LATER.lines().filter(|line| !line.starts_with('#'));
     let later = later.map(|line| serde_json::from_str::<Event>(line).expect(line).kind());
     let logged = NOVEMBER.lines().chain(DECEMBER.lines());
-    let logged = logged.map(|line| EventEnvelope::read(line).expect(line).event.kind());
+    let logged = logged.map(|line| EventEnvelope::from_stored_json(line).expect(line).event.kind());
     let found: BTreeSet<String> = logged.chain(later).collect();
     assert!(found.len() >= 34, "{found:?}");
     assert_eq!(found, all_event_kinds(), "a new kind needs a line in tests/data/events.jsonl");
@@ -135,10 +137,11 @@ fn event_from_a_newer_version_is_distinguished_from_corruption() {
     let line = DECEMBER.lines().nth(1).expect("a group");
     assert_eq!(replace_and_rehash(line, "", ""), line, "control");
     for (from, to) in [("group_added", "group_painted"), (r#""name":"#, r#""colour":3,"name":"#)] {
-        let newer =
-            EventEnvelope::read(&replace_and_rehash(line, from, to)).expect_err("not known here");
+        let newer = EventEnvelope::from_stored_json(&replace_and_rehash(line, from, to))
+            .expect_err("not known here");
         assert!(matches!(newer, EventReadError::Newer(_)), "{newer}");
-        let damaged = EventEnvelope::read(&line.replacen(from, to, 1)).expect_err("not written so");
+        let damaged = EventEnvelope::from_stored_json(&line.replacen(from, to, 1))
+            .expect_err("not written so");
         assert!(matches!(damaged, EventReadError::Damaged(_)), "{damaged}");
     }
 }

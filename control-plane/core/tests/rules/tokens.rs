@@ -85,7 +85,7 @@ fn revoke_all_by_an_administrator_also_removes_login_keys() {
     world.run_approved(person(ADA), BOB, world.invitation("user:dana", 1));
     world.redeem("user:dana", 1).expect("she is new");
     let end = || Command::Identity(identity::IdentityCommand::EndTokens { id: id("user:dana") });
-    let keys = |world: &World| world.state.login_keys(&id("user:dana"), world.now).len();
+    let keys = |world: &World| world.state.valid_login_keys(&id("user:dana"), world.now).len();
     world.ok(person("user:dana"), end());
     assert_eq!(keys(&world), 1, "by herself: she logs in again");
     world.ok(person("user:admin"), end());

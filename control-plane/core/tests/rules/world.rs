@@ -126,7 +126,7 @@ impl World {
         let (digest, id) =
             (change.digest, format!("apr-change-{}", self.log.len()).parse().expect("id"));
         self.ok(actor.clone(), approvals::ApprovalCommand::RequestChange { id, change }.into());
-        self.state.pending_change(digest, self.now).expect("requested").id.clone()
+        self.state.find_pending_config_change(digest, self.now).expect("requested").id.clone()
     }
 
     /// Runs a command that must need a second administrator, with the approval of `second`.

@@ -45,10 +45,10 @@ impl AdminHandler {
             serde_json::from_str(&deployment_json).map_err(invalid_argument)?;
         let (state, now) = (self.leader.state(), self.leader.now());
         let actor = state
-            .actor(caller.id())
+            .resolve_actor_chain(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?;
         let (_, target) = state
-            .database_in(&environment, &database)
+            .database_in_environment(&environment, &database)
             .ok_or_else(|| not_found_error("database", &database, "writ databases list"))?;
         let subject = PolicySubject {
             actor: &actor,
@@ -65,7 +65,8 @@ impl AdminHandler {
         );
         let (rules, terms) = permitted
             .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
-        let (run_key, basis) = (run_key_digest(&run_key)?, state.access_basis(caller.id()));
+        let (run_key, basis) =
+            (run_key_digest(&run_key)?, state.policy_and_groups_digest(caller.id()));
         let permitted = PermittedDeployment {
             environment,
             database,
@@ -96,7 +97,7 @@ impl AdminHandler {
         let approval = state
             .approvals
             .get(&id)
-            .filter(|it| it.check_run_key(&caller.actor_name(), &run_key).is_ok())
+            .filter(|it| it.check_requester_and_run_key(&caller.actor_name(), &run_key).is_ok())
             .ok_or_else(missing)?;
         self.leases.renew(id.clone());
         let is_granted = approval.status == ApprovalStatus::Granted;

@@ -111,7 +111,7 @@ impl AdminHandler {
         let (state, now) = (self.leader.state(), self.leader.now());
         let own = caller.delegation().map(|it| &it.id);
         let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
-        let seen = state.delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {
+        let seen = state.active_delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {
             terms.deployment.is_none()
                 && (sees_all || terms.person == *caller.id() || own == Some(&terms.id))
         });
@@ -127,8 +127,11 @@ impl AdminHandler {
         let environments = self.accessible_environments(&state, caller);
         let mut endpoints = self.fleet.mcp_endpoints(&state);
         endpoints.retain(|endpoint| environments.contains(&endpoint.environment));
-        let agents =
-            if own.is_some() { Vec::new() } else { to_strings(state.agents_for(caller.id()).0) };
+        let agents = if own.is_some() {
+            Vec::new()
+        } else {
+            to_strings(state.enabled_agents_default_first(caller.id()).0)
+        };
         v1::ListDelegationsReply { delegations: delegations.collect(), agents, endpoints }
     }
 }
@@ -138,7 +141,7 @@ fn choose_agent(
     person: &PrincipalId,
     wanted: &str,
 ) -> Result<PrincipalId, Status> {
-    match (wanted, state.agents_for(person)) {
+    match (wanted, state.enabled_agents_default_first(person)) {
         ("", (agents, has_default)) => match agents.first() {
             Some(first) if has_default => Ok((*first).clone()),
             Some(_) => Err(invalid_argument(format!(

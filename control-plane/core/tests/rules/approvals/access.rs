@@ -30,7 +30,7 @@ fn request_access(world: &World, group: &str, emergency: bool) -> (ApprovalId, C
             expires: DurationMs(30_000),
             ..HoldTerms::default()
         },
-        basis: world.state.access_basis(&dana()),
+        basis: world.state.policy_and_groups_digest(&dana()),
     });
     (id.clone(), Command::Approvals(ApprovalCommand::RequestAccess { id, request }))
 }
@@ -45,7 +45,8 @@ fn world_with_request(group: &str, emergency: bool) -> (World, ApprovalId) {
 }
 
 fn has_access(world: &World) -> bool {
-    let actor = world.state.actor(&dana()).expect("an actor").with_groups_at(world.now);
+    let actor =
+        world.state.resolve_actor_chain(&dana()).expect("an actor").with_groups_at(world.now);
     actor.principal.groups.len() == 2
 }
 

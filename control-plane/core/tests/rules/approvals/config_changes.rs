@@ -252,7 +252,7 @@ fn an_environment_is_protected_until_two_administrators_say_otherwise() {
     world.ok(ada(), set_protection("prod-eu", None));
     assert!(is_protected(&world));
     assert_eq!(
-        world.log.last().expect("set").event.level(),
+        world.log.last().expect("set").event.min_format_level(),
         12,
         "an older version would not protect it"
     );

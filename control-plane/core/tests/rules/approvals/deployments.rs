@@ -28,7 +28,7 @@ fn request_deployment(world: &World, id: &str, requester: &str) -> Command {
             ..HoldTerms::default()
         },
         run_key: "own".into(),
-        basis: world.state.access_basis(&statement.principal),
+        basis: world.state.policy_and_groups_digest(&statement.principal),
     };
     command(id, DeploymentCommand::Request(Box::new(permitted)))
 }

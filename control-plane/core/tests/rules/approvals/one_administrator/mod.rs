@@ -112,7 +112,7 @@ fn guarded_access(world: &World, before: &World, probes: &Probes) -> BTreeSet<St
             .iter()
             .map(|(key, it)| json!([it, state.classifications.get(key)]).to_string()),
     );
-    for actor in state.principals.keys().flat_map(|id| state.actor(id)) {
+    for actor in state.principals.keys().flat_map(|id| state.resolve_actor_chain(id)) {
         let (id, guarded) =
             (&actor.principal.id, &actor.principal.groups - &groups(&["developers", "analysts"]));
         if before.state.principals.contains_key(id)
@@ -162,7 +162,7 @@ fn try_self_approval(world: &mut World, author: &ActorName, command: Command) {
 }
 
 fn run_without_gate(world: &mut World, actor: ActorName, command: Command) {
-    let decided = batch::decide_each(
+    let decided = batch::decide_commands_in_order(
         &world.state,
         (&actor, world.now),
         std::slice::from_ref(&command),
