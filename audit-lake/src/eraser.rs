@@ -146,7 +146,7 @@ impl Eraser {
                     let waited =
                         matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.counts.approvals += u64::from(waited);
-                    if detachable::strip_detachable(bytes).is_some()
+                    if detachable::strip_detachable_section(bytes).is_some()
                         && listed.file.schema == columns::VERSION
                     {
                         self.counts.erasable += 1;
@@ -164,10 +164,12 @@ impl Eraser {
         }
         // Statements that were running when retention deleted older records exist only in the
         // derived tables.
-        for part in derived::initial_open_records(directory, key.public())? {
+        for part in derived::initial_open_records(directory, key.public_key())? {
             for row in decode_rows(&part) {
                 let StoredRecordRow { bytes, record, .. } = row?;
-                if self.filter.matches(&record) && detachable::strip_detachable(bytes).is_some() {
+                if self.filter.matches(&record)
+                    && detachable::strip_detachable_section(bytes).is_some()
+                {
                     self.counts.erasable += 1;
                     self.first_derived = Some(0);
                 }
@@ -210,7 +212,8 @@ impl Eraser {
         }
         let Some(mirror) = mirror else { return Ok(()) };
         let files = table.visible_files().map(|listed| listed.file.clone()).collect();
-        let left = LakeState::new((directory, key.public()), files, (position, None), checkpoint);
+        let left =
+            LakeState::new((directory, key.public_key()), files, (position, None), checkpoint);
         mirror.sync_bucket(&left)
     }
 }
@@ -220,7 +223,8 @@ impl Eraser {
 fn erase_from_batch(part: &RecordBatch, order: &ErasureOrder) -> Result<RecordBatch, StoreError> {
     let again = |row: Result<StoredRecordRow<'_>, StoreError>| {
         let StoredRecordRow { index, bytes, chain, received_at, record } = row?;
-        let row = match detachable::strip_detachable(bytes).filter(|_| order.covers(index, &record))
+        let row = match detachable::strip_detachable_section(bytes)
+            .filter(|_| order.covers(index, &record))
         {
             Some(bare) => RecordRow::new(index, &record.without_detachable(), bare.to_vec(), chain),
             None => RecordRow::new(index, &record, bytes.to_vec(), chain),

@@ -161,7 +161,7 @@ impl Lake {
         let LockedStorage { directory, lock, key, mirror, opened, checkpoint } =
             LockedStorage::open(config, clock()).await?;
         let position = opened.position;
-        let (public_key, retired) = (key.public(), opened.table.retirement().cloned());
+        let (public_key, retired) = (key.public_key(), opened.table.retirement().cloned());
         let shared = LakeState::new(
             (directory, public_key),
             opened.files,

@@ -112,7 +112,9 @@ impl SignedErasure {
     /// Returns true if one of `keys` signed the order.
     pub(crate) fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
         let (bytes, signature) = (self.order.bytes_to_sign(), hex::decode(&self.signature));
-        signature.is_ok_and(|signature| keys.iter().any(|key| key.verifies(&bytes, &signature)))
+        signature.is_ok_and(|signature| {
+            keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))
+        })
     }
 
     /// Returns the JSON that the table's log stores.

@@ -99,7 +99,7 @@ impl IngestService for Lake {
                         let chain = ChainHash::from_slice(&record.chain).expect("32 bytes");
                         let framed =
                             ChainedRecordRef { seq: record.seq, bytes: &record.record, chain };
-                        head.accept(framed).expect("the next record");
+                        head.verify_and_advance(framed).expect("the next record");
                         held.records.push(Record::decode(&record.record).expect("a record"));
                     }
                     held.chains.insert(batch.source, head);

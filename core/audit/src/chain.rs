@@ -17,7 +17,7 @@ impl ChainHash {
 
     /// Returns the hash after appending `bytes` to the chain.
     #[must_use]
-    pub fn next(&self, bytes: &[u8]) -> Self {
+    pub fn next_hash_after(&self, bytes: &[u8]) -> Self {
         Self(sha256(&[&self.0, bytes]))
     }
 
@@ -127,18 +127,18 @@ impl ChainState {
     /// Appends `bytes` as the next record. Returns its sequence number and chain hash.
     pub fn append(&mut self, bytes: &[u8]) -> (u64, ChainHash) {
         self.seq = self.seq.saturating_add(1);
-        self.chain = self.chain.next(detachable::hashed_part(bytes));
+        self.chain = self.chain.next_hash_after(detachable::hashed_part(bytes));
         (self.seq, self.chain)
     }
 
     /// Verifies that `record` extends the chain, and advances the head to it.
-    pub fn accept(&mut self, record: ChainedRecordRef<'_>) -> Result<(), ChainError> {
+    pub fn verify_and_advance(&mut self, record: ChainedRecordRef<'_>) -> Result<(), ChainError> {
         let expected = self.seq.saturating_add(1);
         if record.seq != expected {
             return Err(ChainError::Hole { expected, found: record.seq });
         }
-        let chain = self.chain.next(detachable::hashed_part(record.bytes));
-        if chain != record.chain || !detachable::matches_digest(record.bytes) {
+        let chain = self.chain.next_hash_after(detachable::hashed_part(record.bytes));
+        if chain != record.chain || !detachable::is_detachable_digest_valid(record.bytes) {
             return Err(ChainError::Broken {
                 seq: record.seq,
                 expected: chain,
@@ -160,15 +160,15 @@ mod tests {
         let mut lake = ChainState::default();
         for bytes in [b"one".as_slice(), b"two", b"three"] {
             let (seq, chain) = source.append(bytes);
-            lake.accept(ChainedRecordRef { seq, bytes, chain }).expect("next");
+            lake.verify_and_advance(ChainedRecordRef { seq, bytes, chain }).expect("next");
         }
         assert_eq!(source, lake);
         let mut ahead = source;
         let (seq, chain) = ahead.append(b"four");
         let hole = ChainedRecordRef { seq: seq + 1, bytes: b"four", chain };
-        assert_eq!(lake.accept(hole), Err(ChainError::Hole { expected: 4, found: 5 }));
+        assert_eq!(lake.verify_and_advance(hole), Err(ChainError::Hole { expected: 4, found: 5 }));
         let altered = ChainedRecordRef { seq, bytes: b"f0ur", chain };
-        assert!(matches!(lake.accept(altered), Err(ChainError::Broken { seq: 4, .. })));
+        assert!(matches!(lake.verify_and_advance(altered), Err(ChainError::Broken { seq: 4, .. })));
         assert_eq!(source, lake, "a refused record moves nothing");
     }
 }

@@ -110,7 +110,7 @@ impl SignableContent for Checkpoint {
             at: CanonicalCodec::take(&mut reader)?,
             previous: CanonicalCodec::take(&mut reader)?,
         };
-        reader.finish()?;
+        reader.expect_end_of_input()?;
         Ok(checkpoint)
     }
 }
@@ -154,14 +154,14 @@ mod tests {
     fn a_signature_covers_every_byte() {
         let key = SigningKey::from_seed(&[5; 32]).expect("seed");
         let signed = checkpoint().sign(&key);
-        assert_eq!(signed.verify(&[key.public()]), Ok(&checkpoint()));
+        assert_eq!(signed.verify(&[key.public_key()]), Ok(&checkpoint()));
         let bytes = signed.to_bytes();
         assert_eq!(SignedCheckpoint::decode(&bytes).as_ref(), Ok(&signed));
         for index in 0..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[index] ^= 1;
             let accepted = SignedCheckpoint::decode(&flipped)
-                .is_ok_and(|decoded| decoded.verify(&[key.public()]).is_ok());
+                .is_ok_and(|decoded| decoded.verify(&[key.public_key()]).is_ok());
             assert!(!accepted, "byte {index} is not covered");
         }
     }
@@ -171,10 +171,10 @@ mod tests {
         let key = SigningKey::from_seed(&[5; 32]).expect("seed");
         let other = SigningKey::from_seed(&[6; 32]).expect("seed");
         let mut signed = checkpoint().sign(&key);
-        let unknown = signed.verify(&[other.public()]).expect_err("unknown");
-        assert_eq!(unknown, SignatureError::UnknownKey(key.public().id()));
-        signed.key = other.public().id();
-        let forged = signed.verify(&[other.public()]).expect_err("forged");
-        assert_eq!(forged, SignatureError::Altered(other.public().id()));
+        let unknown = signed.verify(&[other.public_key()]).expect_err("unknown");
+        assert_eq!(unknown, SignatureError::UnknownKey(key.public_key().id()));
+        signed.key = other.public_key().id();
+        let forged = signed.verify(&[other.public_key()]).expect_err("forged");
+        assert_eq!(forged, SignatureError::Altered(other.public_key().id()));
     }
 }

@@ -124,12 +124,12 @@ impl<'a> CanonicalReader<'a> {
 
     /// Returns the unread bytes.
     #[must_use]
-    pub fn rest(&self) -> &'a [u8] {
+    pub fn remaining_bytes(&self) -> &'a [u8] {
         self.rest
     }
 
     /// Finishes reading. Fails if any bytes remain.
-    pub fn finish(self) -> Result<(), DecodeError> {
+    pub fn expect_end_of_input(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.rest.len())) }
     }
 }

@@ -46,19 +46,19 @@ pub fn hashed_part(bytes: &[u8]) -> &[u8] {
 /// Returns the record without its detachable section, or `None` if it has none. The result has the
 /// same chain hash and Merkle leaf.
 #[must_use]
-pub fn strip_detachable(bytes: &[u8]) -> Option<&[u8]> {
+pub fn strip_detachable_section(bytes: &[u8]) -> Option<&[u8]> {
     let hashed = hashed_part(bytes);
     (hashed.len() < bytes.len()).then_some(hashed)
 }
 
 /// Returns true if the record's detachable section was removed.
 #[must_use]
-pub fn is_stripped(bytes: &[u8]) -> bool {
+pub fn is_detachable_stripped(bytes: &[u8]) -> bool {
     hashed_part_end(bytes) == Some(bytes.len())
 }
 
 /// Returns true if the detachable section is absent or matches the digest in the record.
-pub(crate) fn matches_digest(bytes: &[u8]) -> bool {
+pub(crate) fn is_detachable_digest_valid(bytes: &[u8]) -> bool {
     let Some(beside) = hashed_part_end(bytes).and_then(|end| bytes.get(end..)) else { return true };
     beside.is_empty() || hashed_part(bytes).last_chunk() == Some(&sha256(&[beside]))
 }
@@ -79,13 +79,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     if beside.is_empty() {
         return Ok(record);
     }
-    if !matches_digest(bytes) {
+    if !is_detachable_digest_valid(bytes) {
         return Err(DecodeError::Apart("does not match the digest of its SQL and values"));
     }
     let mut reader = CanonicalReader::new(beside);
     reader.read_array::<SALT_BYTES>("salt")?;
     let quotes = DetachableContent::decode_content(&mut reader)?;
-    reader.finish()?;
+    reader.expect_end_of_input()?;
     // Each value has exactly one encoding.
     if quotes.is_empty() || !quotes.restore_into(&mut record) {
         return Err(DecodeError::Apart("has the SQL and values of another record"));
@@ -127,7 +127,7 @@ impl DetachableContent {
     }
 
     /// Returns the placeholders that replace this content in the hashed part.
-    fn placeholders(&self) -> Self {
+    fn to_redacted_placeholders(&self) -> Self {
         Self {
             text: TextValue::Redacted,
             details: vec![String::new(); self.details.len()],
@@ -138,14 +138,14 @@ impl DetachableContent {
     /// Restores this content into a record that has only placeholders. Returns false if it does not
     /// belong to that record.
     fn restore_into(self, record: &mut Record) -> bool {
-        if Self::from_record(record) != Some(self.placeholders()) {
+        if Self::from_record(record) != Some(self.to_redacted_placeholders()) {
             return false;
         }
-        self.overwrite_in(record);
+        self.overwrite_record_fields(record);
         true
     }
 
-    fn overwrite_in(self, record: &mut Record) {
+    fn overwrite_record_fields(self, record: &mut Record) {
         let Self { text, details, binds } = self;
         match &mut record.body {
             RecordBody::Intent(intent) => {
@@ -190,8 +190,9 @@ impl Record {
     #[must_use]
     pub fn without_detachable(&self) -> Self {
         let mut record = self.clone();
-        let left = DetachableContent::from_record(self).map(|quotes| quotes.placeholders());
-        left.into_iter().for_each(|left| left.overwrite_in(&mut record));
+        let left =
+            DetachableContent::from_record(self).map(|quotes| quotes.to_redacted_placeholders());
+        left.into_iter().for_each(|left| left.overwrite_record_fields(&mut record));
         record
     }
 
@@ -206,7 +207,7 @@ impl Record {
         let mut beside = salt.to_vec();
         quotes.encode_content(&mut beside);
         let mut out = Vec::with_capacity(512);
-        let whole = begin_record(&mut out);
+        let whole = begin_detachable_record(&mut out);
         self.without_detachable().encode(&mut out);
         patch_hashed_length(whole, &mut out);
         out.extend_from_slice(&sha256(&[&beside]));
@@ -217,7 +218,7 @@ impl Record {
 
 /// Starts a version 4 record in `out` and returns its offset. Call [`patch_hashed_length`] just before appending
 /// the digest.
-pub(crate) fn begin_record(out: &mut Vec<u8>) -> usize {
+pub(crate) fn begin_detachable_record(out: &mut Vec<u8>) -> usize {
     let at = out.len();
     out.extend_from_slice(&[DETACHABLE_VERSION, 0, 0, 0, 0]);
     at
@@ -246,17 +247,17 @@ mod tests {
             let bytes = record.to_detachable_bytes(salt);
             prop_assert_eq!(Record::decode(&bytes), Ok(record.clone()));
             let left = record.without_detachable();
-            let Some(bare) = strip_detachable(&bytes) else {
+            let Some(bare) = strip_detachable_section(&bytes) else {
                 prop_assert_eq!(&bytes, &record.to_bytes());
                 return Ok(());
             };
-            prop_assert!(is_stripped(bare) && !is_stripped(&bytes));
+            prop_assert!(is_detachable_stripped(bare) && !is_detachable_stripped(&bytes));
             prop_assert_eq!(Record::decode(bare), Ok(left));
             prop_assert_eq!(merkle::leaf_hash(bare), merkle::leaf_hash(&bytes));
             let (seq, chain) = ChainState::default().append(&bytes);
             for bytes in [bare, &bytes] {
                 let framed = ChainedRecordRef { seq, bytes, chain };
-                prop_assert!(ChainState::default().accept(framed).is_ok());
+                prop_assert!(ChainState::default().verify_and_advance(framed).is_ok());
             }
             let again = record.to_detachable_bytes(salt.map(|byte| byte ^ 1));
             prop_assert_ne!(merkle::leaf_hash(&again), merkle::leaf_hash(&bytes), "the digest has the salt in it");
@@ -272,7 +273,7 @@ mod tests {
             let at = place.index(bytes.len());
             flipped[at] ^= 1 << bit;
             let altered = ChainedRecordRef { seq, bytes: &flipped, chain };
-            prop_assert!(ChainState::default().accept(altered).is_err(), "byte {}", at);
+            prop_assert!(ChainState::default().verify_and_advance(altered).is_err(), "byte {}", at);
             if is_version_4(&bytes) && is_version_4(&flipped) {
                 prop_assert!(Record::decode(&flipped).is_err() || at < hashed_part(&bytes).len());
             }

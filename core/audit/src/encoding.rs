@@ -128,7 +128,8 @@ impl CanonicalCodec for SessionProfile {
     }
     fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         let common = Self::decode_common_fields(reader)?;
-        let delegation = (!reader.rest().is_empty()).then(|| CanonicalCodec::take(reader));
+        let delegation =
+            (!reader.remaining_bytes().is_empty()).then(|| CanonicalCodec::take(reader));
         Ok(Self { delegation: delegation.transpose()?, ..common })
     }
 }
@@ -255,7 +256,7 @@ fn decode_length_prefixed<T: CanonicalCodec>(
 ) -> Result<T, DecodeError> {
     let mut inner = CanonicalReader::new(reader.read_blob(what)?);
     let value = T::take(&mut inner)?;
-    inner.finish()?;
+    inner.expect_end_of_input()?;
     Ok(value)
 }
 
@@ -328,7 +329,7 @@ impl Record {
     /// Appends the canonical bytes to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let header = |kind, out: &mut Vec<u8>| {
-            put_header(self.body.version(), kind, &self.source, self.seq, self.at, out);
+            put_header(self.body.min_format_version(), kind, &self.source, self.seq, self.at, out);
         };
         macro_rules! put {
             ($kind:ident, $body:expr) => {{
@@ -396,11 +397,11 @@ impl Record {
             }
             _ => {}
         }
-        if version != body.version() {
+        if version != body.min_format_version() {
             // Each value has exactly one encoding.
             return Err(DecodeError::Tag { what: "version of this kind", tag: u64::from(version) });
         }
-        reader.finish()?;
+        reader.expect_end_of_input()?;
         Ok(Self { source, seq, at, body })
     }
 }

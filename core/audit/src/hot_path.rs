@@ -78,7 +78,7 @@ impl EncodedStatement {
         }
         let length = usize::try_from(reader.read_varint().ok()?).ok()?;
         reader.read_bytes(length, "text").ok()?;
-        let details = reader.rest();
+        let details = reader.remaining_bytes();
         let mut quotes = Vec::with_capacity(text.len() + details.len() + 16);
         quotes.push(CLEAR_TEXT_TAG);
         put_blob(text.as_bytes(), &mut quotes);
@@ -119,7 +119,7 @@ impl EncodedStatement {
     /// Returns true if the record keeps the SQL, or would keep it if it were not too large. SQL
     /// that the record omits must not be shown anywhere else.
     #[must_use]
-    pub fn keeps_text(&self) -> bool {
+    pub fn is_sql_recorded(&self) -> bool {
         matches!(
             TextValue::take(&mut CanonicalReader::new(&self.detachable)),
             Ok(TextValue::Clear(_) | TextValue::Digest { .. })
@@ -128,7 +128,7 @@ impl EncodedStatement {
 
     /// Returns the SQL, or `None` if the record does not keep it in plaintext.
     #[must_use]
-    pub fn clear_text(&self) -> Option<&str> {
+    pub fn plaintext_sql(&self) -> Option<&str> {
         let mut reader = CanonicalReader::new(&self.detachable);
         (reader.read_byte("text value").ok()? == CLEAR_TEXT_TAG)
             .then(|| reader.read_str("text").ok())?
@@ -311,7 +311,7 @@ pub fn encode_intent(header: RecordHeader<'_>, intent: &IntentRef<'_>, out: &mut
         || Arc::clone(&intent.profile.stripped),
         |whole| encode_length_prefixed(&whole),
     );
-    put_intent(header, intent, (&whole, intent.binds), out);
+    put_intent_record(header, intent, (&whole, intent.binds), out);
 }
 
 /// Appends an intent record with a detachable section, with the same bytes as
@@ -324,22 +324,22 @@ pub fn encode_detachable_intent(
 ) {
     let bare = &*intent.profile.stripped;
     let Some(SaltedDigest { digest_and_salt }) = seal else {
-        return put_intent(header, intent, (bare, intent.binds), out);
+        return put_intent_record(header, intent, (bare, intent.binds), out);
     };
     let binds = match intent.binds {
         BindValuesRef::Clear(count, _) => BindValuesRef::Redacted(count),
         BindValuesRef::Sealed(_) => BindValuesRef::Redacted(0),
         left => left,
     };
-    let begun = detachable::begin_record(out);
-    put_intent(header, intent, (bare, binds), out);
+    let begun = detachable::begin_detachable_record(out);
+    put_intent_record(header, intent, (bare, binds), out);
     detachable::patch_hashed_length(begun, out);
     out.extend_from_slice(digest_and_salt);
     out.extend_from_slice(&intent.profile.detachable);
     put_binds(intent.binds, out);
 }
 
-fn put_intent(
+fn put_intent_record(
     header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
     (profile, binds): (&[u8], BindValuesRef<'_>),

@@ -47,7 +47,7 @@ impl PublicKey {
 
     /// Returns true if `signature` is this key's signature of `message`.
     #[must_use]
-    pub fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub fn is_valid_signature(&self, message: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ED25519, &self.0).verify(message, signature).is_ok()
     }
 }
@@ -89,7 +89,7 @@ impl SigningKey {
 
     /// Returns the matching public key.
     #[must_use]
-    pub fn public(&self) -> PublicKey {
+    pub fn public_key(&self) -> PublicKey {
         self.public
     }
 

@@ -71,7 +71,7 @@ pub fn empty_root() -> MerkleHash {
 }
 
 /// The largest power of two below `size`; `size` must be at least 2.
-fn split_point(size: u64) -> u64 {
+fn left_subtree_size(size: u64) -> u64 {
     1 << (63 - size.saturating_sub(1).max(1).leading_zeros())
 }
 
@@ -84,7 +84,7 @@ pub fn root(leaves: &[MerkleHash]) -> MerkleHash {
 }
 
 fn split_leaves(leaves: &[MerkleHash]) -> (&[MerkleHash], &[MerkleHash]) {
-    let middle = usize::try_from(split_point(leaves.len() as u64)).unwrap_or(usize::MAX);
+    let middle = usize::try_from(left_subtree_size(leaves.len() as u64)).unwrap_or(usize::MAX);
     leaves.split_at_checked(middle).unwrap_or((leaves, &[]))
 }
 
@@ -303,7 +303,7 @@ mod tests {
             [] => empty_root(),
             [one] => *one,
             many => {
-                let middle = usize::try_from(split_point(many.len() as u64)).expect("small");
+                let middle = usize::try_from(left_subtree_size(many.len() as u64)).expect("small");
                 node_hash(root_by_definition(&many[..middle]), root_by_definition(&many[middle..]))
             }
         }

@@ -80,7 +80,7 @@ pub enum RecordBody {
 impl RecordBody {
     /// Returns the lowest format version that can represent this content.
     #[must_use]
-    pub fn version(&self) -> u8 {
+    pub fn min_format_version(&self) -> u8 {
         match self {
             Self::Intent(Intent { session, inputs: Some(_), .. })
                 if session.delegation.is_some() =>

@@ -40,7 +40,7 @@ proptest! {
         let mut chain = ChainState::default();
         let (seq, hash) = chain.append(&bytes);
         let altered = ChainedRecordRef { seq, bytes: &flipped, chain: hash };
-        prop_assert!(ChainState::default().accept(altered).is_err());
+        prop_assert!(ChainState::default().verify_and_advance(altered).is_err());
         prop_assert_ne!(merkle::leaf_hash(&flipped), merkle::leaf_hash(&bytes));
     }
 

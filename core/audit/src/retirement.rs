@@ -51,7 +51,7 @@ impl SignableContent for Retirement {
             at: CanonicalCodec::take(&mut reader)?,
             rule: CanonicalCodec::take(&mut reader)?,
         };
-        reader.finish()?;
+        reader.expect_end_of_input()?;
         Ok(retirement)
     }
 }
@@ -84,11 +84,11 @@ mod tests {
         };
         let key = |seed| SigningKey::from_seed(&[seed; 32]).expect("a seed");
         let signed = retirement.clone().sign(&key(1));
-        let keys = [key(1).public()];
+        let keys = [key(1).public_key()];
         assert_eq!(signed.verify(&keys), Ok(&retirement));
         assert_eq!(SignedRetirement::decode(&signed.to_bytes()), Ok(signed.clone()));
-        let other = SignatureError::UnknownKey(key(1).public().id());
-        assert_eq!(signed.verify(&[key(2).public()]), Err(other));
+        let other = SignatureError::UnknownKey(key(1).public_key().id());
+        assert_eq!(signed.verify(&[key(2).public_key()]), Err(other));
         let mut altered = signed;
         altered.content.rule = "1 day".into();
         altered.verify(&keys).expect_err("altered");

@@ -40,7 +40,7 @@ impl<T: SignableContent> Signed<T> {
     #[must_use]
     pub fn new(content: T, key: &SigningKey) -> Self {
         let signature = key.sign(&content.to_bytes());
-        Self { content, key: key.public().id(), signature }
+        Self { content, key: key.public_key().id(), signature }
     }
 
     /// Verifies the signature against the trusted `keys`, and returns the content.
@@ -49,7 +49,7 @@ impl<T: SignableContent> Signed<T> {
             .iter()
             .find(|key| key.id() == self.key)
             .ok_or_else(|| SignatureError::UnknownKey(self.key.clone()))?;
-        if key.verifies(&self.content.to_bytes(), &self.signature) {
+        if key.is_valid_signature(&self.content.to_bytes(), &self.signature) {
             Ok(&self.content)
         } else {
             Err(SignatureError::Altered(self.key.clone()))
@@ -75,7 +75,7 @@ impl<T: SignableContent> Signed<T> {
             key: KeyId(CanonicalCodec::take(&mut reader)?),
             signature: CanonicalCodec::take(&mut reader)?,
         };
-        reader.finish()?;
+        reader.expect_end_of_input()?;
         Ok(signed)
     }
 }

@@ -255,7 +255,8 @@ impl<'p> PackWriter<'p> {
             return Ok(());
         };
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
-        let bare = detachable::strip_detachable(&bytes).filter(|bare| leaf_hash(bare) == its);
+        let bare =
+            detachable::strip_detachable_section(&bytes).filter(|bare| leaf_hash(bare) == its);
         let line = match redaction::redact_record(&record, self.options.with_text) {
             // The record is verifiable without its text.
             Some(_) if bare.is_some() => {

@@ -160,7 +160,7 @@ impl SpoolJournal {
         Arc::new(move |body| {
             let common = &journal.common;
             let is_taken = common.has_started.load(Ordering::Relaxed)
-                && common.spool.lake_format_version() >= body.version();
+                && common.spool.lake_format_version() >= body.min_format_version();
             if is_taken {
                 journal.write_record(clock(), body);
             }

@@ -203,7 +203,7 @@ impl UnplacedSegment {
         let mut index = Vec::new();
         let all = self.writer.all_bytes();
         while let Some((record, next)) = entry_at(all, end) {
-            if last.accept(record).is_err() {
+            if last.verify_and_advance(record).is_err() {
                 break;
             }
             update_sparse_index(&mut index, before, record.seq, end);
@@ -341,7 +341,7 @@ fn used_len(bytes: &[u8]) -> usize {
 
 /// Computes a checksum that detects torn writes. It is not keyed.
 pub(super) fn checksum(bytes: &[u8]) -> ChainHash {
-    ChainHash::START.next(bytes)
+    ChainHash::START.next_hash_after(bytes)
 }
 
 fn encode_header(before: ChainState, source: &str) -> Vec<u8> {

@@ -59,7 +59,7 @@ fn verify_chain(spool: &Spool, from: ChainState) -> ChainState {
             return state;
         }
         for record in records {
-            state.accept(record.as_ref()).expect("follows");
+            state.verify_and_advance(record.as_ref()).expect("follows");
             assert_eq!(record.bytes.first_chunk(), Some(&record.seq.to_be_bytes()));
         }
     }

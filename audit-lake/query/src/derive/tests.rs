@@ -153,7 +153,7 @@ impl LakeView for FakeLakeView {
         self.directory.path()
     }
     fn key(&self) -> PublicKey {
-        key().public()
+        key().public_key()
     }
     fn retirement_proof(
         &self,
@@ -203,7 +203,7 @@ impl FakeLakeView {
         let files = files.iter().map(|file| (file.first, listed(file))).collect();
         let mut findings = Vec::new();
         let log = DeltaLog { files, ..DeltaLog::default() };
-        let keys = [key().public()];
+        let keys = [key().public_key()];
         let said = read_verified_manifest(self.directory(), &keys);
         check_derived(self.directory(), (said, &keys), (&log, 0), derive_tables, &mut findings);
         findings
@@ -290,7 +290,7 @@ fn derived_lake() -> (Arc<FakeLakeView>, DerivedManifest) {
     let lake = FakeLakeView::new();
     lake.publish(vec![lake.write_file(&random_records(&mut TestRng(7), 250))]);
     assert!(lake.derive_step(100) && lake.derive_step(100));
-    let derived = manifest_or_empty(lake.directory(), key().public());
+    let derived = manifest_or_empty(lake.directory(), key().public_key());
     assert_eq!((derived.parts.len(), derived.derived_end_index()), (2, 200));
     (lake, derived)
 }
@@ -391,7 +391,7 @@ async fn damaged_or_forged_manifest_does_not_change_query_results() {
     }
     // It is made again.
     assert!(lake.derive_step(100));
-    assert_eq!(manifest_or_empty(lake.directory(), key().public()).derived_end_index(), 100);
+    assert_eq!(manifest_or_empty(lake.directory(), key().public_key()).derived_end_index(), 100);
     assert_matches_records(&lake, &engine, "made again").await;
 }
 
@@ -423,7 +423,7 @@ async fn old_parts_are_merged_and_still_verified() {
     while lake.derive_step(14) {
         steps += 1;
     }
-    let derived = manifest_or_empty(lake.directory(), key().public());
+    let derived = manifest_or_empty(lake.directory(), key().public_key());
     let merged = derived.parts.iter().map(|part| part.steps.len());
     assert_eq!(
         merged.collect::<Vec<_>>(),
@@ -469,7 +469,7 @@ async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     files.push(lake.write_file(&ended));
     lake.publish(files);
     let after = |when: &str| {
-        assert_eq!(manifest_or_empty(lake.directory(), key().public()).open.len(), 2, "{when}");
+        assert_eq!(manifest_or_empty(lake.directory(), key().public_key()).open.len(), 2, "{when}");
         assert_eq!(lake.findings(), [], "{when}");
     };
     after("set aside");
@@ -477,7 +477,7 @@ async fn excess_open_statements_are_set_aside_and_still_get_late_outcomes() {
     while lake.derive_step(5) {}
     after("with late ends");
     assert!(
-        manifest_or_empty(lake.directory(), key().public()).derived_end_index() > count,
+        manifest_or_empty(lake.directory(), key().public_key()).derived_end_index() > count,
         "the control"
     );
     assert_matches_records(&lake, &engine, "with late ends").await;

@@ -49,7 +49,7 @@ pub fn claim(
         )));
     }
     let key = keys::load_or_create(key_file)?;
-    let own = SignedObject::sign(PUBLIC_KEY_OBJECT, format!("{}\n", key.public()).into(), &key);
+    let own = SignedObject::sign(PUBLIC_KEY_OBJECT, format!("{}\n", key.public_key()).into(), &key);
     // Compare first: a store without conditional writes would overwrite the other lake's key.
     if there.is_some_and(|there| there != own) || !bucket.put_immutable(PUBLIC_KEY_OBJECT, &own)? {
         return Err(anothers());

@@ -155,7 +155,7 @@ impl BucketMirror {
             let object = if is_listed { self.bucket.get(name)? } else { None };
             let is_own = |object: &SignedObject| match sha256 {
                 Some(committed) => log::sha256_hex(&object.bytes) == committed,
-                None => object.is_signed_by(name, self.key.public()),
+                None => object.is_signed_by(name, self.key.public_key()),
             };
             match object {
                 Some(own) if is_own(&own) => layout::store_download(&self.lake, name, &own.bytes)?,

@@ -31,6 +31,6 @@ impl SignedObject {
     /// Returns true if `key` signed this object under `name`.
     pub(super) fn is_signed_by(&self, name: &str, key: PublicKey) -> bool {
         let signature = hex::decode(&self.signature).unwrap_or_default();
-        key.verifies(&bytes_to_sign(name, &self.bytes), &signature)
+        key.is_valid_signature(&bytes_to_sign(name, &self.bytes), &signature)
     }
 }

@@ -467,7 +467,7 @@ mod tests {
             [("\"at_us\":300,", "\"at_us\":299,"), ("\"at_us\":300,", "\"at_us\": 300,")]
         {
             std::fs::write(&path, text.replace(from, to)).expect("edited");
-            let public = SigningKey::from_seed(&[5; 32]).expect("a seed").public();
+            let public = SigningKey::from_seed(&[5; 32]).expect("a seed").public_key();
             let holds = |signed: Result<SignedCheckpoint, StoreError>| {
                 signed.is_ok_and(|signed| signed.verify(&[public]).is_ok())
             };

@@ -17,7 +17,7 @@ const GROUP_OTHER_MODE_BITS: u32 = 0o077;
 pub fn load_or_create(path: &Path) -> Result<SigningKey, StoreError> {
     let key = if path.exists() { load(path)? } else { create(path)? };
     let public = public_key_path(path);
-    std::fs::write(&public, format!("{}\n", key.public())).map_err(file_error(&public))?;
+    std::fs::write(&public, format!("{}\n", key.public_key())).map_err(file_error(&public))?;
     Ok(key)
 }
 
@@ -80,8 +80,8 @@ mod tests {
     fn key_is_created_once_and_must_have_mode_0600() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("checkpoint.key");
-        let made = load_or_create(&path).expect("made").public();
-        assert_eq!(load_or_create(&path).expect("loaded").public(), made);
+        let made = load_or_create(&path).expect("made").public_key();
+        assert_eq!(load_or_create(&path).expect("loaded").public_key(), made);
         assert_eq!(load_public(&public_key_path(&path)).expect("public"), made);
         let mode = std::fs::metadata(&path).expect("file").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -248,7 +248,7 @@ impl SignedDerivedManifest {
     fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
         let (bytes, signature) = (Self::bytes_to_sign(&self.derived), hex::decode(&self.signature));
         let (Ok(bytes), Ok(signature)) = (bytes, signature) else { return false };
-        keys.iter().any(|key| key.verifies(&bytes, &signature))
+        keys.iter().any(|key| key.is_valid_signature(&bytes, &signature))
     }
 }
 
@@ -327,7 +327,7 @@ pub fn derive_next_part(
     derive: Deriver,
 ) -> Result<bool, StoreError> {
     let first = files.first().map_or(0, |file| file.first);
-    let mut derived = manifest_or_empty(lake, key.public()).reset_if_begins_after(first);
+    let mut derived = manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first);
     let directory = lake.join(DIRECTORY);
     let mut replaced = derived.drop_parts_before(first);
     let from = derived.derived_end_index();
@@ -501,7 +501,8 @@ pub fn truncate_tables_from_index(
     from: u64,
     key: &SigningKey,
 ) -> Result<(), StoreError> {
-    let (directory, mut derived) = (lake.join(DIRECTORY), manifest_or_empty(lake, key.public()));
+    let (directory, mut derived) =
+        (lake.join(DIRECTORY), manifest_or_empty(lake, key.public_key()));
     let gone =
         derived.parts.split_off(derived.parts.partition_point(|part| part.end_index() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
@@ -556,7 +557,7 @@ pub async fn derive_continuously(
                 derive,
             );
             lake.set_derived_end_index(
-                manifest_or_empty(&lake.directory, key.public()).derived_end_index(),
+                manifest_or_empty(&lake.directory, key.public_key()).derived_end_index(),
             );
             is_more
         };

@@ -405,7 +405,7 @@ impl IngestWriter {
         self.shared.add_to_duplicate_count((before - fresh.len()) as u64);
         let mut records = Vec::with_capacity(fresh.len());
         for frame in &fresh {
-            head.accept(frame.as_ref())
+            head.verify_and_advance(frame.as_ref())
                 .map_err(|error| IngestError::Chain { source_name: source.to_owned(), error })?;
             records.push(record_validation::decode_and_validate(source, frame)?);
         }

@@ -42,7 +42,7 @@ pub(crate) fn decode_and_validate(
         seq: frame.seq,
         error,
     })?;
-    if detachable::is_stripped(&frame.bytes) {
+    if detachable::is_detachable_stripped(&frame.bytes) {
         let error = DecodeError::Apart("arrived without its SQL and values");
         return Err(IngestError::Malformed {
             source_name: source.to_owned(),

@@ -110,7 +110,7 @@ impl RetentionJob {
     /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
     pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
         let lake = self.table.parent().unwrap_or(&self.table);
-        let parts = derived::manifest_or_empty(lake, self.key.public()).parts;
+        let parts = derived::manifest_or_empty(lake, self.key.public_key()).parts;
         let ends = parts
             .iter()
             .take_while(|part| part.newest < self.cutoff.0)
@@ -160,7 +160,7 @@ impl RetentionJob {
     /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The
     /// receive times in the files are unsigned, and so do not suffice.
     fn is_sealed_before_cutoff(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
-        let keys = [self.key.public()];
+        let keys = [self.key.public_key()];
         // The first checkpoints may come from a clock that was ahead.
         for signed in
             checkpoint_bundles::covering_checkpoints(lake, end)?.take(CHECKPOINTS_SEARCHED_MAX)

@@ -293,7 +293,7 @@ impl RecordVerifier<'_> {
             match Record::decode(bytes) {
                 Ok(record) => {
                     let mut orders = self.log.erasures.iter().map(|erasure| &erasure.order);
-                    if detachable::is_stripped(bytes)
+                    if detachable::is_detachable_stripped(bytes)
                         && !orders.any(|order| order.covers(index, &record))
                     {
                         let what =
@@ -356,7 +356,7 @@ impl RecordVerifier<'_> {
     ) {
         let (source, seq) = (&record.source, record.seq);
         let mut head = self.position.heads.get(source).copied().unwrap_or_default();
-        if let Err(error) = head.accept(ChainedRecordRef { seq, bytes, chain }) {
+        if let Err(error) = head.verify_and_advance(ChainedRecordRef { seq, bytes, chain }) {
             self.report_bad_record(place, source, seq, describe_chain_error(&error));
             head = ChainState { seq, chain };
         }

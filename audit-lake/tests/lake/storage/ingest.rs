@@ -67,7 +67,7 @@ async fn altered_and_mislabelled_records_are_refused() {
     let refused = append(&lake, "edge-2", framed.clone()).await.expect_err("another's");
     assert!(matches!(refused, IngestError::Mislabelled { .. }), "{refused}");
     let bytes = b"no record".to_vec();
-    let chain = ChainHash::START.next(&bytes);
+    let chain = ChainHash::START.next_hash_after(&bytes);
     let garbage = vec![ChainedRecord { seq: 1, bytes, chain }];
     let refused = append(&lake, "edge-1", garbage).await.expect_err("garbage");
     assert!(matches!(refused, IngestError::Malformed { seq: 1, .. }), "{refused}");

@@ -194,7 +194,7 @@ async fn deletion_without_a_valid_retention_proof_is_reported() {
     lake.close().await.expect("closed");
     assert!(verify_lake(&files).is_intact(), "the control");
     // Somebody who has another key says that the lake did it.
-    let stranger = writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public();
+    let stranger = writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public_key();
     let report = verify(&files.lake(), &[stranger]).expect("verified");
     let is_named = |finding: &Finding| matches!(finding, Finding::Removed { records: 10, .. });
     assert!(report.findings.iter().any(is_named), "{report}");

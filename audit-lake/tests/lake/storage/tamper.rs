@@ -411,7 +411,7 @@ async fn tampering_inside_a_merged_file_is_reported() {
 #[tokio::test]
 async fn verification_fails_with_a_wrong_or_missing_key() {
     let files = lake().await;
-    let other = SigningKey::from_seed(&[9; 32]).expect("seed").public();
+    let other = SigningKey::from_seed(&[9; 32]).expect("seed").public_key();
     let report = verify(&files.lake(), &[other]).expect("verified");
     assert!(!report.is_intact());
     assert!(verify(&files.lake(), &[]).is_err(), "no key is an error, not a pass");

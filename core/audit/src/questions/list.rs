@@ -4,15 +4,16 @@
 use super::{AuditQuestion, QuestionParameter};
 
 const TABLE: QuestionParameter = QuestionParameter::required_text("table");
-const SCHEMA: QuestionParameter = QuestionParameter::text("schema");
-const COLUMN: QuestionParameter = QuestionParameter::text("column");
-const PERSON: QuestionParameter = QuestionParameter::person("person");
+const SCHEMA: QuestionParameter = QuestionParameter::optional_text("schema");
+const COLUMN: QuestionParameter = QuestionParameter::optional_text("column");
+const PERSON: QuestionParameter = QuestionParameter::optional_person("person");
 const REQUIRED_PERSON: QuestionParameter = QuestionParameter { is_required: true, ..PERSON };
-const DATABASE: QuestionParameter = QuestionParameter::text("database");
-const ENVIRONMENT: QuestionParameter = QuestionParameter::text("environment");
-const SINCE: QuestionParameter = QuestionParameter::time("since", "30d");
-const UNTIL: QuestionParameter = QuestionParameter::time("until", "");
-const LIMIT: QuestionParameter = QuestionParameter::number(super::LIMIT_PARAMETER, "100");
+const DATABASE: QuestionParameter = QuestionParameter::optional_text("database");
+const ENVIRONMENT: QuestionParameter = QuestionParameter::optional_text("environment");
+const SINCE: QuestionParameter = QuestionParameter::time_with_default("since", "30d");
+const UNTIL: QuestionParameter = QuestionParameter::time_with_default("until", "");
+const LIMIT: QuestionParameter =
+    QuestionParameter::number_with_default(super::LIMIT_PARAMETER, "100");
 
 const READS_TOPIC: &str = "Who saw what";
 const CHANGES_TOPIC: &str = "What changed";
@@ -83,7 +84,7 @@ LIMIT {limit}",
         name: "exports",
         group: READS_TOPIC,
         title: "Which statements returned the most data?",
-        parameters: &[PERSON, DATABASE, SINCE, UNTIL, QuestionParameter::number("limit", "25")],
+        parameters: &[PERSON, DATABASE, SINCE, UNTIL, QuestionParameter::number_with_default("limit", "25")],
         sql: "
 SELECT time, actor_user, on_behalf_of, database, application_name, rows, bytes, statement_text
 FROM statements
@@ -99,7 +100,7 @@ LIMIT {limit}",
         name: "bulk",
         group: READS_TOPIC,
         title: "Who read sensitive data in bulk?",
-        parameters: &[QuestionParameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
+        parameters: &[QuestionParameter::number_with_default("rows", "1000"), SINCE, UNTIL, LIMIT],
         sql: "
 WITH answers AS NOT MATERIALIZED (
   SELECT *, statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AS by_name
@@ -284,9 +285,9 @@ LIMIT {limit}",
         group: PEOPLE_TOPIC,
         title: "Which people worked at night or on a weekend?",
         parameters: &[
-            QuestionParameter::text("zone").with_default("UTC"),
-            QuestionParameter::number("begin", "7"),
-            QuestionParameter::number("end", "20"),
+            QuestionParameter::optional_text("zone").with_default("UTC"),
+            QuestionParameter::number_with_default("begin", "7"),
+            QuestionParameter::number_with_default("end", "20"),
             ENVIRONMENT,
             SINCE,
             UNTIL,
@@ -310,7 +311,7 @@ LIMIT {limit}",
         name: "dormant",
         group: PEOPLE_TOPIC,
         title: "Who has access and has not used it?",
-        parameters: &[QuestionParameter::time("since", "90d"), LIMIT],
+        parameters: &[QuestionParameter::time_with_default("since", "90d"), LIMIT],
         sql: "
 SELECT people.person, people.groups, people.added, used.last
 FROM (
@@ -393,7 +394,7 @@ LIMIT {limit}",
         name: "own-approvals",
         group: APPROVALS_TOPIC,
         title: "Did anybody approve their own request?",
-        parameters: &[QuestionParameter::time("since", "1y"), UNTIL, LIMIT],
+        parameters: &[QuestionParameter::time_with_default("since", "1y"), UNTIL, LIMIT],
         sql: "
 SELECT time, approval_id, actor_user, on_behalf_of, approved_by, database, statement_text
 FROM approvals
@@ -421,7 +422,7 @@ LIMIT {limit}",
         name: "approvers",
         group: APPROVALS_TOPIC,
         title: "Who approves for whom, and how quickly?",
-        parameters: &[QuestionParameter::time("since", "90d"), UNTIL, LIMIT],
+        parameters: &[QuestionParameter::time_with_default("since", "90d"), UNTIL, LIMIT],
         sql: "
 SELECT approved_by, actor_user, count(*) AS approvals,
   min(CAST(extract(epoch FROM granted_at) - extract(epoch FROM time) AS bigint)) AS least_seconds

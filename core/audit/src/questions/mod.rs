@@ -49,23 +49,23 @@ enum ParameterKind {
 }
 
 impl QuestionParameter {
-    const fn text(name: &'static str) -> Self {
+    const fn optional_text(name: &'static str) -> Self {
         Self { name, kind: ParameterKind::Text, default: "", is_required: false }
     }
 
-    const fn person(name: &'static str) -> Self {
-        Self { kind: ParameterKind::Person, ..Self::text(name) }
+    const fn optional_person(name: &'static str) -> Self {
+        Self { kind: ParameterKind::Person, ..Self::optional_text(name) }
     }
 
     const fn required_text(name: &'static str) -> Self {
-        Self { is_required: true, ..Self::text(name) }
+        Self { is_required: true, ..Self::optional_text(name) }
     }
 
-    const fn number(name: &'static str, default: &'static str) -> Self {
+    const fn number_with_default(name: &'static str, default: &'static str) -> Self {
         Self { name, kind: ParameterKind::Number, default, is_required: false }
     }
 
-    const fn time(name: &'static str, default: &'static str) -> Self {
+    const fn time_with_default(name: &'static str, default: &'static str) -> Self {
         Self { name, kind: ParameterKind::Time, default, is_required: false }
     }
 
@@ -91,7 +91,7 @@ impl QuestionParameter {
             ParameterKind::Person => Ok(quote_literal(&format!("user:{value}"))),
             ParameterKind::Number if value.parse::<u32>().is_ok() => Ok(value.to_owned()),
             ParameterKind::Number => wrong("a number"),
-            ParameterKind::Time => match (age_to_interval(value), is_date(value)) {
+            ParameterKind::Time => match (age_to_interval(value), starts_with_iso_date(value)) {
                 (Some(length), _) => Ok(format!("now() - INTERVAL '{length}'")),
                 // The lake cannot parse a time without seconds.
                 (None, true) if value.len() == 16 && value.get(13..14) == Some(":") => {
@@ -230,7 +230,7 @@ fn age_to_interval(text: &str) -> Option<String> {
 }
 
 /// Returns true if `text` starts with `YYYY-MM-DD`. The lake parses the rest.
-fn is_date(text: &str) -> bool {
+fn starts_with_iso_date(text: &str) -> bool {
     let is_like =
         |(at, c): (usize, char)| if matches!(at, 4 | 7) { c == '-' } else { c.is_ascii_digit() };
     text.chars().count() >= 10 && text.chars().take(10).enumerate().all(is_like)

@@ -177,7 +177,7 @@ impl<'s> RecordFold<'s> {
         };
         let (level, record) = match line {
             RecordLine::Whole { record, .. } => {
-                match detachable::is_stripped(&record) {
+                match detachable::is_detachable_stripped(&record) {
                     true => self.counts.stripped += 1,
                     false => self.counts.complete += 1,
                 }

@@ -186,7 +186,7 @@ fn a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     let (lake, first, last) = Lake::sample_quarter();
     let anchor = Anchor::from_checkpoint(&first.content, &first.key);
     let check = |pack: &Pack, key: &SigningKey, anchor: &Anchor| {
-        let (keys, anchors) = ([key.public()], [anchor.clone()]);
+        let (keys, anchors) = ([key.public_key()], [anchor.clone()]);
         let trusted = TrustRoots { keys: &keys, anchors: &anchors, version: VERSION };
         let findings = verify(pack, &trusted).expect("read").findings;
         let (code, text) = run_script(pack, &["--anchor", &anchor.to_string()]);
@@ -213,7 +213,7 @@ fn a_rewritten_and_re_signed_history_fails_the_anchor_check() {
     // Another key is told as well, and an anchor that no subtree ends at.
     let (pack, _) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
     let other = SigningKey::from_seed(&[9; 32]).expect("a seed");
-    let (keys, version) = ([other.public()], VERSION);
+    let (keys, version) = ([other.public_key()], VERSION);
     let verdict = verify(&pack, &TrustRoots { keys: &keys, anchors: &[], version }).expect("read");
     assert_eq!(verdict.findings.len(), 2, "{:?}", verdict.findings);
     assert!(Moment::from_micros(0) < Moment::from_micros(1));
@@ -227,7 +227,7 @@ fn the_script_rejects_checkpoints_not_signed_by_the_given_key() {
     // The lake's own is the first.
     for (seed, code) in [(5, 0), (9, 1)] {
         let key = SigningKey::from_seed(&[seed; 32]).expect("a seed");
-        std::fs::write(&file, key.public().to_string()).expect("written");
+        std::fs::write(&file, key.public_key().to_string()).expect("written");
         let (ended, text) = run_script(&whole, &["--key", &file.display().to_string()]);
         let refused = text.matches("is not signed with this key").count();
         assert_eq!((ended, refused), (code, if code == 0 { 0 } else { 2 }), "{text}");

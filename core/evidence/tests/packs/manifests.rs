@@ -29,7 +29,7 @@ fn malformed_or_altered_manifest_fields_are_rejected() {
     let signature = hex::encode(&evidence.checkpoints.last.signature);
     let key = evidence.checkpoints.key.expect("a key").to_string();
     let other_key =
-        writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public().to_string();
+        writ_audit::SigningKey::from_seed(&[9; 32]).expect("a seed").public_key().to_string();
     let entry = format!(
         "\"files\": [\n    {{\n      \"name\": \"{RECORDS_FILE}\",\n      {bytes}\n      \"sha256\": \"{}\"\n    }},",
         hex::encode(Sha256::digest(&whole.0[RECORDS_FILE]))

@@ -68,7 +68,7 @@ impl Pack {
         let seals = CheckpointRange {
             first: Some(first.clone()),
             last: last.clone(),
-            key: Some(lake.key.public()),
+            key: Some(lake.key.public_key()),
         };
         let files = Rc::new(RefCell::new(Self::default()));
         let create = |name: &str| {

@@ -123,7 +123,7 @@ fn detachable_records_verify_with_and_without_their_sql_text() {
         assert!(!forged.verify().findings.is_empty());
         assert_eq!(run_script(&forged, &[]).0, 1);
         let engine = base64::engine::general_purpose::STANDARD;
-        if let Some(bare) = writ_audit::detachable::strip_detachable(&bytes) {
+        if let Some(bare) = writ_audit::detachable::strip_detachable_section(&bytes) {
             value["record"] = engine.encode(bare).into();
             forged.set_file("records.jsonl.gz", &records.replace(line, &value.to_string()));
             forged.rehash_manifest();
@@ -150,7 +150,7 @@ fn a_pack_exported_with_sql_text_reports_records_whose_text_was_erased() {
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
     let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
     let bytes = all
-        .find(|bytes| writ_audit::detachable::strip_detachable(bytes).is_some())
+        .find(|bytes| writ_audit::detachable::strip_detachable_section(bytes).is_some())
         .expect("a statement");
     *bytes = writ_audit::detachable::hashed_part(bytes).to_vec();
     let pack = export(&lake);

@@ -79,10 +79,10 @@ pub(super) fn record_prepared_sql(
     decision: &mut PostgresDecision,
     prepared: &[Option<Arc<PostgresDecision>>],
 ) {
-    let Some(mut text) = decision.profile.clear_text().map(str::to_owned) else { return };
+    let Some(mut text) = decision.profile.plaintext_sql().map(str::to_owned) else { return };
     for before in prepared.iter().flatten() {
         text.push_str(PREPARED_SQL_SEPARATOR);
-        let Some(of_one) = before.profile.clear_text() else {
+        let Some(of_one) = before.profile.plaintext_sql() else {
             // If any of the statements is redacted, the whole record is.
             decision.profile =
                 decision.profile.without_text().unwrap_or_else(|| decision.profile.clone());

@@ -56,9 +56,10 @@ fn current_activity<'s>(
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it
 /// needs no redaction.
 fn recorded_text(decision: &PostgresDecision) -> Option<&[u8]> {
-    let whole =
-        || (decision.profile.keeps_text() && !decision.redact_binds).then_some(&*decision.text);
-    decision.profile.clear_text().map(str::as_bytes).or_else(whole)
+    let whole = || {
+        (decision.profile.is_sql_recorded() && !decision.redact_binds).then_some(&*decision.text)
+    };
+    decision.profile.plaintext_sql().map(str::as_bytes).or_else(whole)
 }
 
 /// Truncates `text` to `bytes_max` bytes, and appends an ellipsis if it was longer.

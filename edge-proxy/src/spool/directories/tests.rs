@@ -62,7 +62,9 @@ impl FakeLake {
         for v1::FramedRecord { seq, record, chain } in records {
             let chain = ChainHash::from_slice(chain).expect("a hash");
             let framed = ChainedRecordRef { seq: *seq, bytes: record, chain };
-            state.accept(framed).map_err(|error| Status::data_loss(error.to_string()))?;
+            state
+                .verify_and_advance(framed)
+                .map_err(|error| Status::data_loss(error.to_string()))?;
         }
         Ok(v1::ShipAck { seq: state.seq })
     }

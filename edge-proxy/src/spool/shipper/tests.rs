@@ -98,7 +98,9 @@ impl FakeLake {
             }
             let chain = ChainHash::from_slice(chain).expect("a hash");
             let record = ChainedRecordRef { seq: *seq, bytes: record, chain };
-            state.accept(record).map_err(|error| Status::data_loss(error.to_string()))?;
+            state
+                .verify_and_advance(record)
+                .map_err(|error| Status::data_loss(error.to_string()))?;
         }
         Ok(v1::ShipAck { seq: state.seq })
     }

@@ -4,7 +4,7 @@ use writ_edge_testkit::gates::*;
 use writ_enforcement::StopRequest;
 
 fn recorded_text(gate: &mut PolicyGate, text: &str) -> Option<String> {
-    gate.decide(text.as_bytes(), NOW).profile.clear_text().map(str::to_owned)
+    gate.decide(text.as_bytes(), NOW).profile.plaintext_sql().map(str::to_owned)
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn execute_arguments_are_redacted_if_the_prepared_statement_is_sensitive() {
         let outer = gate.decide(b"EXECUTE p('x')", NOW);
         let inner = gate.decide(prepared.as_bytes(), NOW);
         let decision = gate.decide_execute(&outer, &[Some(inner)], NOW);
-        let text = decision.profile.clear_text().map(str::to_owned)?;
+        let text = decision.profile.plaintext_sql().map(str::to_owned)?;
         // What the protocol prepared is in no record of its own.
         let (outer, inner) = text.split_once("\n\n-- prepared before, and run by it:\n")?;
         assert_eq!(inner, prepared);
@@ -137,7 +137,7 @@ fn cancel_and_terminate_backend_calls_are_handled_by_the_edge() {
         assert_eq!(decision.policy.verdict, Verdict::Allow, "{text}");
         assert_eq!(decision.stop_request, Some(StopRequest { process_id: 7_000_000, terminates }));
         assert!(decision.sql_to_send().starts_with(b"SELECT true AS pg_"));
-        assert_eq!(decision.profile.clear_text(), Some(text), "the record has what was asked");
+        assert_eq!(decision.profile.plaintext_sql(), Some(text), "the record has what was asked");
     }
     let all = dana.decide(b"SELECT pg_cancel_backend(pid) FROM pg_stat_activity", NOW);
     assert!(matches!(all.policy.verdict, Verdict::Deny(_)), "control");

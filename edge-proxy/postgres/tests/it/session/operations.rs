@@ -85,10 +85,10 @@ fn activity_omits_redacted_or_sealed_statement_text() {
             rewritten: false,
         })
     };
-    assert!(!with(TextValue::Redacted).keeps_text());
-    assert!(!with(TextValue::Sealed(vec![1])).keeps_text());
-    assert!(with(TextValue::Digest { sha256: [0; 32], length: 9 }).keeps_text());
-    assert!(with(TextValue::Clear("x".into())).keeps_text(), "control");
+    assert!(!with(TextValue::Redacted).is_sql_recorded());
+    assert!(!with(TextValue::Sealed(vec![1])).is_sql_recorded());
+    assert!(with(TextValue::Digest { sha256: [0; 32], length: 9 }).is_sql_recorded());
+    assert!(with(TextValue::Clear("x".into())).is_sql_recorded(), "control");
 }
 
 #[test]
