@@ -111,7 +111,7 @@ pub(crate) fn base_type_name(sample: &ColumnSample) -> String {
 }
 
 /// Returns the category suggested by the column name, or else by the name of its user-defined type.
-fn name_hint(sample: &ColumnSample) -> Option<DataCategory> {
+fn category_hint_from_name(sample: &ColumnSample) -> Option<DataCategory> {
     let of_type = || {
         sample
             .type_name
@@ -121,7 +121,7 @@ fn name_hint(sample: &ColumnSample) -> Option<DataCategory> {
     name_hints::suggested_category(&sample.column.column).or_else(|| of_type().flatten())
 }
 
-fn type_class(sample: &ColumnSample) -> TypeClass {
+fn classify_column_type(sample: &ColumnSample) -> TypeClass {
     let name = sample.type_name.trim_start_matches('_').trim_end_matches("[]").to_lowercase();
     // The name of a user-defined type is not reliable. Extension types are recognized in any
     // schema.
@@ -156,24 +156,27 @@ fn type_class(sample: &ColumnSample) -> TypeClass {
 
 /// Returns true if the column holds text or documents, which can contain any kind of data.
 pub(crate) fn is_text_or_document(sample: &ColumnSample) -> bool {
-    matches!(type_class(sample), TypeClass::Text | TypeClass::Document)
+    matches!(classify_column_type(sample), TypeClass::Text | TypeClass::Document)
 }
 
 /// Returns the category suggested by the column name if it is a personal name or a national ID. The
 /// values alone may not reveal these two.
-pub(crate) fn name_or_id_hint(sample: &ColumnSample) -> Option<DataCategory> {
-    name_hint(sample).filter(|kind| matches!(kind, DataCategory::Name | DataCategory::NationalId))
+pub(crate) fn person_name_or_id_hint(sample: &ColumnSample) -> Option<DataCategory> {
+    category_hint_from_name(sample)
+        .filter(|kind| matches!(kind, DataCategory::Name | DataCategory::NationalId))
 }
 
 pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
     let values = non_empty_values(sample);
     let name = sample.column.column.as_str();
-    let hint = name_hint(sample);
-    match type_class(sample) {
+    let hint = category_hint_from_name(sample);
+    match classify_column_type(sample) {
         TypeClass::Text => assess_text(name, hint, &values),
         TypeClass::Number => assess_numeric(hint, &values),
         TypeClass::Date => match hint {
-            Some(DataCategory::BirthDate) => name_assessment(DataCategory::BirthDate, 95),
+            Some(DataCategory::BirthDate) => {
+                assessment_from_column_name(DataCategory::BirthDate, 95)
+            }
             _ => ColumnAssessment::Harmless(80, "dates and times"),
         },
         TypeClass::Network
@@ -181,39 +184,47 @@ pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
         {
             ColumnAssessment::Harmless(80, "network ranges, not host addresses")
         }
-        TypeClass::Network => assess_as(DataCategory::Ip, 90, "the type holds IP addresses"),
-        TypeClass::Hardware => assess_as(DataCategory::Mac, 90, "the type holds MAC addresses"),
+        TypeClass::Network => {
+            category_assessment(DataCategory::Ip, 90, "the type holds IP addresses")
+        }
+        TypeClass::Hardware => {
+            category_assessment(DataCategory::Mac, 90, "the type holds MAC addresses")
+        }
         TypeClass::Geometry => assess_geometry(hint, &sample.type_name, &values),
         TypeClass::Document => assess_document(hint, &values),
         TypeClass::Blob => match hint {
-            Some(kind) => name_assessment(kind, 70),
+            Some(kind) => assessment_from_column_name(kind, 70),
             // Results of these types cannot be screened either.
             None if matches!(base_type_name(sample).as_str(), "bytea" | "tsvector")
-                || values.iter().any(|value| encoded::is_undecodable(value)) =>
+                || values.iter().any(|value| encoded::has_bytea_or_tsvector_text(value)) =>
             {
-                assess_as(DataCategory::Unclassified, 70, "values of this type cannot be decoded")
+                category_assessment(
+                    DataCategory::Unclassified,
+                    70,
+                    "values of this type cannot be decoded",
+                )
             }
-            None => detect_embedded(&values)
+            None => detect_embedded_sensitive_data(&values)
                 .or_else(|| encoded::assess_encoded_parts(&values))
                 .unwrap_or(ColumnAssessment::Unsure("the values cannot be decoded")),
         },
         // Tokens are often UUIDs, and nothing about them shows it.
         TypeClass::Nothing if hint == Some(DataCategory::Key) && sample.type_name == "uuid" => {
-            name_assessment(DataCategory::Key, 75)
+            assessment_from_column_name(DataCategory::Key, 75)
         }
         TypeClass::Nothing => ColumnAssessment::Harmless(95, "the type cannot hold personal data"),
     }
 }
 
-fn assess_as(kind: DataCategory, confidence: u8, reason: &str) -> ColumnAssessment {
+fn category_assessment(kind: DataCategory, confidence: u8, reason: &str) -> ColumnAssessment {
     ColumnAssessment::Is(kind, confidence, reason.to_owned())
 }
 
-fn name_assessment(kind: DataCategory, confidence: u8) -> ColumnAssessment {
-    assess_as(kind, confidence, "suggested by the column name")
+fn assessment_from_column_name(kind: DataCategory, confidence: u8) -> ColumnAssessment {
+    category_assessment(kind, confidence, "suggested by the column name")
 }
 
-pub(crate) fn value_assessment(
+pub(crate) fn assessment_from_match_rate(
     kind: DataCategory,
     percent: usize,
     what: &str,
@@ -227,7 +238,7 @@ pub(crate) fn value_assessment(
 fn assess_text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     if values.is_empty() {
         return match hint {
-            Some(kind) => name_assessment(kind, 75),
+            Some(kind) => assessment_from_column_name(kind, 75),
             None if name_hints::suggests_harmless(name) => {
                 ColumnAssessment::Harmless(50, "the column name suggests nothing sensitive")
             }
@@ -235,11 +246,12 @@ fn assess_text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Colum
         };
     }
     detect_by_value(hint, values)
-        .or_else(|| detect_by_name(hint, values))
-        .or_else(|| detect_embedded(values))
+        .or_else(|| detect_by_column_name(hint, values))
+        .or_else(|| detect_embedded_sensitive_data(values))
         .or_else(|| encoded::assess_encoded(values))
         .or_else(|| {
-            let serialized = values.iter().copied().filter(|it| documents::is_document(it));
+            let serialized =
+                values.iter().copied().filter(|it| documents::is_structured_document(it));
             documents::assess_documents(&serialized.collect::<Vec<_>>())
         })
         .or_else(|| detect_person_names(name, hint, values))
@@ -264,7 +276,7 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
         ),
         (
             DataCategory::Key,
-            formats::is_known_credential,
+            formats::has_known_credential_format,
             HINTED_MATCH_PERCENT_MIN,
             "are keys or tokens",
         ),
@@ -304,9 +316,9 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
             "are blood groups",
         ),
     ];
-    let checked = detect_cards(hint, values)
+    let checked = detect_payment_cards(hint, values)
         .or_else(|| numbers::detect_by_format(hint, values))
-        .or_else(|| numbers::detect_text_ids(hint, values));
+        .or_else(|| numbers::detect_national_ids_in_text(hint, values));
     if checked.is_some() {
         return checked;
     }
@@ -327,10 +339,10 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
             _ => distinct >= WEAK_CHECK_VALUES_MIN,
         };
         if found >= least && (!weak || hint == Some(kind) || proven) {
-            return Some(value_assessment(kind, found, what, hint));
+            return Some(assessment_from_match_rate(kind, found, what, hint));
         }
     }
-    detect_mixed_phones(hint, values)
+    detect_mixed_format_phones(hint, values)
         .or_else(|| detect_national_phones(hint, values))
         .or_else(|| detect_postal_addresses(hint, values))
         .or_else(|| detect_ip_addresses(hint, values))
@@ -338,14 +350,22 @@ fn detect_by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<Column
 
 /// Detects phone numbers in mixed formats: some values are unambiguous, and nearly all are
 /// plausible.
-fn detect_mixed_phones(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+fn detect_mixed_format_phones(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
     let clear = percent_matching(values, formats::is_phone);
     let possible = percent_matching(values, formats::is_plausible_phone);
     (values.len() >= WORD_HEURISTIC_VALUES_MIN
         && clear >= HINTED_MATCH_PERCENT_MIN
         && possible >= CHECKSUM_PERCENT_MIN)
         .then(|| {
-            value_assessment(DataCategory::Phone, possible, "are or may be telephone numbers", hint)
+            assessment_from_match_rate(
+                DataCategory::Phone,
+                possible,
+                "are or may be telephone numbers",
+                hint,
+            )
         })
 }
 
@@ -353,7 +373,7 @@ fn detect_mixed_phones(hint: Option<DataCategory>, values: &[&str]) -> Option<Co
 /// plan.
 fn detect_national_phones(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let found = phones::national_phone_percent(values, formats::is_phone)?;
-    Some(value_assessment(
+    Some(assessment_from_match_rate(
         DataCategory::Phone,
         found,
         "are valid telephone numbers of one country",
@@ -372,11 +392,18 @@ fn detect_postal_addresses(
         formats::is_street_address(v) || formats::has_address_format(v)
     });
     (values.len() >= WORD_HEURISTIC_VALUES_MIN && clear >= 20 && form >= CHECKSUM_PERCENT_MIN).then(
-        || value_assessment(DataCategory::Address, form, "have the form of postal addresses", hint),
+        || {
+            assessment_from_match_rate(
+                DataCategory::Address,
+                form,
+                "have the form of postal addresses",
+                hint,
+            )
+        },
     )
 }
 
-fn detect_cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+fn detect_payment_cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let valid = percent_matching(values, checksums::is_card_number);
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
     let checked = percent_matching(values, checksums::passes_card_luhn);
@@ -384,7 +411,7 @@ fn detect_cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAss
     // schemes.
     let proven = checked >= CHECKSUM_PERCENT_MIN && valid >= 60 && distinct >= CHECKSUM_VALUES_MIN;
     if proven || (hint == Some(DataCategory::Card) && valid >= HINTED_MATCH_PERCENT_MIN) {
-        return Some(value_assessment(
+        return Some(assessment_from_match_rate(
             DataCategory::Card,
             checked,
             "are card numbers with a valid checksum",
@@ -400,11 +427,11 @@ fn detect_ip_addresses(hint: Option<DataCategory>, values: &[&str]) -> Option<Co
     let large = values.iter().filter_map(|v| formats::largest_ip_octet(v)).any(|octet| octet > 99);
     let networks = percent_matching(values, formats::is_network_range) >= MATCH_PERCENT_MIN;
     (found >= CHECKSUM_PERCENT_MIN && !networks && (large || hint == Some(DataCategory::Ip)))
-        .then(|| value_assessment(DataCategory::Ip, found, "are IP addresses", hint))
+        .then(|| assessment_from_match_rate(DataCategory::Ip, found, "are IP addresses", hint))
 }
 
 /// Detects the category that the column name suggests, unless the values contradict it.
-fn detect_by_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+fn detect_by_column_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let kind = hint?;
     let fits: fn(&str) -> bool = match kind {
         DataCategory::Email => |v| v.contains('@'),
@@ -445,7 +472,7 @@ fn detect_by_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnA
 }
 
 /// Detects sensitive data embedded in text. A single match is enough.
-fn detect_embedded(values: &[&str]) -> Option<ColumnAssessment> {
+fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
     let in_text = |v: &&&str| {
         v.contains(char::is_whitespace) || v.contains(['{', '=', '@']) || v.contains("://")
     };
@@ -454,9 +481,10 @@ fn detect_embedded(values: &[&str]) -> Option<ColumnAssessment> {
         .filter(in_text)
         .filter_map(|v| embedded::most_sensitive_category(v))
         .collect();
-    if found.contains(&DataCategory::Key) || values.iter().any(|v| formats::is_known_credential(v))
+    if found.contains(&DataCategory::Key)
+        || values.iter().any(|v| formats::has_known_credential_format(v))
     {
-        return Some(assess_as(
+        return Some(category_assessment(
             DataCategory::Key,
             85,
             "a sampled value contains a password, a key or a token",
@@ -467,7 +495,7 @@ fn detect_embedded(values: &[&str]) -> Option<ColumnAssessment> {
     let is_personal = found.contains(&DataCategory::FreeText)
         || called >= WORD_HEURISTIC_VALUES_MIN && called * 20 >= values.len();
     is_personal.then(|| {
-        assess_as(
+        category_assessment(
             DataCategory::FreeText,
             80,
             "a sampled value contains an e-mail address, a telephone number or an account number",
@@ -491,14 +519,14 @@ fn detect_person_names(
         let all =
             distinct.len() > 1 && distinct.iter().all(|v| person_names::has_full_name_format(v));
         return (all && known >= 60).then(|| {
-            value_assessment(DataCategory::Name, known, "are common personal names", hint)
+            assessment_from_match_rate(DataCategory::Name, known, "are common personal names", hint)
         });
     }
     let form = percent_matching(&distinct, person_names::has_full_name_format);
     let known = percent_matching(&distinct, person_names::is_known_full_name);
     let repeated = distinct.len() * 4 < values.len() && distinct.len() < 20;
     if form >= MATCH_PERCENT_MIN && known >= 40 || form >= 90 && known >= 20 && !repeated {
-        return Some(value_assessment(
+        return Some(assessment_from_match_rate(
             DataCategory::Name,
             form,
             "have the form of a person's name",
@@ -507,7 +535,7 @@ fn detect_person_names(
     }
     let east_asian = percent_matching(&distinct, person_names::is_east_asian_name);
     if east_asian >= 60 {
-        return Some(value_assessment(
+        return Some(assessment_from_match_rate(
             DataCategory::Name,
             east_asian,
             "have the form of a person's name",
@@ -515,8 +543,9 @@ fn detect_person_names(
         ));
     }
     let single = percent_matching(&distinct, person_names::is_known_name);
-    (single >= 50)
-        .then(|| value_assessment(DataCategory::Name, single, "are common personal names", hint))
+    (single >= 50).then(|| {
+        assessment_from_match_rate(DataCategory::Name, single, "are common personal names", hint)
+    })
 }
 
 /// Returns true if the values come from a small set, such as states, types or plans.
@@ -562,7 +591,8 @@ fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessme
     let fits = |test: fn(&str) -> bool| {
         values.is_empty() || percent_matching(values, test) >= HINTED_MATCH_PERCENT_MIN
     };
-    let checked = detect_cards(hint, values).or_else(|| numbers::detect_numeric_ids(hint, values));
+    let checked = detect_payment_cards(hint, values)
+        .or_else(|| numbers::detect_numeric_national_ids(hint, values));
     if let Some(checked) = checked {
         return checked;
     }
@@ -571,23 +601,25 @@ fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessme
     let long = percent_matching(values, digits(6)) >= HINTED_MATCH_PERCENT_MIN || values.is_empty();
     match hint {
         Some(DataCategory::Card) if fits(checksums::has_card_format) => {
-            name_assessment(DataCategory::Card, 75)
+            assessment_from_column_name(DataCategory::Card, 75)
         }
         Some(DataCategory::Card) if fits(|v| matches!(v.len(), 3 | 4)) => {
-            name_assessment(DataCategory::Card, 70)
+            assessment_from_column_name(DataCategory::Card, 70)
         }
         Some(
             kind @ (DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount),
-        ) if long => name_assessment(kind, 85),
-        Some(kind @ (DataCategory::Salary | DataCategory::Vehicle)) => name_assessment(kind, 80),
+        ) if long => assessment_from_column_name(kind, 85),
+        Some(kind @ (DataCategory::Salary | DataCategory::Vehicle)) => {
+            assessment_from_column_name(kind, 80)
+        }
         Some(
             kind @ (DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord),
-        ) => name_assessment(kind, 70),
+        ) => assessment_from_column_name(kind, 70),
         Some(DataCategory::Location) if fits(formats::is_decimal_degrees) => {
-            name_assessment(DataCategory::Location, 85)
+            assessment_from_column_name(DataCategory::Location, 85)
         }
         Some(DataCategory::Address) if fits(formats::is_post_code) => {
-            name_assessment(DataCategory::Address, 70)
+            assessment_from_column_name(DataCategory::Address, 70)
         }
         _ => ColumnAssessment::Harmless(85, "numbers with no sign of personal data"),
     }
@@ -600,25 +632,29 @@ fn assess_geometry(
 ) -> ColumnAssessment {
     let found = percent_matching(values, formats::is_lat_long);
     match hint {
-        Some(DataCategory::Location) => name_assessment(DataCategory::Location, 85),
+        Some(DataCategory::Location) => assessment_from_column_name(DataCategory::Location, 85),
         _ if type_name != "point" => {
-            assess_as(DataCategory::Location, 80, "the type holds geographic locations")
+            category_assessment(DataCategory::Location, 80, "the type holds geographic locations")
         }
-        _ if found >= MATCH_PERCENT_MIN => {
-            value_assessment(DataCategory::Location, found, "could be geographic coordinates", hint)
-        }
+        _ if found >= MATCH_PERCENT_MIN => assessment_from_match_rate(
+            DataCategory::Location,
+            found,
+            "could be geographic coordinates",
+            hint,
+        ),
         _ => ColumnAssessment::Harmless(60, "points that are not geographic coordinates"),
     }
 }
 
 fn assess_document(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     if let Some(kind) = hint {
-        return name_assessment(kind, 70);
+        return assessment_from_column_name(kind, 70);
     }
     if values.is_empty() {
         return ColumnAssessment::Unsure("no values were sampled");
     }
-    let found = detect_embedded(values).or_else(|| encoded::assess_encoded_parts(values));
+    let found =
+        detect_embedded_sensitive_data(values).or_else(|| encoded::assess_encoded_parts(values));
     let found = found.or_else(|| documents::assess_documents(values));
     found.unwrap_or(ColumnAssessment::Harmless(
         50,

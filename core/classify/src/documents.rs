@@ -19,7 +19,7 @@ enum DocumentPart<'a> {
 }
 
 /// Returns true if a text starts like a document, or has a pair of hstore.
-pub(crate) fn is_document(text: &str) -> bool {
+pub(crate) fn is_structured_document(text: &str) -> bool {
     let is_php =
         matches!(text.as_bytes(), [b'a' | b'O', b':', digit, ..] if digit.is_ascii_digit());
     is_php || text.contains("\"=>") || ["{", "[", "<", "---"].iter().any(|it| text.starts_with(it))
@@ -27,8 +27,9 @@ pub(crate) fn is_document(text: &str) -> bool {
 
 /// Returns a verdict if the keys or the values of `documents` show personal data.
 pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
-    let category =
-        |text: &str| name_hints::suggested_category(text).filter(|kind| kind.is_about_people());
+    let category = |text: &str| {
+        name_hints::suggested_category(text).filter(|kind| kind.marks_table_as_personal())
+    };
     let names_field = |part: DocumentPart<'_>| match part {
         DocumentPart::Key(key) => category(key).is_some(),
         DocumentPart::Value(_) => false,

@@ -3,7 +3,7 @@
 
 use writ_model::ColumnRef;
 
-use crate::name_hints::{ends_with_any, has_listed_word, split_words};
+use crate::name_hints::{has_listed_word, is_last_word_listed, split_words};
 use crate::tags::DataCategory;
 
 /// Words in the name of a schema or table about employees.
@@ -46,7 +46,9 @@ pub(crate) fn employment_category(
     let (name, table) = (split_words(&column.column), split_words(&column.relation));
     let is_named = has_listed_word(&table, PERSONNEL_WORDS)
         || has_listed_word(&split_words(&column.schema), PERSONNEL_WORDS);
-    if !is_named && link == EmployeeLink::None || ends_with_any(&name, "id year count at on by") {
+    if !is_named && link == EmployeeLink::None
+        || is_last_word_listed(&name, "id year count at on by")
+    {
         return None;
     }
     let has_pay = match link {

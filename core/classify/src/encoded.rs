@@ -19,14 +19,15 @@ const INFLATED_BYTES_MAX: usize = 8 * 1024;
 
 /// Returns a verdict if the values are encoded.
 pub(crate) fn assess_encoded(values: &[&str]) -> Option<ColumnAssessment> {
-    let is_sensitive =
-        |bytes: Vec<u8>| embedded::most_sensitive_category(&printable_text(&bytes)).is_some();
+    let is_sensitive = |bytes: Vec<u8>| {
+        embedded::most_sensitive_category(&extract_printable_text(&bytes)).is_some()
+    };
     let has_sensitive =
         |v: &&str| candidate_decodings(v).chain(percent_decode(v)).any(is_sensitive);
     if values.iter().any(has_sensitive) {
-        return Some(sensitive_assessment());
+        return Some(encoded_sensitive_assessment());
     }
-    let is_text = |value: &str| candidate_decodings(value).any(|bytes| is_text(&bytes));
+    let is_text = |value: &str| candidate_decodings(value).any(|bytes| is_readable_text(&bytes));
     (percent_matching(values, is_text) >= ENCODED_PERCENT_MIN)
         .then(|| {
             ColumnAssessment::Is(
@@ -45,21 +46,22 @@ pub(crate) fn assess_encoded_parts(values: &[&str]) -> Option<ColumnAssessment> 
     let mut texts =
         parts.filter(|part| part.len() >= ENCODED_BYTES_MIN).flat_map(candidate_decodings);
     let is_sensitive = |bytes: Vec<u8>| {
-        let text = printable_text(&bytes);
-        let is_document = str::from_utf8(&bytes).is_ok_and(documents::is_document);
-        (is_document || is_text(&bytes)) && embedded::most_sensitive_category(&text).is_some()
+        let text = extract_printable_text(&bytes);
+        let is_document = str::from_utf8(&bytes).is_ok_and(documents::is_structured_document);
+        (is_document || is_readable_text(&bytes))
+            && embedded::most_sensitive_category(&text).is_some()
             || is_document
                 && documents::assess_documents(&[&String::from_utf8_lossy(&bytes)]).is_some()
     };
-    texts.any(is_sensitive).then(sensitive_assessment)
+    texts.any(is_sensitive).then(encoded_sensitive_assessment)
 }
 
 /// Returns whether a value of a domain or a composite type is printed like `bytea` or `tsvector`, or has such a field.
-pub(crate) fn is_undecodable(value: &str) -> bool {
+pub(crate) fn has_bytea_or_tsvector_text(value: &str) -> bool {
     value.contains("\\x") || value.starts_with('\'')
 }
 
-fn sensitive_assessment() -> ColumnAssessment {
+fn encoded_sensitive_assessment() -> ColumnAssessment {
     ColumnAssessment::Is(
         DataCategory::FreeText,
         80,
@@ -105,11 +107,11 @@ fn percent_decode(value: &str) -> Option<Vec<u8>> {
 }
 
 /// Returns the readable parts of serialized data.
-fn printable_text(bytes: &[u8]) -> String {
+fn extract_printable_text(bytes: &[u8]) -> String {
     bytes.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { ' ' }).collect()
 }
 
-fn is_text(bytes: &[u8]) -> bool {
+fn is_readable_text(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let letters = text.chars().filter(|c| c.is_alphanumeric()).count();
     text.chars().all(|c| !c.is_control() || c.is_whitespace()) && 2 * letters > text.chars().count()

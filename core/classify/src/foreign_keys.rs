@@ -28,7 +28,7 @@ pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) 
         .collect();
     let places: HashMap<ColumnRef, usize> =
         findings.iter().enumerate().map(|(at, finding)| (finding.column.clone(), at)).collect();
-    tag_employee_records(findings, &places, catalog);
+    tag_pay_and_appraisal_columns(findings, &places, catalog);
     // Each round settles at least one column, and none twice.
     loop {
         let mut settled = false;
@@ -36,8 +36,8 @@ pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) 
             let (Some(&here), Some(&there)) = (places.get(here), places.get(there)) else {
                 continue;
             };
-            settled |= copy_tag_if_harmless(findings, here, there, "it is referenced by");
-            settled |= copy_tag_if_harmless(findings, there, here, "it references");
+            settled |= copy_tag_to_harmless_column(findings, here, there, "it is referenced by");
+            settled |= copy_tag_to_harmless_column(findings, there, here, "it references");
         }
         if !settled {
             return;
@@ -46,7 +46,7 @@ pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) 
 }
 
 /// Tags pay and assessments in the tables that reference only tables of people with a salary.
-fn tag_employee_records(
+fn tag_pay_and_appraisal_columns(
     findings: &mut [ColumnClassification],
     places: &HashMap<ColumnRef, usize>,
     catalog: &Catalog,
@@ -107,7 +107,7 @@ fn key_column_pairs(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnR
 
 /// Copies the tag at `from` to the column at `to` if that column is harmless with high confidence.
 /// Returns true if it did.
-fn copy_tag_if_harmless(
+fn copy_tag_to_harmless_column(
     findings: &mut [ColumnClassification],
     from: usize,
     to: usize,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::column::{ColumnAssessment, percent_matching, value_assessment};
+use crate::column::{ColumnAssessment, assessment_from_match_rate, percent_matching};
 use crate::detectors::{checksums, formats, national_ids};
 use crate::tags::DataCategory;
 
@@ -23,7 +23,7 @@ fn distinct_count(values: &[&str]) -> usize {
 }
 
 /// Detects identity numbers in a text column, using the scheme that matches the most values.
-pub(crate) fn detect_text_ids(
+pub(crate) fn detect_national_ids_in_text(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
@@ -32,12 +32,12 @@ pub(crate) fn detect_text_ids(
     if !named && distinct_count(values) < WEAK_CHECK_VALUES_MIN {
         return None;
     }
-    best_matching_scheme(values, least, |scheme, v| scheme.matches_text(v, named))
+    best_matching_id_scheme(values, least, |scheme, v| scheme.matches_text(v, named))
         .map(|(scheme, found)| national_id_assessment(scheme, found, hint))
 }
 
 /// Detects identity numbers in a numeric column, which drops leading zeros.
-pub(crate) fn detect_numeric_ids(
+pub(crate) fn detect_numeric_national_ids(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
@@ -45,8 +45,10 @@ pub(crate) fn detect_numeric_ids(
     if !named && distinct_count(values) < WEAK_CHECK_VALUES_MIN {
         return None;
     }
-    best_matching_scheme(values, CHECKSUM_PERCENT_MIN, |scheme, v| scheme.matches_numeric(v, named))
-        .map(|(scheme, found)| national_id_assessment(scheme, found, hint))
+    best_matching_id_scheme(values, CHECKSUM_PERCENT_MIN, |scheme, v| {
+        scheme.matches_numeric(v, named)
+    })
+    .map(|(scheme, found)| national_id_assessment(scheme, found, hint))
 }
 
 fn national_id_assessment(
@@ -54,7 +56,7 @@ fn national_id_assessment(
     found: usize,
     hint: Option<DataCategory>,
 ) -> ColumnAssessment {
-    value_assessment(
+    assessment_from_match_rate(
         DataCategory::NationalId,
         found,
         &format!("pass the check of a {}", scheme.name),
@@ -62,7 +64,7 @@ fn national_id_assessment(
     )
 }
 
-fn best_matching_scheme(
+fn best_matching_id_scheme(
     values: &[&str],
     least: usize,
     fits: impl Fn(&national_ids::IdentityScheme, &str) -> bool,
@@ -89,13 +91,18 @@ pub(crate) fn detect_by_format(
     let proven = |kind| hint == Some(kind) || different >= WEAK_CHECK_VALUES_MIN;
     let found = percent_matching(values, formats::is_mac_address);
     if found >= FORMAT_PERCENT_MIN {
-        return Some(value_assessment(DataCategory::Mac, found, "are MAC addresses", hint));
+        return Some(assessment_from_match_rate(
+            DataCategory::Mac,
+            found,
+            "are MAC addresses",
+            hint,
+        ));
     }
     let found = percent_matching(values, formats::is_lat_long);
     if found >= FORMAT_PERCENT_MIN
         && (hint == Some(DataCategory::Location) || different >= WEAK_CHECK_VALUES_MIN)
     {
-        return Some(value_assessment(
+        return Some(assessment_from_match_rate(
             DataCategory::Location,
             found,
             "are geographic positions",
@@ -104,7 +111,7 @@ pub(crate) fn detect_by_format(
     }
     let found = percent_matching(values, checksums::is_nhs_number);
     if found >= NHS_CHECKSUM_PERCENT_MIN && proven(DataCategory::HealthRecord) {
-        return Some(value_assessment(
+        return Some(assessment_from_match_rate(
             DataCategory::HealthRecord,
             found,
             "pass the check of NHS numbers",
@@ -113,6 +120,11 @@ pub(crate) fn detect_by_format(
     }
     let found = percent_matching(values, formats::is_bic);
     (found >= CHECKSUM_PERCENT_MIN && proven(DataCategory::BankAccount)).then(|| {
-        value_assessment(DataCategory::BankAccount, found, "are bank identifier codes", hint)
+        assessment_from_match_rate(
+            DataCategory::BankAccount,
+            found,
+            "are bank identifier codes",
+            hint,
+        )
     })
 }

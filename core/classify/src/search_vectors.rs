@@ -13,7 +13,7 @@ const VECTORS_MIN: usize = 100;
 const KNOWN_STEMS_PERCENT_MIN: usize = 90;
 
 /// Removes the tag of each such column, if no other column of the table has a tag.
-pub(crate) fn untag_harmless_vectors(samples: &[ColumnSample], findings: &mut [ColumnFinding]) {
+pub(crate) fn untag_harmless_tsvectors(samples: &[ColumnSample], findings: &mut [ColumnFinding]) {
     let is_vector = |sample: &ColumnSample| base_type_name(sample) == "tsvector";
     let is_harmless = samples.iter().zip(&*findings).all(|(sample, finding)| {
         finding.tag.as_ref().is_none_or(|tag| is_vector(sample) && tag.as_str() == "unclassified")
@@ -25,14 +25,15 @@ pub(crate) fn untag_harmless_vectors(samples: &[ColumnSample], findings: &mut [C
     let words = texts.flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
     let words: BTreeSet<String> = words.map(str::to_lowercase).collect();
     for (sample, finding) in samples.iter().zip(findings).filter(|(it, _)| is_vector(it)) {
-        if sample.values.len() >= VECTORS_MIN && are_lexemes_from_words(&sample.values, &words) {
+        if sample.values.len() >= VECTORS_MIN && are_lexemes_harmless_stems(&sample.values, &words)
+        {
             (finding.tag, finding.confidence_percent) = (None, 70);
             "a search vector of the table's harmless columns".clone_into(&mut finding.reason);
         }
     }
 }
 
-fn are_lexemes_from_words(vectors: &[String], words: &BTreeSet<String>) -> bool {
+fn are_lexemes_harmless_stems(vectors: &[String], words: &BTreeSet<String>) -> bool {
     let lexemes: BTreeSet<&str> =
         vectors.iter().flat_map(|vector| vector.split('\'').skip(1).step_by(2)).collect();
     let is_stem = |part: &str| {

@@ -5,7 +5,7 @@ use writ_model::ColumnRef;
 
 use crate::column::{
     ColumnAssessment, assess_column, base_type_name, build_finding, is_text_or_document,
-    name_or_id_hint, non_empty_values, percent_matching,
+    non_empty_values, percent_matching, person_name_or_id_hint,
 };
 use crate::detectors::{dates, person_names};
 use crate::table_context::TableContext;
@@ -25,7 +25,7 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
     let judged: Vec<(&ColumnSample, ColumnAssessment)> =
         samples.iter().map(|s| (s, assess_column(s))).collect();
     let personal = judged.iter().any(|(s, j)| {
-        matches!(j, ColumnAssessment::Is(kind, ..) if kind.is_about_people())
+        matches!(j, ColumnAssessment::Is(kind, ..) if kind.marks_table_as_personal())
             || is_person_name_column(s)
     });
     let kind = |(_, judged): &(_, ColumnAssessment)| match judged {
@@ -34,7 +34,7 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
     };
     let table = TableContext {
         is_personal: personal,
-        has_personal_keys: samples.iter().any(table_context::holds_personal_keys),
+        has_personal_keys: samples.iter().any(table_context::has_personal_field_name_values),
         kinds: judged.iter().filter_map(kind).collect(),
     };
     let in_table = |(sample, judged): (&ColumnSample, ColumnAssessment)| {
@@ -51,7 +51,7 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
         }
     };
     let mut findings: Vec<ColumnFinding> = judged.into_iter().map(in_table).collect();
-    search_vectors::untag_harmless_vectors(samples, &mut findings);
+    search_vectors::untag_harmless_tsvectors(samples, &mut findings);
     findings
 }
 
@@ -63,10 +63,10 @@ fn assessment_to_finding(
     let column = &sample.column;
     let few =
         is_text_or_document(sample) && non_empty_values(sample).len() < REPRESENTATIVE_VALUES_MIN;
-    let name_says = if few { name_or_id_hint(sample) } else { None };
+    let name_says = if few { person_name_or_id_hint(sample) } else { None };
     match judged {
         ColumnAssessment::Is(DataCategory::Location, ..)
-            if !personal && has_shared_locations(sample) =>
+            if !personal && has_few_distinct_locations(sample) =>
         {
             let reason =
                 "locations shared by many rows, in a table without personal data".to_owned();
@@ -112,7 +112,7 @@ fn assessment_to_finding(
             let reason = "metadata of a migration tool".to_owned();
             build_finding(column, None, SMALL_SAMPLE_CONFIDENCE_MAX, reason)
         }
-        ColumnAssessment::Unsure(_) if is_job_or_company(column) => build_finding(
+        ColumnAssessment::Unsure(_) if is_job_title_or_company_column(column) => build_finding(
             column,
             None,
             SMALL_SAMPLE_CONFIDENCE_MAX,
@@ -126,7 +126,7 @@ fn assessment_to_finding(
     }
 }
 
-fn is_job_or_company(column: &ColumnRef) -> bool {
+fn is_job_title_or_company_column(column: &ColumnRef) -> bool {
     let name = name_hints::split_words(&column.column);
     match name.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["title" | "position"] => name_hints::suggests_people_table(&column.relation),
@@ -138,7 +138,7 @@ fn is_job_or_company(column: &ColumnRef) -> bool {
 }
 
 /// Returns true if many rows share few locations, which suggests warehouses rather than people.
-fn has_shared_locations(sample: &ColumnSample) -> bool {
+fn has_few_distinct_locations(sample: &ColumnSample) -> bool {
     const SHARED_ROWS_MIN: usize = 4;
     let values = non_empty_values(sample);
     let distinct = values.iter().collect::<std::collections::BTreeSet<_>>().len();
@@ -216,5 +216,5 @@ fn has_likely_birth_dates(sample: &ColumnSample) -> bool {
     let timed = sample.type_name.starts_with("time");
     !timed
         && matches!(sample.type_category, 'D' | 'S')
-        && dates::look_like_birthdays(&non_empty_values(sample))
+        && dates::has_birth_date_distribution(&non_empty_values(sample))
 }

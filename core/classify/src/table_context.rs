@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::column::{base_type_name, has_low_cardinality, non_empty_values, percent_matching};
 use crate::detectors::dates;
 use crate::employment::{self, EmployeeLink};
-use crate::name_hints::{ends_with_any, has_listed_word};
+use crate::name_hints::{has_listed_word, is_last_word_listed};
 use crate::tags::DataCategory;
 use crate::{ColumnSample, name_hints};
 
@@ -69,7 +69,8 @@ pub(crate) fn category_from_context(
     let link = if has_salary { EmployeeLink::Salary } else { EmployeeLink::None };
     let of_cards =
         table.kinds.contains(&DataCategory::Card) || has_listed_word(&relation, CARD_WORDS);
-    if has_listed_word(&name, NATIONALITY_WORDS) && (of_people || !ends_with_any(&name, "id")) {
+    if has_listed_word(&name, NATIONALITY_WORDS) && (of_people || !is_last_word_listed(&name, "id"))
+    {
         Some((DataCategory::Nationality, "suggested by the column name"))
     } else if of_people
         && (has_listed_word(&name, GENDER_COLUMNS) || percent_matching(&values, is_word) >= 80)
@@ -80,20 +81,20 @@ pub(crate) fn category_from_context(
     {
         Some(found)
     } else if name_hints::suggests_people_table(&sample.column.relation)
-        && is_user_name(sample, &name)
+        && is_nickname_column(sample, &name)
     {
         Some((DataCategory::Name, "a user name in a table of people"))
     } else if table.has_personal_keys
         && sample.type_category == 'S'
-        && ends_with_any(&name, "value")
+        && is_last_word_listed(&name, "value")
     {
         Some((DataCategory::FreeText, "values under keys that suggest personal data"))
     } else if has_listed_word(&name, EXPIRY_WORDS)
         && (has_listed_word(&name, CARD_WORDS) || of_cards)
-        && !is_store_card(sample)
+        && !is_non_payment_card_column(sample)
     {
         Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
-    } else if is_token(sample, &relation, &name, &values) {
+    } else if is_auth_token_column(sample, &relation, &name, &values) {
         Some((DataCategory::Key, "a token in a table of sessions or tokens"))
     } else if is_one_time_code(&relation, &name, &values) {
         Some((DataCategory::Password, "a one-time code in a table about logins"))
@@ -109,30 +110,36 @@ pub(crate) fn category_from_context(
     }
 }
 
-fn is_store_card(sample: &ColumnSample) -> bool {
+fn is_non_payment_card_column(sample: &ColumnSample) -> bool {
     let words =
         name_hints::split_words(&format!("{} {}", sample.column.relation, sample.column.column));
     has_listed_word(&words, "gift loyalty sim")
 }
 
-fn is_user_name(sample: &ColumnSample, name: &[String]) -> bool {
-    sample.type_category == 'S' && ends_with_any(name, "handle nickname")
+fn is_nickname_column(sample: &ColumnSample, name: &[String]) -> bool {
+    sample.type_category == 'S' && is_last_word_listed(name, "handle nickname")
 }
 
 /// Returns true if the values of a column name personal fields, as in a table of keys and values.
-pub(crate) fn holds_personal_keys(sample: &ColumnSample) -> bool {
-    let is_personal =
-        |key: &&str| name_hints::suggested_category(key).is_some_and(DataCategory::is_about_people);
-    ends_with_any(
+pub(crate) fn has_personal_field_name_values(sample: &ColumnSample) -> bool {
+    let is_personal = |key: &&str| {
+        name_hints::suggested_category(key).is_some_and(DataCategory::marks_table_as_personal)
+    };
+    is_last_word_listed(
         &name_hints::split_words(&sample.column.column),
         "key name field attribute property",
     ) && non_empty_values(sample).iter().filter(|key| !key.contains(' ')).any(is_personal)
 }
 
-fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values: &[&str]) -> bool {
+fn is_auth_token_column(
+    sample: &ColumnSample,
+    relation: &[String],
+    name: &[String],
+    values: &[&str],
+) -> bool {
     let of_api_keys =
-        ends_with_any(relation, "key keys") && has_listed_word(relation, "api access");
-    if !of_api_keys && !ends_with_any(relation, TOKEN_TABLES) {
+        is_last_word_listed(relation, "key keys") && has_listed_word(relation, "api access");
+    if !of_api_keys && !is_last_word_listed(relation, TOKEN_TABLES) {
         return false;
     }
     let is_long = |v: &str| v.len() >= TOKEN_BYTES_MIN && !v.contains(' ');
@@ -147,22 +154,25 @@ fn is_token(sample: &ColumnSample, relation: &[String], name: &[String], values:
             && !v.bytes().all(|b| b.is_ascii_digit())
     };
     let is_unnamed_token = sample.type_category == 'S'
-        && !ends_with_any(name, "id name")
+        && !is_last_word_listed(name, "id name")
         && values.len() >= SAME_LENGTH_VALUES_MIN
         && values.iter().collect::<BTreeSet<_>>().len() == values.len()
         && percent_matching(values, is_random) >= 90;
     is_unnamed_token
         || is_own
             && is_text
-            && ends_with_any(name, TOKEN_COLUMNS)
+            && is_last_word_listed(name, TOKEN_COLUMNS)
             && percent_matching(values, is_long) >= 80
 }
 
 fn is_one_time_code(relation: &[String], name: &[String], values: &[&str]) -> bool {
     // `country_code` is something else, and the codes of errors repeat.
     has_listed_word(relation, ONE_TIME_CODE_TABLES)
-        && !ends_with_any(relation, "types statuses methods roles permissions scopes providers")
-        && ends_with_any(name, "code codes nonce pin")
+        && !is_last_word_listed(
+            relation,
+            "types statuses methods roles permissions scopes providers",
+        )
+        && is_last_word_listed(name, "code codes nonce pin")
         && name.chunks(1).all(|word| has_listed_word(word, ONE_TIME_CODE_WORDS))
         && 2 * values.iter().collect::<BTreeSet<_>>().len() >= values.len()
 }
@@ -170,7 +180,7 @@ fn is_one_time_code(relation: &[String], name: &[String], values: &[&str]) -> bo
 fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
     let is_medical = has_listed_word(name, "health medical chronic")
         && has_listed_word(name, "condition conditions issue issues");
-    if is_medical || ends_with_any(name, HEALTH_COLUMNS) {
+    if is_medical || is_last_word_listed(name, HEALTH_COLUMNS) {
         return true;
     }
     // A pharmacy's products and a library's books name conditions too.
@@ -207,7 +217,7 @@ fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str])
     let has_prefix = prefix.is_some_and(|prefix| values.iter().all(|v| v.starts_with(prefix)));
     let can_hold_one = match sample.type_category {
         'S' => name != ["id"],
-        'N' => base_type_name(sample).contains("int") && !ends_with_any(name, "id"),
+        'N' => base_type_name(sample).contains("int") && !is_last_word_listed(name, "id"),
         _ => false,
     };
     can_hold_one

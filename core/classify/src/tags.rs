@@ -93,7 +93,7 @@ impl DataCategory {
 
     /// Returns true if a column of this category marks its table as personal. Uncertain columns of
     /// such a table become `unclassified`.
-    pub(crate) fn is_about_people(self) -> bool {
+    pub(crate) fn marks_table_as_personal(self) -> bool {
         !matches!(
             self,
             Self::Ip | Self::Mac | Self::Location | Self::Password | Self::Key | Self::Unclassified

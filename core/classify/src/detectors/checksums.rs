@@ -170,7 +170,7 @@ pub(crate) fn is_nhs_number(text: &str) -> bool {
         .is_some_and(|sum| sum.is_multiple_of(11))
 }
 
-fn require_digit_count(text: &str, count: usize) -> Option<&str> {
+fn text_if_exactly_n_digits(text: &str, count: usize) -> Option<&str> {
     (text.len() == count && text.bytes().all(|b| b.is_ascii_digit())).then_some(text)
 }
 
@@ -186,8 +186,8 @@ pub(crate) fn is_french_nir(text: &str) -> bool {
     let (Some(body), Some(key)) = (compact.get(..13), compact.get(13..)) else { return false };
     let sex = body.starts_with(['1', '2']);
     match (
-        require_digit_count(body, 13).map(str::parse::<u64>),
-        require_digit_count(key, 2).map(str::parse::<u64>),
+        text_if_exactly_n_digits(body, 13).map(str::parse::<u64>),
+        text_if_exactly_n_digits(key, 2).map(str::parse::<u64>),
     ) {
         (Some(Ok(body)), Some(Ok(key))) => sex && 97 - body % 97 == key,
         _ => false,

@@ -27,7 +27,7 @@ pub(crate) fn is_date(text: &str) -> bool {
 }
 
 /// Returns true if the dates are distributed like birth dates.
-pub(crate) fn look_like_birthdays(values: &[&str]) -> bool {
+pub(crate) fn has_birth_date_distribution(values: &[&str]) -> bool {
     let mut years: Vec<i32> = values.iter().filter_map(|v| parse_date_year(v)).collect();
     years.sort_unstable();
     let (Some(first), Some(last)) = (years.first(), years.last()) else { return false };

@@ -200,10 +200,10 @@ pub(crate) fn is_password_hash(v: &str) -> bool {
 
 /// Returns true if `v` is a credential in a known format: a prefixed token, a JWT or a PEM private
 /// key.
-pub(crate) fn is_known_credential(v: &str) -> bool {
-    tokens::is_token(v)
+pub(crate) fn has_known_credential_format(v: &str) -> bool {
+    tokens::has_known_token_format(v)
         || ACCOUNT_KEY.matches(v)
-        || tokens::jwt_end(v.as_bytes(), 0) == Some(v.len())
+        || tokens::find_jwt_end(v.as_bytes(), 0) == Some(v.len())
         || (v.contains("-----BEGIN ") && v.contains("PRIVATE KEY"))
 }
 

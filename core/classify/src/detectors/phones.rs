@@ -40,12 +40,14 @@ pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -
     let others: Vec<String> = dialled.iter().map(|v| scramble_digits(v)).collect();
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     let of = |plan| {
-        let first = dialled.get(..PREFILTER_VALUES).map(|first| percent_valid_in_plan(plan, first));
+        let first = dialled
+            .get(..PREFILTER_VALUES)
+            .map(|first| percent_valid_in_numbering_plan(plan, first));
         let found = first
             .filter(|p| *p >= PREFILTER_PERCENT_MIN)
-            .map(|_| percent_valid_in_plan(plan, &dialled))?;
+            .map(|_| percent_valid_in_numbering_plan(plan, &dialled))?;
         (found >= VALID_PERCENT_MIN
-            && percent_valid_in_plan(plan, &others) + MARGIN_OVER_CHANCE_MIN <= found)
+            && percent_valid_in_numbering_plan(plan, &others) + MARGIN_OVER_CHANCE_MIN <= found)
             .then_some(found)
     };
     let found = DATABASE.iter().filter_map(of).max()?;
@@ -76,40 +78,41 @@ fn scramble_digits(text: &str) -> String {
 }
 
 /// Returns the percentage of `values` that are valid in `plan`.
-fn percent_valid_in_plan(plan: &Metadata, values: &[&str]) -> usize {
-    values.iter().filter(|text| is_valid_in_plan(plan, text)).count() * 100 / values.len().max(1)
+fn percent_valid_in_numbering_plan(plan: &Metadata, values: &[&str]) -> usize {
+    values.iter().filter(|text| is_valid_in_numbering_plan(plan, text)).count() * 100
+        / values.len().max(1)
 }
 
 /// Returns true if `text` is a mobile or fixed-line number in national format, or a mobile number
 /// with its country code.
-fn is_valid_in_plan(plan: &Metadata, text: &str) -> bool {
+fn is_valid_in_numbering_plan(plan: &Metadata, text: &str) -> bool {
     let dialled: String = extract_digits(text).collect();
     let abroad = dialled.strip_prefix(&plan.country_code().to_string());
     let descriptors = plan.descriptors();
-    if abroad.is_some_and(|number| matches_descriptor(descriptors.mobile(), number)) {
+    if abroad.is_some_and(|number| matches_phone_type_pattern(descriptors.mobile(), number)) {
         return true;
     }
     match plan.national_prefix() {
         Some("0") => match dialled.strip_prefix('0') {
             Some(number) => {
-                matches_descriptor(descriptors.mobile(), number)
-                    || matches_descriptor(descriptors.fixed_line(), number)
+                matches_phone_type_pattern(descriptors.mobile(), number)
+                    || matches_phone_type_pattern(descriptors.fixed_line(), number)
             }
             // Mobile numbers may omit the zero. Shorter ones are too easily confused with Unix
             // timestamps and the like.
             None => {
                 dialled.len() >= UNPREFIXED_DIGITS_MIN
-                    && matches_descriptor(descriptors.mobile(), &dialled)
+                    && matches_phone_type_pattern(descriptors.mobile(), &dialled)
             }
         },
         _ => {
-            matches_descriptor(descriptors.mobile(), &dialled)
-                || matches_descriptor(descriptors.fixed_line(), &dialled)
+            matches_phone_type_pattern(descriptors.mobile(), &dialled)
+                || matches_phone_type_pattern(descriptors.fixed_line(), &dialled)
         }
     }
 }
 
-fn matches_descriptor(sort: Option<&Descriptor>, number: &str) -> bool {
+fn matches_phone_type_pattern(sort: Option<&Descriptor>, number: &str) -> bool {
     let length = u16::try_from(number.len()).unwrap_or(u16::MAX);
     let sort = sort.filter(|sort| sort.possible_length().contains(&length));
     let found = sort.and_then(|sort| sort.national_number().find(number));

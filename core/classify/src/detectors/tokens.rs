@@ -131,7 +131,7 @@ const TWILIO_FORMAT: TokenFormat = token_format("SK", 32, TokenAlphabet::Hex);
 impl TokenFormat {
     /// Returns the end offset of the token at `start`, or `None` if there is no token of this
     /// format.
-    pub(crate) fn match_end(&self, text: &[u8], start: usize) -> Option<usize> {
+    pub(crate) fn find_token_end(&self, text: &[u8], start: usize) -> Option<usize> {
         let body = text.get(start..)?.strip_prefix(self.prefix.as_bytes())?;
         let length = body.iter().position(|b| !self.tail.contains(*b)).unwrap_or(body.len());
         let tail = body.get(..length)?;
@@ -156,7 +156,7 @@ pub(crate) fn find_token_around(
         if prefix.get(prefix.len().checked_sub(2)?) != Some(sign_before) {
             return None;
         }
-        Some((start, form.match_end(text, start)?))
+        Some((start, form.find_token_end(text, start)?))
     })
 }
 
@@ -167,10 +167,10 @@ fn has_digit_or_mixed_case(tail: &[u8]) -> bool {
 }
 
 /// Returns true if the whole of `text` is a token in a known format.
-pub(crate) fn is_token(text: &str) -> bool {
+pub(crate) fn has_known_token_format(text: &str) -> bool {
     all_formats()
         .chain([&TWILIO_FORMAT])
-        .any(|token| token.match_end(text.as_bytes(), 0) == Some(text.len()))
+        .any(|token| token.find_token_end(text.as_bytes(), 0) == Some(text.len()))
         || is_azure_secret(text)
 }
 
@@ -185,7 +185,7 @@ fn is_azure_secret(text: &str) -> bool {
 
 /// Returns the end offset of the JSON Web Token at `start`. It must have three parts and start with
 /// an encoded JSON object.
-pub(crate) fn jwt_end(text: &[u8], start: usize) -> Option<usize> {
+pub(crate) fn find_jwt_end(text: &[u8], start: usize) -> Option<usize> {
     /// The minimum length of a JWT, in bytes.
     const BYTES_MIN: usize = 30;
     let body = text.get(start..)?;
@@ -216,10 +216,14 @@ mod tests {
 
     #[test]
     fn secret_tokens_are_detected_and_similar_words_are_not() {
-        assert!(is_token("AKIAIOSFODNN7EXAMPLE") && !is_token("AKIAIOSF") && !is_token("ASIATICA"));
-        assert!(!is_token("sk-learn-is-a-package-for-machine-learning"));
-        assert!(is_token("abc8Q~aBcDeFgHiJkLmNoPqRsTuVwXyZ0123456789"));
-        assert_eq!(jwt_end(b"eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.abc-DEF_1.", 0), Some(46));
-        assert_eq!(jwt_end(b"eyJ", 0), None);
+        assert!(
+            has_known_token_format("AKIAIOSFODNN7EXAMPLE")
+                && !has_known_token_format("AKIAIOSF")
+                && !has_known_token_format("ASIATICA")
+        );
+        assert!(!has_known_token_format("sk-learn-is-a-package-for-machine-learning"));
+        assert!(has_known_token_format("abc8Q~aBcDeFgHiJkLmNoPqRsTuVwXyZ0123456789"));
+        assert_eq!(find_jwt_end(b"eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.abc-DEF_1.", 0), Some(46));
+        assert_eq!(find_jwt_end(b"eyJ", 0), None);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn has_listed_word(words: &[String], list: &str) -> bool {
 }
 
 /// Returns true if the last of `words` is in `list`.
-pub(crate) fn ends_with_any(words: &[String], list: &str) -> bool {
+pub(crate) fn is_last_word_listed(words: &[String], list: &str) -> bool {
     has_listed_word(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
 }
 
@@ -391,7 +391,7 @@ const NON_PERSONAL_QUALIFIERS: [&str; 15] = [
 ];
 
 /// Joins words as `_first_second_` and removes accents.
-fn join_normalized<W: AsRef<str>>(words: &[W]) -> String {
+fn join_words_without_accents<W: AsRef<str>>(words: &[W]) -> String {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     format!("_{}_", words.join("_")).chars().fold(String::new(), |mut all, c| {
         match translations::strip_accent(c) {
@@ -415,7 +415,7 @@ pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
     // With accents removed, these words for pay would read as `lon` (longitude).
     let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");
     let words: Vec<&str> = words.iter().map(|w| if pay(w) { "lohn" } else { w }).collect();
-    let joined = join_normalized(&words);
+    let joined = join_words_without_accents(&words);
     // The longest phrase wins: `ip_address` is not a postal address.
     let here = KNOWN.longest_match(&joined);
     let (phrase, kind) = here
@@ -431,7 +431,7 @@ pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
 /// Returns true if the table name suggests payroll data.
 pub(crate) fn suggests_payroll(table: &str) -> bool {
     suggested_category(table) == Some(DataCategory::Salary)
-        || translations::is_pay_slip(&join_normalized(&split_words(table)))
+        || translations::is_payslip_table_name(&join_words_without_accents(&split_words(table)))
 }
 
 /// Returns true if the name suggests that the column holds no personal data.

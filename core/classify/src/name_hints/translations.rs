@@ -181,7 +181,7 @@ const PAYSLIP_WORDS: &str = "payslip payslips pay_slip pay_slips paystub paystub
 
 /// Returns true if a table name refers to payslips. `joined` has the form `_first_second_`, without
 /// accents.
-pub(crate) fn is_pay_slip(joined: &str) -> bool {
+pub(crate) fn is_payslip_table_name(joined: &str) -> bool {
     PAYSLIP_WORDS.split_whitespace().any(|phrase| joined.contains(&format!("_{phrase}_")))
 }
 

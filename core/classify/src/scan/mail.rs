@@ -39,10 +39,10 @@ pub(super) fn match_email(text: &[u8], at: usize, floor: usize) -> DetectorMatch
 /// Returns the length of the domain at the start of `text`. An ASCII domain is preferred, so that
 /// adjacent text in a script without spaces is not included.
 fn domain_length(text: &[u8]) -> Option<usize> {
-    domain_length_in_charset(text, false).or_else(|| domain_length_in_charset(text, true))
+    ascii_or_idn_domain_length(text, false).or_else(|| ascii_or_idn_domain_length(text, true))
 }
 
-fn domain_length_in_charset(text: &[u8], international: bool) -> Option<usize> {
+fn ascii_or_idn_domain_length(text: &[u8], international: bool) -> Option<usize> {
     let text = text.get(..DOMAIN_BYTES_MAX).unwrap_or(text);
     let inside = |b: &u8| {
         b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-') || (international && *b >= 0x80)

@@ -46,7 +46,7 @@ const GENERIC_SECRET_PREFIXES: [&str; 5] =
     ["eyJ", "{SSHA", "earer ", "assword is ", "assword was "];
 
 /// Returns all literals in index order.
-fn all_literals() -> impl Iterator<Item = &'static str> {
+fn all_secret_prefixes() -> impl Iterator<Item = &'static str> {
     GENERIC_SECRET_PREFIXES.into_iter().chain(NO_SEPARATOR_FORMATS.iter().map(|token| token.prefix))
 }
 
@@ -63,13 +63,13 @@ impl Scanner {
         let vectors = packed::Config::new()
             .match_kind(packed::MatchKind::LeftmostFirst)
             .builder()
-            .extend(all_literals())
+            .extend(all_secret_prefixes())
             .build();
         let literals = match vectors {
             Some(vectors) => LiteralSearcher::Vectors(vectors),
             None => AhoCorasick::builder()
                 .match_kind(MatchKind::LeftmostFirst)
-                .build(all_literals())
+                .build(all_secret_prefixes())
                 .map_or(LiteralSearcher::None, LiteralSearcher::Automaton),
         };
         Self { literals }
@@ -88,7 +88,7 @@ impl Scanner {
     }
 
     /// Returns the offset and index of the first literal at or after `from`.
-    fn find_literal(&self, text: &[u8], from: usize) -> Option<(usize, usize)> {
+    fn find_secret_prefix(&self, text: &[u8], from: usize) -> Option<(usize, usize)> {
         match &self.literals {
             LiteralSearcher::Vectors(searcher) => searcher
                 .find_in(text, (from..text.len()).into())
@@ -98,7 +98,7 @@ impl Scanner {
                 .map(|found| (found.start(), found.pattern().as_usize())),
             LiteralSearcher::None => (from..text.len()).find_map(|start| {
                 let rest = text.get(start..)?;
-                let number = all_literals().position(|l| rest.starts_with(l.as_bytes()))?;
+                let number = all_secret_prefixes().position(|l| rest.starts_with(l.as_bytes()))?;
                 Some((start, number))
             }),
         }
@@ -168,22 +168,22 @@ fn trigger_for_byte(byte: u8) -> TriggerByte {
 const STEP_BYTES: usize = 8;
 
 /// Returns a word in which every byte is `byte`.
-const fn broadcast_byte(byte: u8) -> u64 {
+const fn repeat_byte_in_u64(byte: u8) -> u64 {
     u64::from_ne_bytes([byte; STEP_BYTES])
 }
 
 /// Sets the high bit of each byte of `word` that is in `$`..=`@` or is `_`. This covers all trigger
 /// bytes and little ordinary text.
 fn trigger_candidate_mask(word: u64) -> u64 {
-    let low = word & broadcast_byte(0x7f);
-    let from_dollar = low + broadcast_byte(0x80 - b'$');
-    let beyond_at = low + broadcast_byte(0x7f - b'@');
-    let no_underscore = (low ^ broadcast_byte(b'_')) + broadcast_byte(0x7f);
-    ((from_dollar & !beyond_at) | !no_underscore) & !word & broadcast_byte(0x80)
+    let low = word & repeat_byte_in_u64(0x7f);
+    let from_dollar = low + repeat_byte_in_u64(0x80 - b'$');
+    let beyond_at = low + repeat_byte_in_u64(0x7f - b'@');
+    let no_underscore = (low ^ repeat_byte_in_u64(b'_')) + repeat_byte_in_u64(0x7f);
+    ((from_dollar & !beyond_at) | !no_underscore) & !word & repeat_byte_in_u64(0x80)
 }
 
 /// Returns the offset of the first trigger byte at or after `from`.
-fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
+fn find_next_trigger_byte(text: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
     while let Some(step) = text.get(at..).and_then(|rest| rest.first_chunk::<STEP_BYTES>()) {
         let mut mask = trigger_candidate_mask(u64::from_le_bytes(*step));
@@ -212,15 +212,15 @@ impl Iterator for ScanMatches<'_> {
 
     fn next(&mut self) -> Option<ScanMatch> {
         loop {
-            let literal = self.next_literal();
+            let literal = self.next_secret_prefix();
             let limit = literal.map_or(self.text.len(), |(start, _)| start);
             let ahead = self.text.get(..limit).unwrap_or_default();
-            let look = match next_trigger(ahead, self.offset) {
-                Some(at) => self.match_at_trigger(at),
+            let look = match find_next_trigger_byte(ahead, self.offset) {
+                Some(at) => self.match_at_trigger_byte(at),
                 None => {
                     let (start, number) = literal?;
                     self.literal = NextLiteral::Unknown;
-                    self.match_at_literal(start, number)
+                    self.match_at_secret_prefix(start, number)
                 }
             };
             match look {
@@ -236,14 +236,16 @@ impl Iterator for ScanMatches<'_> {
 }
 
 impl ScanMatches<'_> {
-    fn next_literal(&mut self) -> Option<(usize, usize)> {
+    fn next_secret_prefix(&mut self) -> Option<(usize, usize)> {
         let stale = matches!(self.literal, NextLiteral::At(start, _) if start < self.offset);
         if stale || matches!(self.literal, NextLiteral::Unknown) {
-            self.literal =
-                match self.scanner.find_literal(self.text, self.offset.min(self.text.len())) {
-                    Some((start, number)) => NextLiteral::At(start, number),
-                    None => NextLiteral::None,
-                };
+            self.literal = match self
+                .scanner
+                .find_secret_prefix(self.text, self.offset.min(self.text.len()))
+            {
+                Some((start, number)) => NextLiteral::At(start, number),
+                None => NextLiteral::None,
+            };
         }
         match self.literal {
             NextLiteral::At(start, number) => Some((start, number)),
@@ -251,12 +253,12 @@ impl ScanMatches<'_> {
         }
     }
 
-    fn match_at_trigger(&self, at: usize) -> ScanStep {
+    fn match_at_trigger_byte(&self, at: usize) -> ScanStep {
         let byte = self.text.get(at).copied().unwrap_or(0);
         let found = match trigger_for_byte(byte) {
             TriggerByte::Digit => {
                 let run = number::digit_run_length(self.text, at);
-                if number::can_start_match(self.text, at, run) {
+                if number::can_digit_run_start_match(self.text, at, run) {
                     return number::match_at_digits(self.text, at, run, self.previous_end);
                 }
                 return ScanStep::On(at + run);
@@ -271,12 +273,12 @@ impl ScanMatches<'_> {
                     .or_else(|| secret::match_assigned_secret(self.text, at))
             }
             TriggerByte::Dash => network::match_dashed_mac(self.text, at, self.previous_end)
-                .or_else(|| secret::match_at_dash(self.text, at, self.previous_end)),
+                .or_else(|| secret::match_secret_at_dash(self.text, at, self.previous_end)),
             TriggerByte::Dot => {
                 secret::match_token(self.text, at, self.previous_end, &tokens::DOT_FORMATS)
             }
             TriggerByte::Underscore => {
-                secret::match_at_underscore(self.text, at, self.previous_end)
+                secret::match_secret_at_underscore(self.text, at, self.previous_end)
             }
             TriggerByte::Plus => number::match_international_phone(self.text, at),
             TriggerByte::Nothing => None,
@@ -284,8 +286,8 @@ impl ScanMatches<'_> {
         found.map_or(ScanStep::On(at + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 
-    fn match_at_literal(&self, start: usize, number: usize) -> ScanStep {
-        let found = secret::match_at_literal(self.text, start, number);
+    fn match_at_secret_prefix(&self, start: usize, number: usize) -> ScanStep {
+        let found = secret::match_secret_at_prefix(self.text, start, number);
         found.map_or(ScanStep::On(start + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn digit_run_length(text: &[u8], at: usize) -> usize {
 
 /// Returns the end offset if digit groups of the given `lengths` begin at `start`, with separators
 /// that `sign` accepts.
-fn digit_groups_end(
+fn match_digit_groups(
     text: &[u8],
     start: usize,
     lengths: &[usize],
@@ -40,7 +40,7 @@ fn digit_groups_end(
 
 /// Returns true if `start..end` is not part of a longer token. Commas and slashes count as list
 /// separators.
-fn is_standalone(text: &[u8], start: usize, end: usize) -> bool {
+fn is_standalone_token(text: &[u8], start: usize, end: usize) -> bool {
     let joined = |sign: Option<u8>, next: Option<u8>| {
         matches!(sign, Some(b'-' | b'.')) && next.is_some_and(|b| b.is_ascii_digit())
     };
@@ -59,7 +59,7 @@ fn slice_as_str(text: &[u8], start: usize, end: usize) -> Option<&str> {
 
 /// Returns true if a match could start with the `length` digits at `at`. The adjacent bytes rule
 /// out most runs.
-pub(super) fn can_start_match(text: &[u8], at: usize, length: usize) -> bool {
+pub(super) fn can_digit_run_start_match(text: &[u8], at: usize, length: usize) -> bool {
     let after_letter =
         byte_before(text, at).map(|b| (b.is_ascii_uppercase(), b.is_ascii_lowercase()));
     match (after_letter, text.get(at + length)) {
@@ -82,7 +82,7 @@ pub(super) fn match_at_digits(text: &[u8], at: usize, length: usize, floor: usiz
     let end = at + length;
     let hit = match (length, text.get(end)) {
         _ if byte_before(text, at).is_some_and(|b| b.is_ascii_alphabetic()) => {
-            match_letter_prefixed(text, at, length, floor)
+            match_letter_prefixed_id(text, at, length, floor)
         }
         (13..=DIGIT_RUN_MAX, _) => {
             match_card(text, at, end).filter(|_| secret::has_card_keyword_before(text, at))
@@ -117,9 +117,9 @@ fn match_grouped_number(text: &[u8], at: usize, length: usize) -> DetectorMatch 
 }
 
 fn match_ssn(text: &[u8], at: usize) -> DetectorMatch {
-    let end = digit_groups_end(text, at, &[3, 2, 4], |_, sign| sign == b'-')?;
+    let end = match_digit_groups(text, at, &[3, 2, 4], |_, sign| sign == b'-')?;
     let number = slice_as_str(text, at, end)?;
-    (is_standalone(text, at, end) && crate::detectors::formats::is_ssn(number))
+    (is_standalone_token(text, at, end) && crate::detectors::formats::is_ssn(number))
         .then_some((DataCategory::NationalId, at..end))
 }
 
@@ -130,21 +130,23 @@ fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
     let end = if bracket {
         // `(415) 555-2671`
         let gap = byte_run_length(text, at + 3, b") ").min(2);
-        let rest = digit_groups_end(text, at + 3 + gap, &[3, 4], |_, sign| {
+        let rest = match_digit_groups(text, at + 3 + gap, &[3, 4], |_, sign| {
             matches!(sign, b'-' | b'.' | b' ')
         });
         rest.filter(|_| text.get(at + 3) == Some(&b')'))?
     } else {
         let sign = text.get(at + 3).copied()?;
-        let end =
-            digit_groups_end(text, at, lengths, |place, s| s == sign || (place == 1 && s == b'-'))?;
+        let end = match_digit_groups(text, at, lengths, |place, s| {
+            s == sign || (place == 1 && s == b'-')
+        })?;
         // Three groups with spaces are as likely something else.
         Some(end).filter(|_| matches!(sign, b'-' | b'.') || text.get(at + 7) == Some(&b'-'))?
     };
     let start = if bracket { at - 1 } else { at };
     let possible = matches!(first, b'2'..=b'9');
     let ends = !is_word_byte(text.get(end).copied()) && text.get(end) != Some(&b'-');
-    let starts = bracket || is_standalone(text, at, end) || byte_before(text, at) == Some(b'-');
+    let starts =
+        bracket || is_standalone_token(text, at, end) || byte_before(text, at) == Some(b'-');
     (possible && starts && ends).then_some((DataCategory::Phone, start..end))
 }
 
@@ -163,10 +165,11 @@ const PHONE_WORD_DISTANCE: usize = 14;
 /// either a keyword or a distinctive format.
 fn match_national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch {
     let (end, digits) = scan_separated_digits(text, at);
-    if !(9..=17).contains(&digits) || !is_standalone(text, at, end) {
+    if !(9..=17).contains(&digits) || !is_standalone_token(text, at, end) {
         return None;
     }
-    let is_grouped = |lengths: &[usize]| digit_groups_end(text, at, lengths, |_, _| true).is_some();
+    let is_grouped =
+        |lengths: &[usize]| match_digit_groups(text, at, lengths, |_, _| true).is_some();
     let is_pairs = digits == 10 && is_grouped(&[2; 5]);
     if !is_pairs && (is_grouped(&[4, 2, 2]) || is_grouped(&[2, 2, 4])) {
         return None; // a date
@@ -192,7 +195,7 @@ fn match_national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch 
 
 fn match_phone_by_keyword(text: &[u8], at: usize, end: usize) -> DetectorMatch {
     let named = has_keyword_before(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
-    (named && is_standalone(text, at, end)).then_some((DataCategory::Phone, at..end))
+    (named && is_standalone_token(text, at, end)).then_some((DataCategory::Phone, at..end))
 }
 
 /// Returns the end offset and digit count of a sequence of digits and separators.
@@ -231,7 +234,7 @@ pub(super) fn match_international_phone(text: &[u8], at: usize) -> DetectorMatch
 
 fn match_card(text: &[u8], start: usize, end: usize) -> DetectorMatch {
     let number = slice_as_str(text, start, end)?;
-    (is_standalone(text, start, end) && checksums::is_card_number(number))
+    (is_standalone_token(text, start, end) && checksums::is_card_number(number))
         .then_some((DataCategory::Card, start..end))
 }
 
@@ -241,7 +244,7 @@ fn match_grouped_card(text: &[u8], at: usize) -> DetectorMatch {
     let same = |_: usize, s: u8| s == sign;
     let lengths: [&[usize]; 3] = [&[4, 4, 4, 4], &[4, 6, 5], &[4, 6, 4]];
     lengths.iter().find_map(|lengths| {
-        let end = digit_groups_end(text, at, lengths, same)?;
+        let end = match_digit_groups(text, at, lengths, same)?;
         match_card(text, at, end)
     })
 }
@@ -266,7 +269,7 @@ fn match_ipv4(text: &[u8], at: usize) -> DetectorMatch {
         largest = largest.max(octet);
         end += length;
     }
-    (largest > 99 && is_standalone(text, at, end)).then_some((DataCategory::Ip, at..end))
+    (largest > 99 && is_standalone_token(text, at, end)).then_some((DataCategory::Ip, at..end))
 }
 
 /// Matches a Spanish DNI: eight digits and a check letter.
@@ -274,7 +277,7 @@ fn match_spanish_dni(text: &[u8], at: usize) -> DetectorMatch {
     let end = at + 8 + usize::from(text.get(at + 8) == Some(&b'-')) + 1;
     let number = slice_as_str(text, at, end)?;
     let letter = number.ends_with(|c: char| c.is_ascii_uppercase());
-    (letter && is_standalone(text, at, end) && checksums::is_spanish_dni(number))
+    (letter && is_standalone_token(text, at, end) && checksums::is_spanish_dni(number))
         .then_some((DataCategory::NationalId, at..end))
 }
 
@@ -289,13 +292,15 @@ fn match_national_id(text: &[u8], at: usize) -> DetectorMatch {
     let end = at + length;
     let number = slice_as_str(text, at, end)?;
     let marked = number.contains(|c: char| !c.is_ascii_digit());
-    (marked && is_standalone(text, at, end) && national_ids::is_distinctive_id(number))
-        .then_some((DataCategory::NationalId, at..end))
+    (marked
+        && is_standalone_token(text, at, end)
+        && national_ids::is_distinctive_national_id(number))
+    .then_some((DataCategory::NationalId, at..end))
 }
 
 /// Matches a value with letters before its digits, such as an IBAN or a British or Italian identity
 /// number.
-fn match_letter_prefixed(text: &[u8], at: usize, length: usize, floor: usize) -> DetectorMatch {
+fn match_letter_prefixed_id(text: &[u8], at: usize, length: usize, floor: usize) -> DetectorMatch {
     let ahead = text.get(floor..at)?;
     let letters = ahead.iter().rev().take_while(|b| b.is_ascii_uppercase()).count();
     let start = at - letters;
@@ -319,7 +324,7 @@ fn match_british_nino(text: &[u8], start: usize) -> DetectorMatch {
 fn match_fixed_length_id(text: &[u8], start: usize, length: usize) -> DetectorMatch {
     let number = slice_as_str(text, start, start + length)?;
     let ends = !is_word_byte(text.get(start + length).copied());
-    (ends && national_ids::is_distinctive_id(number))
+    (ends && national_ids::is_distinctive_national_id(number))
         .then_some((DataCategory::NationalId, start..start + length))
 }
 

@@ -4,7 +4,8 @@ use super::{
     DetectorMatch, GENERIC_SECRET_PREFIXES, byte_before, has_keyword_before, is_word_byte,
 };
 use crate::detectors::tokens::{
-    DASH_FORMATS, NO_SEPARATOR_FORMATS, TokenFormat, UNDERSCORE_FORMATS, find_token_around, jwt_end,
+    DASH_FORMATS, NO_SEPARATOR_FORMATS, TokenFormat, UNDERSCORE_FORMATS, find_jwt_end,
+    find_token_around,
 };
 use crate::tags::DataCategory;
 
@@ -66,16 +67,16 @@ fn byte_run_length(text: &[u8], start: usize, test: impl Fn(u8) -> bool) -> usiz
 }
 
 /// Matches the secret introduced by the literal with index `number`, which was found at `start`.
-pub(super) fn match_at_literal(text: &[u8], start: usize, number: usize) -> DetectorMatch {
+pub(super) fn match_secret_at_prefix(text: &[u8], start: usize, number: usize) -> DetectorMatch {
     let Some(literal) = GENERIC_SECRET_PREFIXES.get(number) else {
         let token = NO_SEPARATOR_FORMATS.get(number - GENERIC_SECRET_PREFIXES.len())?;
-        let end = token.match_end(text, start)?;
+        let end = token.find_token_end(text, start)?;
         return (!is_word_byte(byte_before(text, start)))
             .then_some((DataCategory::Key, start..end));
     };
     match *literal {
         "eyJ" => {
-            let end = jwt_end(text, start)?;
+            let end = find_jwt_end(text, start)?;
             (!is_word_byte(byte_before(text, start))).then_some((DataCategory::Key, start..end))
         }
         "earer " => match_bearer_token(text, start + literal.len()),
@@ -103,7 +104,7 @@ pub(super) fn match_token(
 }
 
 /// Matches a private key, password hash or token at a `-`.
-pub(super) fn match_at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+pub(super) fn match_secret_at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     match byte_before(text, at) {
         Some(b) if b.is_ascii_alphabetic() => match_token(text, at, floor, &DASH_FORMATS)
             .or_else(|| match_prefixed_hash(text, at, floor, b"SCRAM-")),
@@ -114,7 +115,7 @@ pub(super) fn match_at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMat
 }
 
 /// Matches a token or password hash at a `_`.
-pub(super) fn match_at_underscore(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
+pub(super) fn match_secret_at_underscore(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     match_token(text, at, floor, &UNDERSCORE_FORMATS)
         .or_else(|| match_prefixed_hash(text, at, floor, b"pbkdf2_"))
 }

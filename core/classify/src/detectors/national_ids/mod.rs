@@ -87,7 +87,7 @@ pub(crate) fn all_schemes() -> impl Iterator<Item = &'static IdentityScheme> {
 
 /// Returns true if `text`, taken from free text, is an identity number with distinctive letters or
 /// separators. Digits alone are too ambiguous.
-pub(crate) fn is_distinctive_id(text: &str) -> bool {
+pub(crate) fn is_distinctive_national_id(text: &str) -> bool {
     // The shortest has nine characters, seven of them digits but for the Italian one.
     if text.len() < 9 {
         return false;
