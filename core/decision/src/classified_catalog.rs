@@ -42,19 +42,19 @@ impl SensitiveColumns {
 
     /// Adds the columns of `catalog` that outsiders write. They are not masked for that reason.
     #[must_use]
-    pub fn with_untrusted(self, catalog: &Catalog, known: &KnownColumns) -> Self {
-        Self { untrusted: crate::untrusted::untrusted_columns(catalog, known), ..self }
+    pub fn with_untrusted_text_columns(self, catalog: &Catalog, known: &KnownColumns) -> Self {
+        Self { untrusted: crate::untrusted::untrusted_text_columns(catalog, known), ..self }
     }
 
     /// Returns true if outsiders write the column.
     #[must_use]
-    pub fn is_untrusted(&self, column: &ColumnRef) -> bool {
+    pub fn holds_untrusted_text(&self, column: &ColumnRef) -> bool {
         self.untrusted.contains(column)
     }
 
     /// Returns true if outsiders write a column of this relation.
     #[must_use]
-    pub fn has_untrusted(&self, relation: (&str, &str)) -> bool {
+    pub fn has_untrusted_text_column(&self, relation: (&str, &str)) -> bool {
         self.untrusted.iter().any(|it| relation == (&it.schema, &it.relation))
     }
 

@@ -14,7 +14,7 @@ const GUARD_HOLD_TIMEOUT: DurationMs = DurationMs::from_seconds(5 * 60);
 const NAMES_SHOWN_MAX: usize = 5;
 
 /// Applies the guard. `answer` may be the decision on another statement with the same facts, so only a denial is kept.
-pub(crate) fn apply_guard(
+pub(crate) fn apply_deployment_guard(
     request: &DecisionRequest<'_>,
     terms: &DeploymentTerms,
     (text, facts): (&str, &StatementFacts),

@@ -13,13 +13,13 @@ pub(crate) const LABEL_RULE: &str = "labelled-application-name";
 /// Returns true if a statement would be rewritten only to add the label, because it reads nothing
 /// that could be masked.
 #[must_use]
-pub fn is_label_only(facts: &StatementFacts) -> bool {
+pub fn needs_only_label_rewrite(facts: &StatementFacts) -> bool {
     facts.settings.contains(APPLICATION_NAME) && facts.reads.is_empty() && facts.executes.is_empty()
 }
 
 impl DecisionRequest<'_> {
     /// Returns the SQL to send, with the label prefixed to each `application_name` that it sets.
-    pub(crate) fn add_label_to_sql(
+    pub(crate) fn label_application_name_in_sql(
         &self,
         analysis: &Analysis,
         rewritten: Option<String>,
@@ -34,7 +34,7 @@ impl DecisionRequest<'_> {
             next_step: "set the name when connecting, or run SET application_name = 'a name' as a separate statement".into(),
         }
         };
-        if rewritten.is_some() || !is_label_only(analysis.facts()) {
+        if rewritten.is_some() || !needs_only_label_rewrite(analysis.facts()) {
             return Err(refused("it cannot be set in a query that also reads rows".into()));
         }
         let text = analysis.labelled_sql(self.catalog, self.names, label);

@@ -23,10 +23,10 @@ mod untrusted;
 mod unverified_calls;
 
 pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks_for_principal};
-pub use labels::is_label_only;
+pub use labels::needs_only_label_rewrite;
 pub use recent_renames::{OLD_NAME_RETENTION, RecentRenames};
 pub use request::{DecisionOutcome, DecisionRequest, MaskingEffect, opaque_facts};
-pub use untrusted::tags_read;
+pub use untrusted::tags_read_by_statement;
 pub use writ_policy::session::{
     PolicyContext, SessionRules, authorize_connection, builtin_denial, mapped_role,
 };

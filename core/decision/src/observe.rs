@@ -40,7 +40,7 @@ pub(crate) fn apply_observe_mode(
         && !facts.opaque.is_empty()
         && facts.opaque.iter().all(|it| user_function_name(it).is_some());
     match decision.verdict {
-        Verdict::Hold(_) => allow_with_marker(decision, OBSERVED_HOLD_RULE),
+        Verdict::Hold(_) => allow_with_observe_rule_id(decision, OBSERVED_HOLD_RULE),
         Verdict::Deny(_)
             if only_calls && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE) =>
         {
@@ -49,14 +49,17 @@ pub(crate) fn apply_observe_mode(
                 request.evaluate_policy(&StatementFacts { opaque: [].into(), ..facts.clone() });
             match rest.verdict {
                 Verdict::Deny(_) => rest,
-                _ => allow_with_marker(Decision { strict: true, ..rest }, OBSERVED_REFUSAL_RULE),
+                _ => allow_with_observe_rule_id(
+                    Decision { strict: true, ..rest },
+                    OBSERVED_REFUSAL_RULE,
+                ),
             }
         }
         _ => decision,
     }
 }
 
-fn allow_with_marker(mut decision: Decision, marker: &str) -> Decision {
+fn allow_with_observe_rule_id(mut decision: Decision, marker: &str) -> Decision {
     decision.rules.extend(marker.parse().ok());
     Decision { verdict: Verdict::Allow, ..decision }
 }

@@ -42,7 +42,7 @@ impl RecentRenames {
         let gone = |relation: &&Relation| {
             !relation.is_system()
                 && now.relation(&relation.schema, &relation.name).is_none_or(|other| {
-                    other.oid != relation.oid || !has_columns_of(other, relation)
+                    other.oid != relation.oid || !keeps_all_columns_of(other, relation)
                 })
         };
         all.extend(before.catalog.relations().iter().filter(gone).map(|relation| FormerRelation {
@@ -55,7 +55,7 @@ impl RecentRenames {
 }
 
 /// Returns true if every column of `before` is in `now` with the same name and number.
-fn has_columns_of(now: &Relation, before: &Relation) -> bool {
+fn keeps_all_columns_of(now: &Relation, before: &Relation) -> bool {
     now.columns.len() >= before.columns.len()
         && before.columns.iter().all(|column| {
             now.column(&column.name).is_some_and(|other| other.number == column.number)

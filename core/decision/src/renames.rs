@@ -14,10 +14,10 @@ impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.
     pub(crate) fn unmasking_rename_reason(&self, facts: &StatementFacts) -> Option<OpaqueReason> {
         let mut moves = facts.defined.moves.iter();
-        moves.find_map(|moved| self.rename_exposure_reason(moved)).map(OpaqueReason::Rewrite)
+        moves.find_map(|moved| self.explain_unmasking_by_rename(moved)).map(OpaqueReason::Rewrite)
     }
 
-    fn rename_exposure_reason(&self, moved: &RenamedRelation) -> Option<String> {
+    fn explain_unmasking_by_rename(&self, moved: &RenamedRelation) -> Option<String> {
         let relation = self.catalog.relation_by_oid(moved.oid)?;
         let (schema, name) = (relation.schema.as_str(), relation.name.as_str());
         let masked = self.masks.relation(schema, name).filter(|masked| !masked.is_empty())?;
@@ -29,10 +29,10 @@ impl DecisionRequest<'_> {
         let mut then = Vec::new();
         for found in self.sensitive.list().iter().filter(is_masked) {
             let column = renamed_column_ref(moved, &found.column.column);
-            if let Some(why) = self.override_change_reason(&found.column, &column) {
+            if let Some(why) = self.explain_override_change(&found.column, &column) {
                 return Some(why);
             }
-            if let Some(why) = self.name_reuse_reason(relation, found, &column) {
+            if let Some(why) = self.explain_unsafe_name_reuse(relation, found, &column) {
                 return Some(why);
             }
             then.push(ColumnSensitivity { column, tag: found.tag.clone() });
@@ -56,12 +56,12 @@ impl DecisionRequest<'_> {
 
     /// Returns the reason to reject a rename if it would change which classification override
     /// applies. Overrides are keyed by name.
-    fn override_change_reason(&self, before: &ColumnRef, after: &ColumnRef) -> Option<String> {
+    fn explain_override_change(&self, before: &ColumnRef, after: &ColumnRef) -> Option<String> {
         if before == after {
             return None;
         }
         let known = self.shared.known;
-        if known.is_cleared(after) {
+        if known.has_harmless_override(after) {
             return Some(format!(
                 "an override marks {after} as harmless, and {before} would take that name: choose another name, or ask a DBA to remove the override (writ databases classify … --reset)"
             ));
@@ -73,7 +73,7 @@ impl DecisionRequest<'_> {
         })
     }
 
-    fn name_reuse_reason(
+    fn explain_unsafe_name_reuse(
         &self,
         relation: &Relation,
         found: &ColumnSensitivity,

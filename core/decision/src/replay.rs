@@ -257,7 +257,7 @@ impl RecordedDecision<'_> {
         let mut agreed = None;
         for ReplayInputs { actor_then, actor_now, context } in inputs {
             let then = self.decide(policies.recorded, actor_then, context);
-            if !self.matches_decision(&then.decision) {
+            if !self.agrees_with_policy_decision(&then.decision) {
                 continue;
             }
             let is_same =
@@ -268,7 +268,7 @@ impl RecordedDecision<'_> {
                 self.decide(policies.current, actor_now, context)
             };
             let after = self.decide(policies.proposed, actor_now, context);
-            if self.depends_on_masks() && before.masks != after.masks {
+            if self.is_opaque_due_to_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
             let changes = self.diff_decisions(policies, before, after);
@@ -308,7 +308,7 @@ impl RecordedDecision<'_> {
     }
 
     /// Returns true if the record is what an edge writes when policy decides so.
-    fn matches_decision(&self, decision: &Decision) -> bool {
+    fn agrees_with_policy_decision(&self, decision: &Decision) -> bool {
         let verdict = match self.decision {
             _ if self.rule_ids().any(|it| it == OBSERVED_REFUSAL_RULE) => {
                 return matches!(decision.verdict, Verdict::Deny(_));
@@ -331,7 +331,7 @@ impl RecordedDecision<'_> {
     }
 
     /// Returns true if the analysis found a part opaque because of the masks of that time.
-    fn depends_on_masks(&self) -> bool {
+    fn is_opaque_due_to_masks(&self) -> bool {
         use OpaqueReason as R;
         self.facts.opaque.iter().any(|it| {
             matches!(it, R::Rewrite(_) | R::Oracle(_) | R::Comparison(_) | R::Replacement(_))
@@ -356,16 +356,16 @@ impl RecordedDecision<'_> {
             (_, Verdict::Deny(_)) => vec![C::Refused],
             (Verdict::Deny(_), Verdict::Hold(_)) => vec![C::Approvable],
             (Verdict::Allow, Verdict::Hold(_)) => vec![C::Held],
-            (Verdict::Allow, Verdict::Allow) => strictness_changes(
+            (Verdict::Allow, Verdict::Allow) => compare_strictness(
                 &old.limits,
                 &new.limits,
-                are_limits_within,
+                are_limits_at_least_as_strict,
                 [C::LooserLimits, C::TighterLimits],
             ),
-            (Verdict::Hold(old), Verdict::Hold(new)) => strictness_changes(
+            (Verdict::Hold(old), Verdict::Hold(new)) => compare_strictness(
                 old,
                 new,
-                is_hold_as_strict,
+                is_hold_at_least_as_strict,
                 [C::EasierApproval, C::HarderApproval],
             ),
             (_, Verdict::Allow) => vec![C::Allowed],
@@ -404,7 +404,7 @@ impl RecordedDecision<'_> {
                 };
                 let kinds = [DecisionChange::Unmasked, DecisionChange::Masked];
                 let mut found =
-                    strictness_changes(&kind(before), &kind(after), hides_all_of, kinds);
+                    compare_strictness(&kind(before), &kind(after), hides_all_of, kinds);
                 found.extend(
                     (after.may_match(&column)
                         && !before.may_match(&column)
@@ -419,7 +419,7 @@ impl RecordedDecision<'_> {
 }
 
 /// Returns `looser` if `new` is less strict than `old` in any respect, and otherwise `tighter` if it is stricter.
-fn strictness_changes<T>(
+fn compare_strictness<T>(
     old: &T,
     new: &T,
     is_as_strict: impl Fn(&T, &T) -> bool,
@@ -433,7 +433,7 @@ fn strictness_changes<T>(
 }
 
 /// Returns true if `one` allows nothing that `other` does not.
-fn are_limits_within(one: &Limits, other: &Limits) -> bool {
+fn are_limits_at_least_as_strict(one: &Limits, other: &Limits) -> bool {
     let is_lower = |own: Option<u64>, theirs: Option<u64>| {
         own.unwrap_or(u64::MAX) <= theirs.unwrap_or(u64::MAX)
     };
@@ -459,7 +459,7 @@ fn are_limits_within(one: &Limits, other: &Limits) -> bool {
 }
 
 /// Returns true if an approval under `one` also satisfies `other`.
-fn is_hold_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
+fn is_hold_at_least_as_strict(one: &HoldTerms, other: &HoldTerms) -> bool {
     let mut both = one.clone();
     both.merge(other);
     (both.steps(), both.step_up, both.confirm) == (one.steps(), one.step_up, one.confirm)

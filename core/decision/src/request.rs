@@ -117,7 +117,8 @@ impl DecisionRequest<'_> {
                 &self.names.role,
             ),
         };
-        let sqlstate = undefined_objects::denial_sqlstate(facts, self.catalog, &mut decision);
+        let sqlstate =
+            undefined_objects::refine_denial_and_get_sqlstate(facts, self.catalog, &mut decision);
         unverified_calls::add_approval_hint(self, facts, &mut decision);
         (decision, sqlstate)
     }
@@ -132,23 +133,23 @@ impl DecisionRequest<'_> {
         answer: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
         let Some(terms) = self.policy.context.deployment() else {
-            return self.decide_by_policy(text, analysis, answer);
+            return self.rewrite_and_evaluate_policy(text, analysis, answer);
         };
         // Names are not qualified, because the analysis cannot follow everything that a migration does.
         let facts = analysis.facts().clone();
         let (decision, sqlstate) = self.apply_session_rules(
             &facts,
-            deployment::apply_guard(self, terms, (text, &facts), answer(&facts)),
+            deployment::apply_deployment_guard(self, terms, (text, &facts), answer(&facts)),
         );
         let rewritten = self
-            .add_label_to_sql(analysis, None)
+            .label_application_name_in_sql(analysis, None)
             .ok()
             .flatten()
-            .filter(|_| labels::is_label_only(&facts));
+            .filter(|_| labels::needs_only_label_rewrite(&facts));
         DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
-    fn decide_by_policy(
+    fn rewrite_and_evaluate_policy(
         &self,
         text: &str,
         analysis: &Analysis,
@@ -159,7 +160,7 @@ impl DecisionRequest<'_> {
         facts.opaque.extend(analysis.stored_code());
         facts.opaque.extend(analysis.mask_oracles(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
-        unverified_calls::make_reasons_approvable(self, text, &mut facts);
+        unverified_calls::make_opaque_reasons_approvable(self, text, &mut facts);
         let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
         let mut masking = MaskingEffect::default();
         let (rewritten, mask_write_backs) = match rewrite {
@@ -191,7 +192,7 @@ impl DecisionRequest<'_> {
                 return DecisionOutcome::new(facts, decision, sqlstate);
             }
         };
-        let rewritten = match self.add_label_to_sql(analysis, rewritten) {
+        let rewritten = match self.label_application_name_in_sql(analysis, rewritten) {
             Ok(rewritten) => rewritten,
             Err(denial) => {
                 let decision =
@@ -237,10 +238,10 @@ impl DecisionRequest<'_> {
 impl DecisionOutcome {
     /// Returns true if the statement was rewritten to read masks in place of values.
     #[must_use]
-    pub fn reads_masks(&self) -> bool {
+    pub fn reads_masked_values(&self) -> bool {
         self.rewritten.is_some()
             && !self.masking.is_precaution
-            && !labels::is_label_only(&self.facts)
+            && !labels::needs_only_label_rewrite(&self.facts)
     }
 
     /// Creates the outcome for a query that is either forwarded unchanged or not at all.

@@ -80,7 +80,7 @@ impl KnownColumns {
     }
 
     /// Returns true if an override marks this column name as harmless.
-    pub(crate) fn is_cleared(&self, column: &ColumnRef) -> bool {
+    pub(crate) fn has_harmless_override(&self, column: &ColumnRef) -> bool {
         self.cleared.contains(column)
     }
 
@@ -90,7 +90,7 @@ impl KnownColumns {
     /// tags the partition's column. ATTACH PARTITION cannot be used to unmask data, because it
     /// reads the rows and policy decides on that read.
     #[must_use]
-    pub fn extend_to_partitions(mut self, catalog: &Catalog) -> Self {
+    pub fn extend_overrides_to_partitions(mut self, catalog: &Catalog) -> Self {
         for cleared in self.cleared.clone() {
             let table = catalog.relation(&cleared.schema, &cleared.relation);
             let Some(table) = table.filter(|t| t.kind == RelationKind::PartitionedTable) else {
@@ -121,11 +121,11 @@ impl KnownColumns {
     #[must_use]
     pub fn follow_renames(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut carried: Option<Self> = None;
-        for relation in now.relations().iter().filter(|relation| holds_rows(relation.kind)) {
+        for relation in now.relations().iter().filter(|relation| has_own_rows(relation.kind)) {
             let old = before.relation_by_oid(relation.oid);
             let changed = match old {
                 Some(old) => !has_unchanged_names(old, relation),
-                None => self.relation_tags(&relation.schema, &relation.name).is_some(),
+                None => self.column_tags_of_relation(&relation.schema, &relation.name).is_some(),
             };
             if changed {
                 carried
@@ -139,7 +139,7 @@ impl KnownColumns {
     /// Copies the classifications of `old` in `known` to the names of `relation`.
     fn copy_classifications(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
         let mut columns = BTreeMap::new();
-        let found = old.and_then(|old| known.relation_tags(&old.schema, &old.name));
+        let found = old.and_then(|old| known.column_tags_of_relation(&old.schema, &old.name));
         for column in &relation.columns {
             let here = column_ref(relation, &column.name);
             let before = old.and_then(|old| {
@@ -151,7 +151,7 @@ impl KnownColumns {
                 self.cleared.remove(&here);
             }
             self.low_confidence.remove(&here);
-            let said = known.relation_tags(&relation.schema, &relation.name);
+            let said = known.column_tags_of_relation(&relation.schema, &relation.name);
             let said = said.and_then(|said| said.get(&column.name)?.clone());
             let said = said.filter(|_| known.tagged_by_override.contains(&here));
             match before {
@@ -180,15 +180,16 @@ impl KnownColumns {
     #[must_use]
     pub fn copy_to_renamed(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut known = None;
-        for relation in now.relations().iter().filter(|relation| holds_rows(relation.kind)) {
+        for relation in now.relations().iter().filter(|relation| has_own_rows(relation.kind)) {
             let (schema, name) = (&relation.schema, &relation.name);
             let Some(old) = before.relation_by_oid(relation.oid) else { continue };
             if (&old.schema, &old.name) == (schema, name)
-                || self.relation_tags(schema, name).is_some()
+                || self.column_tags_of_relation(schema, name).is_some()
             {
                 continue;
             }
-            let Some(columns) = self.relation_tags(&old.schema, &old.name).cloned() else {
+            let Some(columns) = self.column_tags_of_relation(&old.schema, &old.name).cloned()
+            else {
                 continue;
             };
             let known: &mut Self = known.get_or_insert_with(|| self.clone());
@@ -202,7 +203,11 @@ impl KnownColumns {
         known
     }
 
-    fn relation_tags(&self, schema: &str, name: &str) -> Option<&BTreeMap<String, Option<Tag>>> {
+    fn column_tags_of_relation(
+        &self,
+        schema: &str,
+        name: &str,
+    ) -> Option<&BTreeMap<String, Option<Tag>>> {
         self.tags.get(schema)?.get(name)
     }
 }
@@ -222,8 +227,8 @@ pub fn sensitive_columns(
         }
     }
     for relation in catalog.relations() {
-        if holds_rows(relation.kind) && !relation.is_system() && !is_temporary(relation) {
-            let known = known.relation_tags(&relation.schema, &relation.name);
+        if has_own_rows(relation.kind) && !relation.is_system() && !is_temporary(relation) {
+            let known = known.column_tags_of_relation(&relation.schema, &relation.name);
             // The rows of a foreign table exist before the table is created.
             let own = relation.kind != RelationKind::ForeignTable && is_own(relation);
             if known.is_some() || !own {
@@ -283,10 +288,10 @@ pub(crate) fn add_derived_columns(
 
 /// Returns true if the values of a non-sensitive column must be screened in results.
 #[must_use]
-pub fn is_screened(relation: &Relation, column: &Column, known: &KnownColumns) -> bool {
-    let of_relation = known.relation_tags(&relation.schema, &relation.name);
+pub fn needs_result_screening(relation: &Relation, column: &Column, known: &KnownColumns) -> bool {
+    let of_relation = known.column_tags_of_relation(&relation.schema, &relation.name);
     // A table that the session created holds only the session's own data.
-    let Some(columns) = of_relation.filter(|_| holds_rows(relation.kind)) else { return false };
+    let Some(columns) = of_relation.filter(|_| has_own_rows(relation.kind)) else { return false };
     let name = ColumnRef {
         schema: relation.schema.clone(),
         relation: relation.name.clone(),
@@ -326,7 +331,7 @@ fn has_unchanged_names(before: &Relation, now: &Relation) -> bool {
 
 /// Returns true if a relation of this kind has rows of its own.
 #[must_use]
-pub fn holds_rows(kind: RelationKind) -> bool {
+pub fn has_own_rows(kind: RelationKind) -> bool {
     matches!(
         kind,
         RelationKind::Table
@@ -354,7 +359,7 @@ fn collect_sensitive_columns(
             // New in a table with personal data: masked until it is classified.
             None if personal => unclassified.clone(),
             // The table has not been classified yet.
-            None if known.is_none() && can_be_personal(column.type_category) => {
+            None if known.is_none() && can_type_hold_personal_data(column.type_category) => {
                 unclassified.clone()
             }
             None => None,
@@ -375,7 +380,7 @@ pub fn can_hold_text(category: char) -> bool {
 /// Returns true if a column of this type category is masked until it is classified. Text can hold
 /// anything, and dates can be personal. Numbers are mostly keys.
 #[must_use]
-pub fn can_be_personal(category: char) -> bool {
+pub fn can_type_hold_personal_data(category: char) -> bool {
     category == 'D' || can_hold_text(category)
 }
 
@@ -501,7 +506,7 @@ mod tests {
         ];
         let tagged = |said: &[ColumnClassification], kind| {
             let catalog = of(kind);
-            let known = KnownColumns::new(said, &found).extend_to_partitions(&catalog);
+            let known = KnownColumns::new(said, &found).extend_overrides_to_partitions(&catalog);
             let tagged = sensitive_columns(&catalog, &known, |_| false).into_iter();
             let notes = tagged.filter(|s| s.column.column == "note");
             notes.map(|s| format!("{} {}", s.column.relation, s.tag)).collect::<Vec<_>>()

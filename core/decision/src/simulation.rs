@@ -131,7 +131,8 @@ impl SimulatedCatalog {
         } = snapshot;
         let catalog =
             Catalog::new(server_version, relations, functions).with_implicit_code(implicit_code);
-        let known = KnownColumns::new(classifications, &[]).extend_to_partitions(&catalog);
+        let known =
+            KnownColumns::new(classifications, &[]).extend_overrides_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
         let default_path =
             Arc::new(DefaultSearchPath { schemas: search_path.clone(), missing: Vec::new() });
@@ -142,7 +143,10 @@ impl SimulatedCatalog {
 
 /// Returns a delegation with the default budget, or `None` if `actor` is not an agent.
 #[must_use]
-pub fn sample_delegation(actor: &Actor, channel: SessionChannel) -> Option<DelegatedContext> {
+pub fn default_agent_delegation(
+    actor: &Actor,
+    channel: SessionChannel,
+) -> Option<DelegatedContext> {
     let person =
         actor.chain.first().filter(|_| actor.principal.id.kind() == PrincipalKind::Agent)?;
     let delegation = Delegation {
@@ -213,7 +217,7 @@ impl<'a> SimulatedSession<'a> {
 
     /// Returns the session's masks on these columns.
     pub fn masks_for_columns(&self, columns: &[ColumnSensitivity]) -> Result<ColumnMasks, Denial> {
-        self.policies.masks(&self.subject, &self.mask_context(), columns)
+        self.policies.masks(&self.subject, &self.request_context_for_masks(), columns)
     }
 
     /// Returns all of the session's masks in a database.
@@ -221,14 +225,14 @@ impl<'a> SimulatedSession<'a> {
         crate::masks_for_principal(
             self.policies,
             &self.subject,
-            &self.mask_context(),
+            &self.request_context_for_masks(),
             database.sensitive.list(),
             &database.catalog,
         )
     }
 
     /// Masks are evaluated independently of any statement.
-    fn mask_context(&self) -> RequestContext {
+    fn request_context_for_masks(&self) -> RequestContext {
         RequestContext { rows_expected: None, rows_undone: None, ..self.context.clone() }
     }
 

@@ -16,7 +16,7 @@ fn is_function_missing(catalog: &Catalog, function: &str) -> bool {
 
 /// Returns the SQLSTATE of a denial. If a function does not exist, this also replaces the message
 /// in `decision`, because policy evaluation cannot know that.
-pub(crate) fn denial_sqlstate(
+pub(crate) fn refine_denial_and_get_sqlstate(
     facts: &StatementFacts,
     catalog: &Catalog,
     decision: &mut Decision,

@@ -8,13 +8,16 @@ use writ_policy::ColumnSensitivity;
 
 use crate::classified_catalog::SensitiveColumns;
 use crate::sensitivity::{
-    KnownColumns, add_derived_columns, can_hold_text, column_ref, holds_rows,
+    KnownColumns, add_derived_columns, can_hold_text, column_ref, has_own_rows,
 };
 
 /// Returns the columns that hold untrusted text, including those that are computed from one.
-pub(crate) fn untrusted_columns(catalog: &Catalog, known: &KnownColumns) -> HashSet<ColumnRef> {
+pub(crate) fn untrusted_text_columns(
+    catalog: &Catalog,
+    known: &KnownColumns,
+) -> HashSet<ColumnRef> {
     let Ok(tag) = UNTRUSTED_TEXT.parse::<Tag>() else { return HashSet::new() };
-    let tables = catalog.relations().iter().filter(|it| holds_rows(it.kind) && !it.is_system());
+    let tables = catalog.relations().iter().filter(|it| has_own_rows(it.kind) && !it.is_system());
     let texts = tables.flat_map(|table| {
         let texts = table.columns.iter().filter(|it| can_hold_text(it.type_category));
         texts.map(move |column| column_ref(table, &column.name))
@@ -30,7 +33,7 @@ pub(crate) fn untrusted_columns(catalog: &Catalog, known: &KnownColumns) -> Hash
 /// Returns the tags of the values that a statement reads. A column that is replaced by a constant
 /// does not count.
 #[must_use]
-pub fn tags_read(
+pub fn tags_read_by_statement(
     facts: &StatementFacts,
     sensitive: &SensitiveColumns,
     masks: &ColumnMasks,
@@ -48,7 +51,7 @@ pub fn tags_read(
             let (schema, relation) = (table.schema.clone(), table.name.clone());
             let column = ColumnRef { schema, relation, column: name.clone() };
             tags.extend(sensitive.tags(&column).iter().cloned());
-            is_untrusted |= sensitive.is_untrusted(&column);
+            is_untrusted |= sensitive.holds_untrusted_text(&column);
         }
     }
     tags.extend(UNTRUSTED_TEXT.parse().ok().filter(|_| is_untrusted));

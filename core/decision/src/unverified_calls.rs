@@ -29,7 +29,7 @@ fn user_function_oids(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
 }
 
 /// Replaces the reasons for which policy would refuse the statement by those that it can hold.
-pub(crate) fn make_reasons_approvable(
+pub(crate) fn make_opaque_reasons_approvable(
     request: &DecisionRequest<'_>,
     text: &str,
     facts: &mut StatementFacts,

@@ -2,7 +2,7 @@
 
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::catalog::{NAME_RESOLUTION_QUERY, parse_names};
-use writ_edge_postgres::policy_gate::hardening::{RoleFault, faults_query};
+use writ_edge_postgres::policy_gate::hardening::{RoleFault, role_faults_query};
 use writ_model::config::{BEHIND_POOLER_REASON, LoginKind};
 use writ_model::sqlstate::{self, SqlState};
 
@@ -71,10 +71,11 @@ pub(crate) async fn connect(
                 ),
             ));
         }
-        let faults = upstream.query(&faults_query()).await.map_err(|e| failed(e.to_string()))?;
+        let faults =
+            upstream.query(&role_faults_query()).await.map_err(|e| failed(e.to_string()))?;
         if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
             let [kind, object] = [kind, object].map(|it| String::from_utf8_lossy(it).into_owned());
-            let (what, _) = RoleFault { kind, object }.describe();
+            let (what, _) = RoleFault { kind, object }.description_and_remedy();
             upstream.close().await;
             return Err(unusable_role_refusal(
                 served,

@@ -61,7 +61,7 @@ impl RoleState {
 
     /// Returns the differences between the role's privileges and those that it should have.
     pub(crate) fn privilege_problems(&self) -> Vec<RoleProblem> {
-        self.to_role_plan().problems()
+        self.to_role_plan().find_role_problems()
     }
 
     /// Returns the script that creates or corrects these roles.

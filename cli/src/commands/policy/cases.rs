@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use writ_decision::simulation::sample_delegation;
+use writ_decision::simulation::default_agent_delegation;
 use writ_model::config::resolve_actor;
 use writ_model::text::pluralize;
 use writ_model::{
@@ -91,7 +91,7 @@ impl CaseContext {
         let channel = channels
             .into_iter()
             .find(|it| self.channel.as_ref().is_none_or(|name| name == it.as_str()));
-        let delegated = sample_delegation(
+        let delegated = default_agent_delegation(
             actor,
             channel.ok_or("the channel must be postgresql, query or propose_change")?,
         );

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use writ_decision::DecisionOutcome;
 use writ_decision::simulation::{
-    SimulatedCatalog, SimulatedDatabase, SimulatedSession, sample_delegation,
+    SimulatedCatalog, SimulatedDatabase, SimulatedSession, default_agent_delegation,
 };
 use writ_model::config::resolve_actor;
 use writ_model::{
@@ -40,7 +40,7 @@ impl ExplainedStatement {
     /// Returns `allow`, `mask`, `hold` or `deny`.
     pub(super) fn decision(&self) -> &'static str {
         match self.outcome.decision.verdict.as_str() {
-            "allow" if self.outcome.reads_masks() => "mask",
+            "allow" if self.outcome.reads_masked_values() => "mask",
             other => other,
         }
     }
@@ -83,7 +83,7 @@ impl SnapshotDatabase {
         let masks = &*masks.get_or_insert_with(|| session.masks(&self.catalog));
         let outcome = session.decide(&self.catalog, masks, sql);
         let mut masked = Vec::new();
-        for table in outcome.facts.reads.iter().filter(|_| outcome.reads_masks()) {
+        for table in outcome.facts.reads.iter().filter(|_| outcome.reads_masked_values()) {
             let of_table =
                 masks.iter().filter_map(|it| it.relation(&table.schema, &table.name)).flatten();
             let read = of_table.filter(|(column, _)| table.columns.contains(*column));
@@ -122,7 +122,7 @@ pub(super) async fn run(
     let actor = resolve_actor(&snapshot.principals(), who)
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(now);
-    let delegated = sample_delegation(&actor, SessionChannel::Postgres).map(Into::into);
+    let delegated = default_agent_delegation(&actor, SessionChannel::Postgres).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at_time(now) };
     let explained = SnapshotDatabase::new(&snapshot).explain(
         &files::compile(&files)?,

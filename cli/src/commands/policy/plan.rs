@@ -7,7 +7,7 @@ use writ_decision::replay::{
     DecisionChanges, RecordedDecision, ReplayInputs, ReplayObstacle, ReplayPolicies,
     UnrecordedInputs,
 };
-use writ_decision::simulation::{DatabaseProfile, SimulatedDatabase, sample_delegation};
+use writ_decision::simulation::{DatabaseProfile, SimulatedDatabase, default_agent_delegation};
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
@@ -174,7 +174,7 @@ fn recorded_request_context(
     at: Timestamp,
 ) -> RequestContext {
     let address = group.column_text("client_address");
-    let mut delegated = sample_delegation(actor, SessionChannel::Postgres)
+    let mut delegated = default_agent_delegation(actor, SessionChannel::Postgres)
         .filter(|_| group.column_text("delegated").starts_with('t'));
     if let Some(delegated) = &mut delegated {
         group

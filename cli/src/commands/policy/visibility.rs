@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, sample_delegation};
+use writ_decision::simulation::{SimulatedDatabase, SimulatedSession, default_agent_delegation};
 use writ_model::config::{ColumnClassification, resolve_actor};
 use writ_model::mask::ColumnMask;
 use writ_model::{
@@ -75,7 +75,8 @@ impl VisibilityEvaluator {
     /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
     /// be determined.
     fn column_visibility_rows(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
-        let delegated = sample_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
+        let delegated =
+            default_agent_delegation(&self.actor, SessionChannel::Postgres).map(Into::into);
         let context =
             RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
         let session =

@@ -11,12 +11,12 @@ mod sessions;
 
 pub use plan::{RelationRepair, RolePlan, RoleProblem};
 pub use privileges::{
-    RoleFault, RolePrivileges, faults_query, hex_text_expression, privileges_query,
+    RoleFault, RolePrivileges, hex_encoded_sql_text, privileges_query, role_faults_query,
     role_fingerprint_query,
 };
 pub use readable::ReadableColumns;
 pub use sessions::{
-    LimitedRoles, RoleVersion, is_backend_stop_query, is_maintenance, masks_all_sensitive,
+    LimitedRoles, RoleVersion, is_cancel_or_terminate_query, is_maintenance, masks_all_sensitive,
     needs_main_login,
 };
 

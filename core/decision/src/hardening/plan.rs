@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use writ_model::RelationKind;
 use writ_model::config::LoginKind;
 
-use super::privileges::{RelationAccess, RolePrivileges, hex_text_expression};
+use super::privileges::{RelationAccess, RolePrivileges, hex_encoded_sql_text};
 use super::quote_identifier;
 use super::readable::{ReadableColumns, ReadableRelation};
 
@@ -84,7 +84,7 @@ impl Comparison<'_> {
             || self.missing_privileges().chain(self.missing_columns()).next().is_some()
     }
 
-    fn is_dangerous(&self) -> bool {
+    fn has_dangerous_privileges(&self) -> bool {
         let reads = self.relation.is_sensitive && self.readable_masked_columns().next().is_some();
         let controls = self.extra_privileges().any(|it| it == "TRUNCATE" || it == "TRIGGER");
         self.relation.kind != RelationKind::View && (reads || controls)
@@ -169,7 +169,7 @@ impl<'a> RolePlan<'a> {
         })
     }
 
-    fn schema_grants(&self) -> impl Iterator<Item = String> {
+    fn schema_usage_grants_sql(&self) -> impl Iterator<Item = String> {
         let role = quote_identifier(self.role_name());
         let schemas = self.privileges.closed_schemas.iter();
         schemas.map(move |schema| {
@@ -181,7 +181,7 @@ impl<'a> RolePlan<'a> {
     #[must_use]
     pub fn repair_transactions(&self) -> Vec<RelationRepair> {
         let role = quote_identifier(self.role_name());
-        let grants: String = self.schema_grants().collect();
+        let grants: String = self.schema_usage_grants_sql().collect();
         let schemas = (!grants.is_empty()).then_some(RelationRepair {
             oid: 0,
             sql: grants,
@@ -193,7 +193,9 @@ impl<'a> RolePlan<'a> {
             // GRANT takes no lock, and would make concurrent DDL fail with "tuple concurrently updated". An urgent
             // revocation goes without it, because the role's own sessions could hold a conflicting lock.
             let lock = match it.relation.kind {
-                RelationKind::Table | RelationKind::PartitionedTable if !it.is_dangerous() => {
+                RelationKind::Table | RelationKind::PartitionedTable
+                    if !it.has_dangerous_privileges() =>
+                {
                     format!("LOCK TABLE ONLY {} IN ROW EXCLUSIVE MODE;\n", it.quoted_table_name())
                 }
                 _ => String::new(),
@@ -202,7 +204,7 @@ impl<'a> RolePlan<'a> {
                 oid: it.relation.oid,
                 sql: format!("{lock}{}", it.repair_sql(&role)),
                 revokes: it.needs_revoke(),
-                is_dangerous: it.is_dangerous(),
+                is_dangerous: it.has_dangerous_privileges(),
                 is_new: it.granted == RelationAccess::default(),
             }
         });
@@ -220,7 +222,8 @@ impl<'a> RolePlan<'a> {
     fn role_setup_sql(&self) -> String {
         let RolePrivileges { main, database, search_path, .. } = self.privileges;
         let (role, in_database) = (quote_identifier(self.role_name()), quote_identifier(database));
-        let (name, main_name) = (dollar_safe_literal(self.role_name()), dollar_safe_literal(main));
+        let (name, main_name) =
+            (dollar_quote_safe_literal(self.role_name()), dollar_quote_safe_literal(main));
         let (purpose, privileges) = match self.kind {
             LoginKind::Writer => {
                 ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")
@@ -245,7 +248,7 @@ impl<'a> RolePlan<'a> {
                 path.as_deref().unwrap_or("''")
             ),
         ];
-        lines.extend(self.schema_grants());
+        lines.extend(self.schema_usage_grants_sql());
         lines.extend(
             self.compare_privileges()
                 .filter(Comparison::needs_repair)
@@ -256,7 +259,7 @@ impl<'a> RolePlan<'a> {
 
     /// Returns everything that is wrong with the role, and the tables that its sessions cannot use.
     #[must_use]
-    pub fn problems(&self) -> Vec<RoleProblem> {
+    pub fn find_role_problems(&self) -> Vec<RoleProblem> {
         let mut found = Vec::new();
         let mut add = |kind: &str, object: &str, description: String| {
             found.push(RoleProblem {
@@ -274,7 +277,7 @@ impl<'a> RolePlan<'a> {
             return found;
         }
         for fault in &self.privileges.faults {
-            let (what, remedy) = fault.describe();
+            let (what, remedy) = fault.description_and_remedy();
             add(&fault.kind, &fault.object, format!("the role {what}; {remedy}"));
         }
         for schema in &self.privileges.closed_schemas {
@@ -283,7 +286,7 @@ impl<'a> RolePlan<'a> {
         for it in self.compare_privileges() {
             let table = format!("{}.{}", it.relation.schema, it.relation.name);
             if self.privileges.other_rows.contains(&it.relation.oid) {
-                let (problem, remedy) = row_mismatch_reason(it.relation.kind);
+                let (problem, remedy) = explain_row_visibility_mismatch(it.relation.kind);
                 add("row_security", &table, format!("{problem}; {remedy}"));
             }
             for column in it.readable_masked_columns() {
@@ -322,7 +325,7 @@ impl<'a> RolePlan<'a> {
 }
 
 /// Returns the reason that a role would get other rows from a relation of this kind, and the remedy.
-pub(super) fn row_mismatch_reason(kind: RelationKind) -> (&'static str, &'static str) {
+pub(super) fn explain_row_visibility_mismatch(kind: RelationKind) -> (&'static str, &'static str) {
     match kind == RelationKind::View {
         true => (
             "the view uses current_user, so it would give the role other rows than the main login",
@@ -341,9 +344,9 @@ fn join_sorted_names<'n>(names: impl Iterator<Item = &'n String>) -> Option<Stri
 }
 
 /// Returns an expression for a name that is safe inside a dollar-quoted block.
-fn dollar_safe_literal(name: &str) -> String {
+fn dollar_quote_safe_literal(name: &str) -> String {
     match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
         true => format!("'{name}'"),
-        false => hex_text_expression(name),
+        false => hex_encoded_sql_text(name),
     }
 }

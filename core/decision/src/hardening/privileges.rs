@@ -16,7 +16,7 @@ const CURRENT_USER_PATTERN: &str = "'SQLVALUEFUNCTION :op (9|10|11|12) '::pg_cat
 
 /// Returns an SQL expression for `text`. Hexadecimal digits mean the same under every setting of a session.
 #[must_use]
-pub fn hex_text_expression(text: &str) -> String {
+pub fn hex_encoded_sql_text(text: &str) -> String {
     let digits = text.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
     let digits: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
     format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')")
@@ -27,7 +27,7 @@ pub fn hex_text_expression(text: &str) -> String {
 fn role_lookup_query(username: &str, otherwise: &str) -> String {
     let ends = username.match_indices(['@', '.']).map(|(at, _)| at).chain([username.len()]);
     let names: Vec<String> =
-        ends.filter_map(|end| username.get(..end)).map(hex_text_expression).collect();
+        ends.filter_map(|end| username.get(..end)).map(hex_encoded_sql_text).collect();
     format!(
         "SELECT r.* FROM pg_catalog.unnest(ARRAY[{otherwise}, {}]) WITH ORDINALITY AS n (name, place) \
          JOIN pg_catalog.pg_roles AS r ON r.rolname::pg_catalog.text OPERATOR(pg_catalog.=) n.name ORDER BY n.place DESC LIMIT 1",
@@ -62,7 +62,7 @@ pub fn role_fingerprint_query(role: &str) -> String {
 /// Returns a query for the faults that make the session's own role useless as a barrier. Each row has
 /// a [`RoleFault`]'s kind and object.
 #[must_use]
-pub fn faults_query() -> String {
+pub fn role_faults_query() -> String {
     format!(
         "WITH limited AS (SELECT * FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) SESSION_USER) {FAULTS_SQL}"
     )
@@ -78,14 +78,14 @@ pub struct RoleFault {
 }
 
 impl RoleFault {
-    /// Returns true if the fault lets the role bypass its privileges. These are the kinds of [`faults_query`].
-    pub(super) fn is_fatal(&self) -> bool {
+    /// Returns true if the fault lets the role bypass its privileges. These are the kinds of [`role_faults_query`].
+    pub(super) fn allows_privilege_bypass(&self) -> bool {
         matches!(self.kind.as_str(), "attribute" | "member" | "owner" | "reads_files")
     }
 
     /// Returns a phrase that follows "the role", and the remedy.
     #[must_use]
-    pub fn describe(&self) -> (String, &'static str) {
+    pub fn description_and_remedy(&self) -> (String, &'static str) {
         let object = &self.object;
         match self.kind.as_str() {
             "attribute" => (format!("has the attribute {object}"), "remove it with ALTER ROLE"),
@@ -156,7 +156,7 @@ pub struct RolePrivileges {
 
 impl RolePrivileges {
     /// Returns true if an unqualified name can mean another relation for the role than for the main login.
-    pub(super) fn has_other_search_path(&self) -> bool {
+    pub(super) fn search_path_differs_from_main(&self) -> bool {
         self.faults.iter().any(|fault| fault.kind == "search_path")
     }
 

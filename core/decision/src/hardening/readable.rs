@@ -10,7 +10,7 @@ use writ_policy::ColumnSensitivity;
 use writ_sql::NameContext;
 
 use super::quote_identifier;
-use crate::sensitivity::{UNCLASSIFIED, holds_rows};
+use crate::sensitivity::{UNCLASSIFIED, has_own_rows};
 
 /// The readable columns of a database's relations, sorted by schema and name. It contains only names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,23 +53,24 @@ impl ReadableColumns {
     pub fn with_masks(catalog: &Catalog, masks: &ColumnMasks) -> Self {
         let is_granted = |it: &&Relation| {
             let is_other = matches!(it.kind, RelationKind::View | RelationKind::Sequence);
-            !it.is_system() && (holds_rows(it.kind) || is_other)
+            !it.is_system() && (has_own_rows(it.kind) || is_other)
         };
         let relations = catalog.relations().iter().filter(is_granted);
-        let mut all: Vec<_> = relations.map(|it| readable_relation(catalog, masks, it)).collect();
+        let mut all: Vec<_> =
+            relations.map(|it| compute_readable_columns(catalog, masks, it)).collect();
         all.sort_by(|a, b| (&a.schema, &a.name).cmp(&(&b.schema, &b.name)));
         Self(all)
     }
 }
 
-fn readable_relation(
+fn compute_readable_columns(
     catalog: &Catalog,
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> ReadableRelation {
     let names = || relation.columns.iter().map(|column| column.name.clone());
     let is_harmless_view =
-        relation.kind == RelationKind::View && !view_reads_masked(catalog, masks, relation);
+        relation.kind == RelationKind::View && !view_reads_masked_column(catalog, masks, relation);
     let readable: BTreeSet<String> = match relation.kind {
         RelationKind::View if !is_harmless_view => {
             writ_sql::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
@@ -92,7 +93,7 @@ fn readable_relation(
     }
 }
 
-fn view_reads_masked(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
+fn view_reads_masked_column(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
     let all = format!("TABLE {}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
     let analysis = writ_sql::analyze(&all, catalog, &NameContext::default());
     let is_masked = |read: &RelationUse| {

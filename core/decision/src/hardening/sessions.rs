@@ -9,7 +9,7 @@ use writ_model::{
 };
 use writ_policy::ColumnSensitivity;
 
-use super::plan::row_mismatch_reason;
+use super::plan::explain_row_visibility_mismatch;
 use super::privileges::RolePrivileges;
 
 /// The system relations with which a query can find the sessions to stop.
@@ -46,8 +46,8 @@ impl LimitedRoles {
     pub fn version(&self, kind: LoginKind) -> RoleVersion {
         let of = |it: &Arc<RolePrivileges>| RoleVersion {
             oid: it.oid,
-            fatal_faults: it.faults.iter().filter(|fault| fault.is_fatal()).count(),
-            has_other_search_path: it.has_other_search_path(),
+            fatal_faults: it.faults.iter().filter(|fault| fault.allows_privilege_bypass()).count(),
+            has_other_search_path: it.search_path_differs_from_main(),
         };
         self.privileges.get(&kind).map(of).unwrap_or_default()
     }
@@ -77,8 +77,8 @@ impl LimitedRoles {
             (&database.limited_login(kind)?.username, self.privileges.get(&kind)?);
         facts.reads.iter().chain(&facts.writes).find_map(|used| {
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
-                row_mismatch_reason(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
-            } else if privileges.has_other_search_path() && catalog.relations_named(&used.name).nth(1).is_some() {
+                explain_row_visibility_mismatch(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
+            } else if privileges.search_path_differs_from_main() && catalog.relations_named(&used.name).nth(1).is_some() {
                 ("several schemas have this name, and the role lacks the main login's search path", "run `writ databases harden --apply`")
             } else if self.excess.contains(&(kind, used.oid)) {
                 ("the role has too many privileges on it, and the edge cannot revoke them", "revoke them")
@@ -161,7 +161,7 @@ pub fn is_maintenance(facts: &StatementFacts) -> bool {
 /// Returns true for a query that stops server processes, and uses nothing but built-ins. A role can stop
 /// only its own processes, and the session that blocks others is usually the application's.
 #[must_use]
-pub fn is_backend_stop_query(facts: &StatementFacts) -> bool {
+pub fn is_cancel_or_terminate_query(facts: &StatementFacts) -> bool {
     let stops = |name: &str| {
         matches!(
             name.trim_start_matches("pg_catalog."),

@@ -134,7 +134,8 @@ pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
     let of_role = |kind: LoginKind| {
         let (name, privileges) =
             (&state.database.limited_login(kind)?.username, state.roles.privileges.get(&kind)?);
-        let problems = RolePlan { kind, name, readable: &readable, privileges }.problems();
+        let problems =
+            RolePlan { kind, name, readable: &readable, privileges }.find_role_problems();
         Some(
             problems
                 .into_iter()

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use writ_audit::EncodedStatement;
 pub use writ_decision::MaskingEffect;
-use writ_decision::is_label_only;
+use writ_decision::needs_only_label_rewrite;
 use writ_enforcement::{Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest};
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
@@ -106,7 +106,9 @@ impl PostgresDecision {
     /// Returns whether the statement was rewritten to read masks in place of values.
     #[must_use]
     pub fn reads_masks(&self) -> bool {
-        self.rewritten.is_some() && !self.masking.is_precaution && !is_label_only(&self.facts)
+        self.rewritten.is_some()
+            && !self.masking.is_precaution
+            && !needs_only_label_rewrite(&self.facts)
     }
 
     /// Copies this decision for different SQL with identical facts, whose qualified form is `sent`. Returns

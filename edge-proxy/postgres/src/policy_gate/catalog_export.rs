@@ -1,6 +1,6 @@
 //! Answers the call with which `writ policy snapshot` and `writ policy explain` read the edge's catalog.
 
-use writ_decision::hardening::hex_text_expression;
+use writ_decision::hardening::hex_encoded_sql_text;
 use writ_decision::simulation::CatalogSnapshot;
 use writ_model::facts::WriteExtent;
 use writ_model::{Actor, StatementFacts, StatementKind};
@@ -36,6 +36,6 @@ pub(super) fn replacement_sql(
     let snapshot = CatalogSnapshot::new(&state.catalog, &names.role, &names.search_path);
     Some(format!(
         "SELECT {} AS catalog",
-        hex_text_expression(&serde_json::to_string(&snapshot).ok()?)
+        hex_encoded_sql_text(&serde_json::to_string(&snapshot).ok()?)
     ))
 }

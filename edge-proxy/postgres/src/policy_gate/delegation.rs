@@ -69,7 +69,7 @@ impl PolicyGate {
             VisibleColumn {
                 column,
                 mask_tag,
-                is_untrusted: self.evaluator.sensitive_columns().is_untrusted(&place),
+                is_untrusted: self.evaluator.sensitive_columns().holds_untrusted_text(&place),
             }
         };
         let has_all = may_read(&relation.columns);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use writ_decision::SensitiveColumns;
 use writ_model::{Catalog, Relation, Timestamp};
 
-use super::sensitivity::{KnownColumns, holds_rows, sensitive_columns};
+use super::sensitivity::{KnownColumns, has_own_rows, sensitive_columns};
 use super::state::DatabaseState;
 use crate::catalog::{OMITTED_DEFINITION, ParsedCatalog, parse_partial_catalog};
 use crate::gate::LocalCatalogResult;
@@ -38,7 +38,7 @@ impl SessionLocalCatalog {
         // shared catalog.
         let is_own = |relation: &Relation| created_oids.contains(&relation.oid);
         let is_new = |relation: &&Relation| {
-            holds_rows(relation.kind)
+            has_own_rows(relation.kind)
                 && !is_own(relation)
                 && shared.relation_by_oid(relation.oid).is_none()
         };
@@ -53,7 +53,7 @@ impl SessionLocalCatalog {
         let known = carried.as_ref().unwrap_or(&state.known_columns);
         let list = sensitive_columns(&catalog, known, is_own);
         let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known_columns));
-        let sensitive = SensitiveColumns::new(list).with_untrusted(&catalog, known);
+        let sensitive = SensitiveColumns::new(list).with_untrusted_text_columns(&catalog, known);
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,

@@ -543,15 +543,18 @@ impl Gate for PolicyGate {
             if let (None, Ok(masks)) =
                 (self.evaluator.authorization.deployment(), &self.evaluator.scope.masks)
             {
-                let tags =
-                    writ_decision::tags_read(facts, self.evaluator.sensitive_columns(), masks);
+                let tags = writ_decision::tags_read_by_statement(
+                    facts,
+                    self.evaluator.sensitive_columns(),
+                    masks,
+                );
                 self.evaluator.authorization.accounts().remember_tags(&tags, now);
             }
         }
     }
 
     fn note_row_quoted(&self, relation: (&str, &str), now: Timestamp) {
-        if self.evaluator.sensitive_columns().has_untrusted(relation) {
+        if self.evaluator.sensitive_columns().has_untrusted_text_column(relation) {
             self.evaluator
                 .authorization
                 .accounts()

@@ -3,7 +3,7 @@
 //! Only the edge knows both the catalog and what is masked. The results contain only names and
 //! privileges, which every session can read in the catalog.
 
-use writ_decision::hardening::{ReadableColumns, hex_text_expression, privileges_query};
+use writ_decision::hardening::{ReadableColumns, hex_encoded_sql_text, privileges_query};
 use writ_model::config::LoginKind;
 use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
@@ -56,7 +56,7 @@ impl<'t> RoleCall<'t> {
             return Some(format!("SELECT '{}' AS login, SESSION_USER AS role", login.as_str()));
         };
         let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
-        let readable = hex_text_expression(&serde_json::to_string(&readable).ok()?);
+        let readable = hex_encoded_sql_text(&serde_json::to_string(&readable).ok()?);
         let privileges = privileges_query(role, &state.database.username);
         Some(format!("SELECT {readable} AS readable, (\n{privileges}) AS privileges"))
     }

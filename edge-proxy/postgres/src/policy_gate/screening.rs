@@ -7,7 +7,7 @@ use std::sync::Arc;
 use writ_model::{ColumnRef, Relation, StatementFacts, StatementKind, Timestamp};
 use writ_policy::ColumnSensitivity;
 
-use super::sensitivity::is_screened;
+use super::sensitivity::needs_result_screening;
 use crate::policy_gate::StatementEvaluator;
 use crate::screen::{ScreeningRules, ValueDetector};
 
@@ -33,7 +33,7 @@ impl StatementEvaluator {
             for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
                 let name = column_ref(relation, &column.name);
                 if self.sensitive_columns().tag(&name).is_none()
-                    && is_screened(relation, column, &self.state.known_columns)
+                    && needs_result_screening(relation, column, &self.state.known_columns)
                 {
                     screened.insert(column.number);
                     columns.push(name);
@@ -96,8 +96,8 @@ pub(super) fn updated_screened_columns(
             continue;
         };
         let written = relation.columns.iter().filter(|it| write.columns.contains(&it.name));
-        let screened =
-            written.filter(|it| is_screened(relation, it, &evaluator.state.known_columns));
+        let screened = written
+            .filter(|it| needs_result_screening(relation, it, &evaluator.state.known_columns));
         columns.extend(
             screened
                 .map(|it| column_ref(relation, &it.name))

@@ -24,7 +24,7 @@ pub(super) fn build_decision(
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
 ) -> PostgresDecision {
-    let masked = decided.reads_masks();
+    let masked = decided.reads_masked_values();
     let DecisionOutcome {
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
     } = decided;

@@ -1,7 +1,7 @@
 //! Looks for values in the columns that a table's sample shows as empty. A sample of a few rows misses
 //! a column that is rarely filled, or that is only beginning to be.
 
-use writ_edge_postgres::policy_gate::sensitivity::can_be_personal;
+use writ_edge_postgres::policy_gate::sensitivity::can_type_hold_personal_data;
 use writ_model::{Relation, RelationKind};
 
 use super::SAMPLE_ROWS_MAX;
@@ -18,7 +18,7 @@ pub(super) fn empty_column_indexes(relation: &Relation, rows: &[ResultRow]) -> V
         |at: usize| rows.iter().filter_map(|row| row.get(at)?.as_ref()).any(|it| !it.is_empty());
     let columns = relation.columns.iter().enumerate();
     columns
-        .filter(|(at, column)| can_be_personal(column.type_category) && !has_value(*at))
+        .filter(|(at, column)| can_type_hold_personal_data(column.type_category) && !has_value(*at))
         .map(|(at, _)| at)
         .collect()
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use writ_edge_postgres::policy_gate::sensitivity::{
-    CONCLUSIVE_PERCENT_MIN, UNCLASSIFIED, can_be_personal, is_conclusive,
+    CONCLUSIVE_PERCENT_MIN, UNCLASSIFIED, can_type_hold_personal_data, is_conclusive,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
@@ -180,7 +180,7 @@ fn column_ref(relation: &Relation, column: &Column) -> ColumnRef {
 /// Returns the finding for a column that has not been sampled. It is tagged as unclassified if its
 /// type can hold personal data, or if `personal` says that its table does.
 fn unsampled_finding(relation: &Relation, column: &Column, personal: bool) -> ColumnClassification {
-    let closed = personal || can_be_personal(column.type_category);
+    let closed = personal || can_type_hold_personal_data(column.type_category);
     ColumnClassification {
         column: column_ref(relation, column),
         tag: closed.then(|| UNCLASSIFIED.parse().ok()).flatten(),

@@ -69,9 +69,9 @@ impl DatabaseState {
         catalog: Arc<Catalog>,
         known: KnownColumns,
     ) -> Self {
-        let known = known.extend_to_partitions(&catalog);
+        let known = known.extend_overrides_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
-        let sensitive = sensitive.with_untrusted(&catalog, &known);
+        let sensitive = sensitive.with_untrusted_text_columns(&catalog, &known);
         Self {
             config,
             policies,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_decision::hardening::{is_backend_stop_query, is_maintenance, needs_main_login};
+use writ_decision::hardening::{is_cancel_or_terminate_query, is_maintenance, needs_main_login};
 use writ_enforcement::{HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::{Verdict, sqlstate};
@@ -163,7 +163,7 @@ fn route_from_writer<G: Gate>(
                 (has_position(facts) || (is_open && !leaves_no_work(facts)))
                     && !session.gate.pre_approved_changes().is_empty()
             };
-            let stops = is_backend_stop_query(facts) && decision.stop_request.is_none();
+            let stops = is_cancel_or_terminate_query(facts) && decision.stop_request.is_none();
             if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
@@ -250,7 +250,7 @@ fn route_from_main_login<G: Gate>(
     let is_allowed = *verdict == Verdict::Allow;
     if (is_allowed
         && ((is_session_control(facts) && !shows_privileged_setting(decision))
-            || is_backend_stop_query(facts)
+            || is_cancel_or_terminate_query(facts)
             || is_lone_maintenance(&session.protocol.replies, decision)))
         || (is_held && stage == RouteStage::Execute)
     {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use writ_decision::hardening::is_backend_stop_query;
+use writ_decision::hardening::is_cancel_or_terminate_query;
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
@@ -26,7 +26,7 @@ pub(super) fn leaves_no_work(facts: &StatementFacts) -> bool {
         .iter()
         .all(|kind| matches!(kind, K::Select | K::Set | K::Transaction | K::Empty));
     is_session_control(facts)
-        || is_backend_stop_query(facts)
+        || is_cancel_or_terminate_query(facts)
         || (only_reads && !facts.has_side_effects() && !facts.may_run_user_code())
 }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use writ_decision::hardening::hex_text_expression;
+use writ_decision::hardening::hex_encoded_sql_text;
 use writ_enforcement::EndReason;
 use writ_model::sqlstate;
 
@@ -62,7 +62,7 @@ pub(super) fn is_transferred_setting(name: &str) -> bool {
 
 /// Returns a query with one row for each of the client's settings, in hexadecimal digits.
 fn settings_query(login: &LimitedSession) -> String {
-    let names: Vec<String> = login.settings.iter().map(|name| hex_text_expression(name)).collect();
+    let names: Vec<String> = login.settings.iter().map(|name| hex_encoded_sql_text(name)).collect();
     format!(
         "SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name, true), 'UTF8'), 'hex') \
          FROM pg_catalog.unnest(ARRAY[{}]::pg_catalog.text[]) WITH ORDINALITY AS s (name, place) ORDER BY place",
@@ -84,7 +84,7 @@ fn parse_setting_values(rows: &[Vec<u8>]) -> Vec<Option<String>> {
 
 fn set_config_sql(name: &str, digits: &str) -> String {
     let (name, value) = (
-        hex_text_expression(name),
+        hex_encoded_sql_text(name),
         format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')"),
     );
     format!("SELECT pg_catalog.set_config({name}, {value}, false) IS NULL")

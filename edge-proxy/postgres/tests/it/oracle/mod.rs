@@ -301,7 +301,8 @@ fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
 fn role_check_reports_missing_and_excess_privileges() {
     let Some(world) = World::start() else { return };
     let check = |role: &str| {
-        let problems = world.with_plan(LoginKind::Restricted, role, |plan| plan.problems());
+        let problems =
+            world.with_plan(LoginKind::Restricted, role, |plan| plan.find_role_problems());
         problems
             .iter()
             .map(|it| format!("{}|{}", it.kind, it.object))
