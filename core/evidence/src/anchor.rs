@@ -53,7 +53,7 @@ impl Anchor {
         }
     }
 
-    fn format_fields(&self) -> String {
+    fn format_without_checksum(&self) -> String {
         let Self { lake, checkpoint, records, root, key } = self;
         format!(
             "{ANCHOR_PREFIX} lake={lake} checkpoint={checkpoint} records={records} root={root} key={key}"
@@ -69,7 +69,7 @@ fn checksum(words: &str) -> String {
 
 impl fmt::Display for Anchor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = self.format_fields();
+        let words = self.format_without_checksum();
         write!(f, "{words} check={}", checksum(&words))
     }
 }

@@ -113,7 +113,7 @@ impl CheckpointRange {
         streams: &BTreeMap<String, StreamCount>,
         period: &PeriodSettings,
     ) -> Vec<IntegrityError> {
-        let mut doubts = self.check_period_enclosed(period);
+        let mut doubts = self.check_range_covers_period(period);
         for SignedCheckpoint { content, .. } in self.first.iter().chain([&self.last]) {
             let (checkpoint, records) = (content.number, content.tree_size);
             if records > 0 && roots.get(&records) != Some(&content.root) {
@@ -136,7 +136,7 @@ impl CheckpointRange {
     }
 
     /// Checks that the checkpoints enclose the period.
-    fn check_period_enclosed(&self, period: &PeriodSettings) -> Vec<IntegrityError> {
+    fn check_range_covers_period(&self, period: &PeriodSettings) -> Vec<IntegrityError> {
         let (begins, ends) = (period.period_start, period.period_end);
         let first = self.first.as_ref().map(|first| Moment::from(first.content.at));
         let late = first.filter(|at| at.plus_micros(CLOCK_SKEW_MARGIN_US) > begins);

@@ -35,8 +35,8 @@ pub(crate) fn collect_item_details(
     let mut collector = DetailCollector { items, details: BTreeMap::new() };
     if !items.is_empty() {
         collector.add_activity_details(tables, check.population);
-        collector.add_admin_details(tables, check.population);
-        collector.add_state_details(tables, check);
+        collector.add_approval_and_change_details(tables, check.population);
+        collector.add_account_and_system_details(tables, check);
     }
     collector.details
 }
@@ -95,7 +95,7 @@ impl DetailCollector<'_> {
         }
     }
 
-    fn add_admin_details(&mut self, tables: &PopulationTables, population: &str) {
+    fn add_approval_and_change_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "approvals" => tables.approvals.iter().for_each(|row| {
                 let approvers = row.approved_by.as_deref().filter(|names| !names.is_empty());
@@ -142,7 +142,11 @@ impl DetailCollector<'_> {
         }
     }
 
-    fn add_state_details(&mut self, tables: &PopulationTables, check: &TestDefinition) {
+    fn add_account_and_system_details(
+        &mut self,
+        tables: &PopulationTables,
+        check: &TestDefinition,
+    ) {
         let (start, end) = (tables.settings.period_start, tables.settings.period_end);
         match check.population {
             "accounts" => tables.accounts.iter().for_each(|row| {

@@ -195,7 +195,7 @@ impl Evidence {
             && tables
                 .server_sessions
                 .iter()
-                .all(|row| checks::is_reconcilable(row) && row.unsure == 0);
+                .all(|row| checks::has_comparable_session_counts(row) && row.unsure == 0);
         let outcome = |check: &TestDefinition| {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
             TestResult::new(check, &tables, has_evidence && integrity_errors.is_empty())
@@ -252,7 +252,11 @@ impl Evidence {
     /// Returns the connection totals, or `None` if no day could be reconciled.
     #[must_use]
     pub fn connection_totals(&self) -> Option<ConnectionTotals> {
-        let told = self.tables.server_sessions.iter().filter(|row| checks::is_reconcilable(row));
+        let told = self
+            .tables
+            .server_sessions
+            .iter()
+            .filter(|row| checks::has_comparable_session_counts(row));
         let sum = |of: fn(&ServerDay) -> Option<i64>| {
             told.clone().filter_map(of).map(|count| u64::try_from(count).unwrap_or(0)).sum()
         };

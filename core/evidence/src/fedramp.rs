@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::evidence::{Evidence, TestResult};
 use crate::framework::Control;
-use crate::report::result_text;
+use crate::report::test_result_text;
 
 pub(crate) const DIRECTORY: &str = "fedramp/";
 const INDICATORS_FILE: &str = "fedramp/key-security-indicators.json";
@@ -49,7 +49,7 @@ fn write_daily_results(
 }
 
 fn format_test_result(outcome: &TestResult) -> String {
-    format!("{}: population {}; {}", outcome.id, outcome.found.cases, result_text(outcome))
+    format!("{}: population {}; {}", outcome.id, outcome.found.cases, test_result_text(outcome))
 }
 
 fn indicator_json(evidence: &Evidence, control: &Control) -> Value {

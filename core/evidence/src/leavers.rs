@@ -155,7 +155,7 @@ impl<'l> LeaverIndex<'l> {
     }
 
     /// Returns the listed people who match none of these principals.
-    pub(crate) fn unmatched_leavers<'p>(
+    pub(crate) fn leavers_without_principal<'p>(
         &self,
         principals: impl Iterator<Item = &'p str>,
     ) -> Vec<String> {
@@ -212,6 +212,6 @@ mod tests {
         let dana = gone.find("user:dana").expect("known");
         assert_eq!(dana.left.short(), "2026-06-11", "the last time counts");
         assert_eq!(gone.find("agent:dana"), None, "another one");
-        assert_eq!(gone.unmatched_leavers(["user:dana"].into_iter()), ["nobody"]);
+        assert_eq!(gone.leavers_without_principal(["user:dana"].into_iter()), ["nobody"]);
     }
 }

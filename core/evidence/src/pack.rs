@@ -19,7 +19,7 @@ use crate::merkle::OmittedRecords;
 use crate::options::ExportOptions;
 use crate::record_line::RecordLine;
 use crate::redaction;
-use crate::tables::{TABLE_SCHEMAS, format_adding_column};
+use crate::tables::{TABLE_SCHEMAS, first_format_with_column};
 
 /// The format version written. Earlier formats can still be verified.
 pub const FORMAT_VERSION: u32 = 6;
@@ -131,7 +131,7 @@ impl Manifest {
 
 fn table_schemas_json(format: u32) -> serde_json::Value {
     let columns = |columns: &[(&str, &str)]| {
-        let columns = columns.iter().filter(|(name, _)| format >= format_adding_column(name));
+        let columns = columns.iter().filter(|(name, _)| format >= first_format_with_column(name));
         columns.map(|(name, kind)| serde_json::json!([name, kind])).collect()
     };
     let table = |shape: &crate::tables::TableShape| {
@@ -238,7 +238,7 @@ impl<'p> PackWriter<'p> {
     }
 
     /// Adds the subtree roots of records that retention removed.
-    pub fn add_retired_prefix(&mut self, gone: &MerkleFrontier) -> Result<(), PackError> {
+    pub fn add_retired_subtree_roots(&mut self, gone: &MerkleFrontier) -> Result<(), PackError> {
         let mut lines = gone.subtrees().map(|(index, level, hash)| RecordLine::Elsewhere {
             index,
             level,
@@ -267,11 +267,11 @@ impl<'p> PackWriter<'p> {
             // The lake redacted this record.
             None => RecordLine::Partial { index, leaf: its, record: bytes },
         };
-        self.flush_omitted()?;
+        self.flush_omitted_records()?;
         self.write_and_fold_line(line)
     }
 
-    fn flush_omitted(&mut self) -> Result<(), PackError> {
+    fn flush_omitted_records(&mut self) -> Result<(), PackError> {
         let lines: Vec<RecordLine> = self.omitted.drain_lines().collect();
         lines.into_iter().try_for_each(|line| self.write_and_fold_line(line))
     }
@@ -283,7 +283,7 @@ impl<'p> PackWriter<'p> {
 
     /// Writes the generated files and the manifest.
     pub fn finish(mut self) -> Result<Evidence, PackError> {
-        self.flush_omitted()?;
+        self.flush_omitted_records()?;
         let Self { options, checkpoints, create_file: mut create, records, fold, .. } = self;
         let mut files = vec![records.finish()?.finish(RECORDS_FILE)?];
         let evidence = Evidence::new(options.clone(), checkpoints.clone(), fold.finish());

@@ -93,7 +93,7 @@ impl RecordLine {
 
     /// Returns the index of the line's first record.
     #[must_use]
-    pub fn index(&self) -> u64 {
+    pub fn first_record_index(&self) -> u64 {
         match self {
             Self::Whole { index, .. }
             | Self::Partial { index, .. }

@@ -62,7 +62,7 @@ impl RedactedKind {
 }
 
 /// Classifies a redacted record. Returns `None` if an export would not have redacted the record in this way.
-pub(crate) fn classify_redacted(left: &Record, with_text: bool) -> Option<RedactedKind> {
+pub(crate) fn classify_redacted_record(left: &Record, with_text: bool) -> Option<RedactedKind> {
     let writer =
         [CONTROL_PLANE_PREFIX, LAKE_PREFIX].into_iter().find(|name| left.source.starts_with(name));
     let kind = match (&left.body, writer) {

@@ -117,7 +117,7 @@ pub fn draw_sample(
     let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
     let (mut leaves, mut whole) = (BTreeMap::new(), BTreeSet::new());
     for_each_record(files, |line| {
-        let index = line.index();
+        let index = line.first_record_index();
         if rows.contains_key(&index) {
             leaves.extend(record_leaf_hash(&line).map(|leaf| (index, leaf)));
             whole.extend(matches!(line, RecordLine::Whole { .. }).then_some(index));
@@ -141,7 +141,7 @@ pub fn draw_sample(
         let proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
         Some(WorkingPaper {
             statement: statement.clone(),
-            approved: check_approval(evidence, statement),
+            approved: check_statement_approval(evidence, statement),
             leaf: proof.leaf.to_string(),
             proof: proof.path.iter().map(ToString::to_string).collect(),
             proven,
@@ -152,7 +152,10 @@ pub fn draw_sample(
     Ok(Sample { seed: seed.to_owned(), population: rows.len(), papers })
 }
 
-fn check_approval(evidence: &Evidence, statement: &StatementRow) -> Option<ApprovalCheck> {
+fn check_statement_approval(
+    evidence: &Evidence,
+    statement: &StatementRow,
+) -> Option<ApprovalCheck> {
     let id = statement.approval_id.as_ref()?;
     let approval = evidence.tables.approvals.iter().find(|row| row.approval_id == *id)?;
     let four_eyes = evidence.result("four-eyes")?;

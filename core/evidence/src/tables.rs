@@ -293,7 +293,7 @@ const NUMBER: &str = "BIGINT";
 const FLAG: &str = "BOOLEAN";
 
 /// Returns the format that added a column.
-pub(crate) fn format_adding_column(column: &str) -> u32 {
+pub(crate) fn first_format_with_column(column: &str) -> u32 {
     match column {
         "confirmation_only" | "protected" => 4,
         "idle_timeout_seconds"

@@ -182,7 +182,7 @@ impl EvidenceReader {
         let mut pack = PackWriter::new(setup, seals, borders, create).map_err(failed)?;
         let (begin, end, since) =
             (seals.start_index(), seals.end_index(), setup.dormancy_window_start());
-        pack.add_retired_prefix(gone).map_err(failed)?;
+        pack.add_retired_subtree_roots(gone).map_err(failed)?;
         let (mut from, mut said) = (gone.size(), Instant::now());
         while from < end {
             let to = end.min(from + RECORDS_PER_QUERY);

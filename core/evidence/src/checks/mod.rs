@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::sequences::{find_change_then_read, find_failed_login_bursts};
+use crate::checks::sequences::{find_failed_login_bursts, find_rule_change_then_read};
 use crate::moment::{DAY_US, Moment};
 use crate::tables::{
     AccessRow, AccountRow, ApprovalRow, PopulationTables, ServerDay, ServerRole, StatementRow,
@@ -106,15 +106,15 @@ fn lists_intersect(one: &str, other: &str) -> bool {
     one.split(',').any(|member| other.split(',').any(|its| its == member))
 }
 
-fn is_forwarded(row: &StatementRow) -> bool {
+fn was_forwarded_to_database(row: &StatementRow) -> bool {
     &*row.effect == "forwarded"
 }
 
 fn passed_in_observe_mode(row: &StatementRow) -> bool {
-    is_forwarded(row) && lists_intersect(&row.rules, "observe.hold,observe.refusal")
+    was_forwarded_to_database(row) && lists_intersect(&row.rules, "observe.hold,observe.refusal")
 }
 
-fn is_protected(row: &StatementRow) -> bool {
+fn is_in_protected_environment(row: &StatementRow) -> bool {
     writ_model::config::is_protected(&row.environment, row.protected)
 }
 
@@ -122,12 +122,12 @@ pub(crate) fn is_unmasked_read(row: &AccessRow) -> bool {
     &*row.effect == "forwarded" && row.tag.is_some() && !row.masked
 }
 
-fn is_enabled(row: &AccountRow) -> bool {
+fn is_account_enabled(row: &AccountRow) -> bool {
     &*row.state_at_end == "enabled"
 }
 
 /// Returns true if the server's count can be compared with the edges' count.
-pub(crate) fn is_reconcilable(row: &ServerDay) -> bool {
+pub(crate) fn has_comparable_session_counts(row: &ServerDay) -> bool {
     row.counter_reset == Some(false) && row.counted_by_server >= row.opened_by_edges
 }
 
@@ -146,11 +146,13 @@ fn check_held_until_approved(tables: &PopulationTables) -> TestFindings {
         let approval = row.approval_id.as_deref().and_then(|id| granted.get(id).copied());
         approval.flatten().is_some_and(|granted| granted <= row.time)
     };
-    let item = |row: &StatementRow| statement_id(row).filter(|_| is_forwarded(row) && !before(row));
+    let item = |row: &StatementRow| {
+        statement_id(row).filter(|_| was_forwarded_to_database(row) && !before(row))
+    };
     collect_findings(&tables.statements, |row| &*row.decision == "hold", item)
 }
 
-fn check_four_eyes(tables: &PopulationTables) -> TestFindings {
+fn check_independent_approval(tables: &PopulationTables) -> TestFindings {
     let is_case = |it: &ApprovalRow| it.granted_at.is_some() && it.confirmation_only != Some(true);
     collect_findings(&tables.approvals, is_case, |row| {
         let approvers = row.approved_by.as_deref().unwrap_or_default();
@@ -204,7 +206,7 @@ pub const CHECKS: &[TestDefinition] = &[
         sql: "SELECT st.statement_id AS item FROM statements st CROSS JOIN settings s WHERE st.effect = 'forwarded' AND st.ended_at IS NULL AND st.time < s.outcome_before",
         run: |tables| {
             let before = tables.settings.outcome_before;
-            let is_case = |row: &StatementRow| is_forwarded(row) && row.time < before;
+            let is_case = |row: &StatementRow| was_forwarded_to_database(row) && row.time < before;
             collect_findings(&tables.statements, is_case, |row| {
                 statement_id(row).filter(|_| row.ended_at.is_none())
             })
@@ -219,7 +221,7 @@ pub const CHECKS: &[TestDefinition] = &[
         sql: "SELECT database || ' ' || day AS item FROM server_sessions WHERE counter_reset = FALSE AND counted_by_server > opened_by_edges",
         run: |tables| {
             let more = |row: &ServerDay| row.counted_by_server > row.opened_by_edges;
-            collect_findings(&tables.server_sessions, is_reconcilable, |row| {
+            collect_findings(&tables.server_sessions, has_comparable_session_counts, |row| {
                 more(row).then(|| database_day_label(row))
             })
         },
@@ -235,7 +237,7 @@ pub const CHECKS: &[TestDefinition] = &[
             collect_findings(
                 &tables.server_sessions,
                 |_| true,
-                |row| (!is_reconcilable(row)).then(|| database_day_label(row)),
+                |row| (!has_comparable_session_counts(row)).then(|| database_day_label(row)),
             )
         },
     },
@@ -249,7 +251,7 @@ pub const CHECKS: &[TestDefinition] = &[
         run: |tables| {
             let denied = |row: &StatementRow| &*row.decision == "deny";
             collect_findings(&tables.statements, denied, |row| {
-                statement_id(row).filter(|_| is_forwarded(row))
+                statement_id(row).filter(|_| was_forwarded_to_database(row))
             })
         },
     },
@@ -282,7 +284,7 @@ pub const CHECKS: &[TestDefinition] = &[
         population: "approvals",
         count_sql: "SELECT count(*) AS cases FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE",
         sql: "SELECT approval_id AS item FROM approvals WHERE granted_at IS NOT NULL AND confirmation_only IS NOT TRUE AND (coalesce(approved_by, '') = '' OR array_has_any(string_to_array(approved_by, ','), string_to_array(actor_user || ',' || coalesce(on_behalf_of, ''), ',')))",
-        run: check_four_eyes,
+        run: check_independent_approval,
     },
     TestDefinition {
         id: "ran-as-approved",
@@ -311,8 +313,8 @@ pub const CHECKS: &[TestDefinition] = &[
         sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND coalesce(approval_id, '') = '' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('drop,truncate,alter', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
-                is_protected(row)
-                    && is_forwarded(row)
+                is_in_protected_environment(row)
+                    && was_forwarded_to_database(row)
                     && lists_intersect(&row.statement_kinds, "drop,truncate,alter")
             };
             let unapproved =
@@ -366,7 +368,7 @@ pub const CHECKS: &[TestDefinition] = &[
         sql: "SELECT a.principal AS item FROM accounts a CROSS JOIN settings s WHERE a.state_at_end = 'enabled' AND coalesce(a.idle_days, 999999) > s.dormant_days",
         run: |tables| {
             let days = tables.settings.dormant_days;
-            collect_findings(&tables.accounts, is_enabled, |row| {
+            collect_findings(&tables.accounts, is_account_enabled, |row| {
                 let unused = row.idle_days.is_none_or(|idle| idle > days);
                 unused.then(|| row.principal.to_string())
             })
@@ -386,7 +388,7 @@ pub const CHECKS: &[TestDefinition] = &[
                 |row: &AccountRow| tables.settings.period_end.micros_since(row.added_at) / DAY_US;
             collect_findings(
                 &tables.accounts,
-                |row| is_enabled(row) && age_days(row) > days,
+                |row| is_account_enabled(row) && age_days(row) > days,
                 |row| {
                     let overdue = row.review_age_days.is_none_or(|age| age > days);
                     overdue.then(|| row.principal.to_string())
@@ -438,7 +440,7 @@ pub const CHECKS: &[TestDefinition] = &[
         run: |tables| {
             let nobody =
                 |row: &StatementRow| row.actor_user.as_deref().unwrap_or_default().is_empty();
-            collect_findings(&tables.statements, is_forwarded, |row| {
+            collect_findings(&tables.statements, was_forwarded_to_database, |row| {
                 statement_id(row).filter(|_| nobody(row))
             })
         },
@@ -487,7 +489,7 @@ pub const CHECKS: &[TestDefinition] = &[
         population: "rule_changes",
         count_sql: "SELECT count(*) AS cases FROM rule_changes",
         sql: "SELECT DISTINCT CAST(r.event_seq AS varchar) AS item FROM rule_changes r JOIN (SELECT actor_user, max(time) AS last FROM access WHERE effect = 'forwarded' AND tag IS NOT NULL AND masked = FALSE GROUP BY actor_user) a ON a.actor_user = r.actor AND a.last > r.time",
-        run: find_change_then_read,
+        run: find_rule_change_then_read,
     },
     TestDefinition {
         id: "by-hand",
@@ -498,8 +500,8 @@ pub const CHECKS: &[TestDefinition] = &[
         sql: "SELECT statement_id AS item FROM statements WHERE protected AND effect = 'forwarded' AND actor_kind = 'user' AND array_has_any(string_to_array(statement_kinds, ','), string_to_array('create,alter,drop,truncate', ','))",
         run: |tables| {
             let is_case = |row: &StatementRow| {
-                is_protected(row)
-                    && is_forwarded(row)
+                is_in_protected_environment(row)
+                    && was_forwarded_to_database(row)
                     && lists_intersect(&row.statement_kinds, "create,alter,drop,truncate")
             };
             collect_findings(&tables.statements, is_case, |row| {
@@ -517,7 +519,8 @@ pub const CHECKS: &[TestDefinition] = &[
         run: |tables| {
             let many = tables.settings.bulk_rows;
             let is_case = |row: &StatementRow| {
-                is_forwarded(row) && lists_intersect(&row.statement_kinds, "select,copy_out,cursor")
+                was_forwarded_to_database(row)
+                    && lists_intersect(&row.statement_kinds, "select,copy_out,cursor")
             };
             collect_findings(&tables.statements, is_case, |row| {
                 statement_id(row).filter(|_| row.rows.is_some_and(|rows| rows >= many))

@@ -8,7 +8,7 @@ use crate::moment::{HOUR_US, Moment};
 use crate::tables::PopulationTables;
 use crate::text::SharedStr;
 
-pub(super) fn find_change_then_read(tables: &PopulationTables) -> TestFindings {
+pub(super) fn find_rule_change_then_read(tables: &PopulationTables) -> TestFindings {
     // Only each user's last unmasked access matters.
     let mut last: HashMap<&SharedStr, Moment> = HashMap::new();
     for read in tables.access.iter().filter(|row| is_unmasked_read(row)) {

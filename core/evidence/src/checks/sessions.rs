@@ -34,7 +34,7 @@ impl From<&SessionControls> for SessionControlColumns {
 }
 
 impl SessionControlColumns {
-    pub(crate) fn record_overrun(&mut self, seconds: i64) {
+    pub(crate) fn record_time_limit_overrun(&mut self, seconds: i64) {
         self.overrun_seconds =
             self.max_session_seconds.filter(|it| *it > 0).map(|limit| (seconds - limit).max(0));
     }
@@ -43,7 +43,7 @@ impl SessionControlColumns {
 const USER_SESSION_COUNT_SQL: &str =
     "SELECT count(*) AS cases FROM sessions WHERE notice_sent IS NOT NULL";
 
-fn check_user_sessions(
+fn find_failing_user_sessions(
     tables: &PopulationTables,
     fails: fn(&SessionControlColumns) -> bool,
 ) -> TestFindings {
@@ -77,7 +77,7 @@ pub(super) const SECOND_FACTOR_TEST: TestDefinition = TestDefinition {
     count_sql: USER_SESSION_COUNT_SQL,
     sql: "SELECT session_id AS item FROM sessions WHERE notice_sent IS NOT NULL AND NOT array_has_any(string_to_array(login_methods, ','), string_to_array('mfa', ',')) AND NOT (array_has_any(string_to_array(login_methods, ','), string_to_array('pwd,pin,fpt,face', ',')) AND array_has_any(string_to_array(login_methods, ','), string_to_array('otp,hwk,swk,sc,sms,tel', ',')))",
     run: |tables| {
-        check_user_sessions(tables, |it| {
+        find_failing_user_sessions(tables, |it| {
             let has = |any| lists_intersect(it.login_methods.as_deref().unwrap_or_default(), any);
             !(has("mfa") || (has("pwd,pin,fpt,face") && has("otp,hwk,swk,sc,sms,tel")))
         })
@@ -92,7 +92,7 @@ pub(super) const TIME_LIMITS_TEST: TestDefinition = TestDefinition {
     count_sql: USER_SESSION_COUNT_SQL,
     sql: "SELECT session_id AS item FROM sessions WHERE idle_timeout_seconds = 0 OR max_session_seconds = 0 OR overrun_seconds > 60",
     run: |tables| {
-        check_user_sessions(tables, |it| {
+        find_failing_user_sessions(tables, |it| {
             [it.idle_timeout_seconds, it.max_session_seconds].contains(&Some(0))
                 || it.overrun_seconds > Some(60)
         })
@@ -106,7 +106,7 @@ pub(super) const LOGIN_NOTICE_TEST: TestDefinition = TestDefinition {
     population: "sessions",
     count_sql: USER_SESSION_COUNT_SQL,
     sql: "SELECT session_id AS item FROM sessions WHERE notice_sent = FALSE",
-    run: |tables| check_user_sessions(tables, |it| it.notice_sent == Some(false)),
+    run: |tables| find_failing_user_sessions(tables, |it| it.notice_sent == Some(false)),
 };
 
 /// Returns false for a test whose control `framework` does not have. SOC 2 prescribes none of these three.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::sessions::SessionFold;
-use super::{TimedEvent, str_at, strings_at};
+use super::{TimedEvent, json_str_at, json_strings_at};
 use crate::moment::{DAY_US, HOUR_US, Moment};
 use crate::tables::{AccountRow, PeriodSettings};
 use crate::text::{StringInterner, join_commas};
@@ -43,7 +43,7 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
             let payload = event.payload();
             let accounts = payload.pointer("/accounts").and_then(serde_json::Value::as_array);
             for account in accounts.into_iter().flatten() {
-                let life = lives.get_mut(str_at(account, "/id"));
+                let life = lives.get_mut(json_str_at(account, "/id"));
                 life.into_iter().for_each(|life| life.reviewed.push(event.at));
             }
             continue;
@@ -57,21 +57,21 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
             let life = AccountHistory {
                 added_at: event.at,
                 added_by: event.body.actor.clone(),
-                groups: join_commas(strings_at(&payload, "/principal/groups")),
-                on_behalf_of: str_at(&payload, "/principal/on_behalf_of").to_owned(),
+                groups: join_commas(json_strings_at(&payload, "/principal/groups")),
+                on_behalf_of: json_str_at(&payload, "/principal/on_behalf_of").to_owned(),
                 reviewed: Vec::new(),
                 disabled: is_disabled.then_some((event.at, None)).into_iter().collect(),
             };
-            lives.insert(str_at(&payload, "/principal/id").to_owned(), life);
+            lives.insert(json_str_at(&payload, "/principal/id").to_owned(), life);
             continue;
         }
-        let Some(life) = lives.get_mut(str_at(&payload, "/id")) else { continue };
+        let Some(life) = lives.get_mut(json_str_at(&payload, "/id")) else { continue };
         let shut = life.disabled.last_mut().filter(|(_, enabled)| enabled.is_none());
         match (kind, shut) {
             ("principal_disabled", None) => life.disabled.push((event.at, None)),
             ("principal_enabled", Some(shut)) => shut.1 = Some(event.at),
             ("principal_groups_set", _) => {
-                life.groups = join_commas(strings_at(&payload, "/groups"))
+                life.groups = join_commas(json_strings_at(&payload, "/groups"))
             }
             _ => {}
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use super::{TimedEvent, non_empty, str_at, strings_at};
+use super::{TimedEvent, json_str_at, json_strings_at, shared_str_if_non_empty};
 use crate::moment::Moment;
 use crate::tables::{ApprovalRow, ApprovalUse, PeriodSettings};
 use crate::text::{SharedStr, StringInterner, join_commas};
@@ -34,10 +34,10 @@ fn json_bytes_to_hex(value: Option<&Value>) -> Option<SharedStr> {
 fn parse_waiting_statement(value: &Value, path: &str) -> (String, WaitingStatement) {
     let part = |name: &str| format!("{path}/{name}");
     let asked = WaitingStatement {
-        session: str_at(value, &part("session")).into(),
+        session: json_str_at(value, &part("session")).into(),
         digest: json_bytes_to_hex(value.pointer(&part("binding_digest"))),
     };
-    (str_at(value, &part("idempotency_key")).to_owned(), asked)
+    (json_str_at(value, &part("idempotency_key")).to_owned(), asked)
 }
 
 fn approval_from_request(
@@ -45,17 +45,20 @@ fn approval_from_request(
     payload: &Value,
     names: &mut StringInterner,
 ) -> TrackedApproval {
-    let on_behalf_of = names.intern_list(strings_at(payload, "/request/on_behalf_of"));
+    let on_behalf_of = names.intern_list(json_strings_at(payload, "/request/on_behalf_of"));
     let has_no_quorum = payload.pointer("/request/quorum") == Some(&0.into());
     TrackedApproval {
         is_confirmation_enough: has_no_quorum && !on_behalf_of.is_empty(),
         row: ApprovalRow {
-            approval_id: str_at(payload, "/id").into(),
+            approval_id: json_str_at(payload, "/id").into(),
             time: event.at,
             status: names.intern("pending"),
-            actor_user: names.intern(str_at(payload, "/request/principal")),
+            actor_user: names.intern(json_str_at(payload, "/request/principal")),
             on_behalf_of,
-            statement_text: non_empty(str_at(payload, "/request/statement_text")),
+            statement_text: shared_str_if_non_empty(json_str_at(
+                payload,
+                "/request/statement_text",
+            )),
             approved_by: None,
             granted_at: None,
             used_at: None,
@@ -72,7 +75,7 @@ impl TrackedApproval {
         self.last_event_at = event.at;
         let status = match event.body.kind.as_str() {
             "approval_voted" if payload.pointer("/vote/approve") == Some(&true.into()) => {
-                self.approved_by.insert(str_at(payload, "/vote/approver").to_owned());
+                self.approved_by.insert(json_str_at(payload, "/vote/approver").to_owned());
                 return;
             }
             "approval_confirmed" => {
@@ -112,7 +115,7 @@ pub(super) fn approval_rows(
     let mut uses = Vec::new();
     for event in events.iter().filter(|event| event.body.kind.starts_with("approval_")) {
         let payload = event.payload();
-        let id = str_at(&payload, "/id").to_owned();
+        let id = json_str_at(&payload, "/id").to_owned();
         match event.body.kind.as_str() {
             "approval_requested" => {
                 let (key, asked) = parse_waiting_statement(&payload, "/request");
@@ -132,7 +135,7 @@ pub(super) fn approval_rows(
                 waiting.insert(key, asked);
             }
             "approval_used" if event.at >= settings.period_start => {
-                let key = str_at(&payload, "/key");
+                let key = json_str_at(&payload, "/key");
                 // Older events have no statement id because an approval had only one session.
                 let asked = waiting.get(if key.is_empty() { id.as_str() } else { key });
                 uses.push(ApprovalUse {
@@ -153,7 +156,7 @@ pub(super) fn approval_rows(
     let in_period =
         known.into_values().filter(|known| known.last_event_at >= settings.period_start);
     let rows = in_period.map(|TrackedApproval { mut row, approved_by, .. }| {
-        row.approved_by = non_empty(&join_commas(approved_by));
+        row.approved_by = shared_str_if_non_empty(&join_commas(approved_by));
         row
     });
     (rows.collect(), uses)

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::{TimedEvent, str_at, strings_at};
+use super::{TimedEvent, json_str_at, json_strings_at};
 use crate::checks::EMERGENCY_ACCESS;
 use crate::tables::{AccountChange, PeriodSettings, RefusedCommand, RuleChange};
 use crate::text::{StringInterner, join_commas};
@@ -28,7 +28,7 @@ pub(super) fn change_rows(
             accounts.push(AccountChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
-                kind: names.intern(if is_emergency(kind, &payload) {
+                kind: names.intern(if is_emergency_access_grant(kind, &payload) {
                     EMERGENCY_ACCESS
                 } else {
                     kind
@@ -66,15 +66,15 @@ pub(super) fn refused_command_rows(
             time: event.at,
             event_seq: event.body.event_seq,
             actor: names.intern(&event.body.actor),
-            command: names.intern(str_at(&payload, "/command")),
-            reason: str_at(&payload, "/reason").into(),
+            command: names.intern(json_str_at(&payload, "/command")),
+            reason: json_str_at(&payload, "/reason").into(),
             unnamed: payload.pointer("/unnamed").and_then(Value::as_u64).unwrap_or(0),
         }
     };
     events.iter().filter(is_one).map(row).collect()
 }
 
-fn is_emergency(kind: &str, payload: &Value) -> bool {
+fn is_emergency_access_grant(kind: &str, payload: &Value) -> bool {
     kind == "access_granted" && payload.pointer("/emergency") == Some(&true.into())
 }
 
@@ -84,23 +84,28 @@ fn parse_account_change(
     payload: &Value,
     groups: &mut HashMap<String, String>,
 ) -> Option<(String, String, String)> {
-    let id = str_at(payload, "/id").to_owned();
+    let id = json_str_at(payload, "/id").to_owned();
     let enabled = |is: bool| if is { "enabled" } else { "disabled" }.to_owned();
     let password = || {
         let number = payload.pointer("/number").and_then(Value::as_u64).unwrap_or_default();
         format!("password {number}")
     };
-    let access =
-        || format!("{} under request {}", str_at(payload, "/group"), str_at(payload, "/request"));
+    let access = || {
+        format!(
+            "{} under request {}",
+            json_str_at(payload, "/group"),
+            json_str_at(payload, "/request")
+        )
+    };
     Some(match kind {
         "principal_added" => {
-            let id = str_at(payload, "/principal/id").to_owned();
-            let new = join_commas(strings_at(payload, "/principal/groups"));
+            let id = json_str_at(payload, "/principal/id").to_owned();
+            let new = join_commas(json_strings_at(payload, "/principal/groups"));
             groups.insert(id.clone(), new.clone());
             (id, String::new(), new)
         }
         "principal_groups_set" => {
-            let new = join_commas(strings_at(payload, "/groups"));
+            let new = join_commas(json_strings_at(payload, "/groups"));
             let before = groups.insert(id.clone(), new.clone()).unwrap_or_default();
             (id, before, new)
         }
@@ -117,38 +122,40 @@ fn parse_account_change(
 /// Summarizes a configuration change. Returns `None` for other events.
 fn describe_rule_change(kind: &str, payload: &Value) -> Option<String> {
     let column = |path: &str| {
-        let part = |name: &str| str_at(payload, &format!("{path}/{name}")).to_owned();
-        let database = str_at(payload, "/database");
+        let part = |name: &str| json_str_at(payload, &format!("{path}/{name}")).to_owned();
+        let database = json_str_at(payload, "/database");
         format!("{database} {}.{}.{}", part("schema"), part("relation"), part("column"))
     };
     let count = |path: &str| payload.pointer(path).and_then(Value::as_array).map_or(0, Vec::len);
     Some(match kind {
         "policies_applied" => {
             let files = payload.pointer("/files").and_then(Value::as_array);
-            join_commas(files.into_iter().flatten().map(|file| str_at(file, "/name")))
+            join_commas(files.into_iter().flatten().map(|file| json_str_at(file, "/name")))
         }
-        "environment_set" => str_at(payload, "/environment/name").to_owned(),
-        "database_set" => str_at(payload, "/database/name").to_owned(),
-        "database_removed" => str_at(payload, "/name").to_owned(),
+        "environment_set" => json_str_at(payload, "/environment/name").to_owned(),
+        "database_set" => json_str_at(payload, "/database/name").to_owned(),
+        "database_removed" => json_str_at(payload, "/name").to_owned(),
         "classification_detected" => {
-            format!("{}: {} columns", str_at(payload, "/database"), count("/columns"))
+            format!("{}: {} columns", json_str_at(payload, "/database"), count("/columns"))
         }
         "classification_overridden" => {
-            let tag = str_at(payload, "/classification/tag");
+            let tag = json_str_at(payload, "/classification/tag");
             let tag = if tag.is_empty() { "harmless" } else { tag };
             format!("{} is {tag}", column("/classification/column"))
         }
         "deployment_started" => {
-            format!("{}: {}", str_at(payload, "/id"), str_at(payload, "/summary"))
+            format!("{}: {}", json_str_at(payload, "/id"), json_str_at(payload, "/summary"))
         }
-        "deployment_ended" => format!("{}: {}", str_at(payload, "/id"), str_at(payload, "/reason")),
+        "deployment_ended" => {
+            format!("{}: {}", json_str_at(payload, "/id"), json_str_at(payload, "/reason"))
+        }
         "deployment_reported" => {
             let [schema, code, classified, roles] =
                 ["schema", "code", "classified", "role_problems"]
-                    .map(|part| join_commas(strings_at(payload, &format!("/report/{part}"))));
+                    .map(|part| join_commas(json_strings_at(payload, &format!("/report/{part}"))));
             format!(
                 "{}: schema [{schema}], stored code [{code}], classified [{classified}], role problems [{roles}]",
-                str_at(payload, "/id")
+                json_str_at(payload, "/id")
             )
         }
         "classification_reset" => column("/column"),

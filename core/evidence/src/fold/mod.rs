@@ -164,7 +164,7 @@ impl<'s> RecordFold<'s> {
     /// Consumes the next line.
     pub(crate) fn push(&mut self, line: impl Into<HashedLine>) -> Result<(), FoldError> {
         let (line, hash) = line.into().into_parts();
-        let (expected, found) = (self.tree.size(), line.index());
+        let (expected, found) = (self.tree.size(), line.first_record_index());
         if expected != found {
             let after =
                 self.last_record_at.map_or_else(String::new, |at| format!(" after {}", at.short()));
@@ -189,7 +189,7 @@ impl<'s> RecordFold<'s> {
             }
             RecordLine::Partial { record, .. } => {
                 let record = read(&record)?;
-                let kind = redaction::classify_redacted(&record, self.options.with_text);
+                let kind = redaction::classify_redacted_record(&record, self.options.with_text);
                 *self
                     .redacted_counts
                     .entry(kind.ok_or(FoldError::Replaced(found))?)
@@ -284,7 +284,7 @@ impl<'s> RecordFold<'s> {
         // Several nodes may ship the same event, and a restored log ships its events again.
         events.sort_by_key(|event| (event.at, event.body.event_seq));
         events.dedup_by_key(|event| event.body.hash);
-        let events_missing = first_event_gap(&events);
+        let events_missing = first_event_sequence_gap(&events);
         let settings = &options.settings;
         let lives = accounts::account_histories(&events);
         let accounts = accounts::account_rows(&lives, &sessions, settings, &mut names);
@@ -292,7 +292,7 @@ impl<'s> RecordFold<'s> {
         let (account_changes, rule_changes) = changes::change_rows(&events, settings, &mut names);
         let principals =
             accounts.iter().map(|account: &crate::tables::AccountRow| &*account.principal);
-        let unknown_leavers = sessions.leavers().unmatched_leavers(principals);
+        let unknown_leavers = sessions.leavers().leavers_without_principal(principals);
         let (mut statements, mut access) = statements.into_rows(&events);
         // Records arrive grouped by edge, but readers expect time order.
         statements.sort_by_key(|row| row.time);
@@ -324,7 +324,8 @@ impl<'s> RecordFold<'s> {
             known.daily_results(&tables, &mut names)
         });
         FoldOutput {
-            uncounted_databases: servers.uncounted_databases(&tables.sessions, settings.period_end),
+            uncounted_databases: servers
+                .databases_without_final_reading(&tables.sessions, settings.period_end),
             tables,
             days: days.unwrap_or_default(),
             streams: streams.into_totals(),
@@ -340,7 +341,7 @@ impl<'s> RecordFold<'s> {
 }
 
 /// Returns the first gap in the event numbers, which start at 1.
-fn first_event_gap(events: &[TimedEvent]) -> Option<(u64, u64)> {
+fn first_event_sequence_gap(events: &[TimedEvent]) -> Option<(u64, u64)> {
     let numbers: BTreeSet<u64> = events.iter().map(|event| event.body.event_seq).collect();
     let mut due = 1;
     for number in numbers {
@@ -353,17 +354,17 @@ fn first_event_gap(events: &[TimedEvent]) -> Option<(u64, u64)> {
 }
 
 /// Returns the string at `path`, or an empty string.
-fn str_at<'v>(value: &'v serde_json::Value, path: &str) -> &'v str {
+fn json_str_at<'v>(value: &'v serde_json::Value, path: &str) -> &'v str {
     value.pointer(path).and_then(serde_json::Value::as_str).unwrap_or_default()
 }
 
 /// Returns the strings in the array at `path`.
-fn strings_at<'v>(value: &'v serde_json::Value, path: &str) -> Vec<&'v str> {
+fn json_strings_at<'v>(value: &'v serde_json::Value, path: &str) -> Vec<&'v str> {
     let items = value.pointer(path).and_then(serde_json::Value::as_array);
     items.into_iter().flatten().filter_map(serde_json::Value::as_str).collect()
 }
 
 /// Returns `None` for an empty string.
-fn non_empty(text: &str) -> Option<SharedStr> {
+fn shared_str_if_non_empty(text: &str) -> Option<SharedStr> {
     (!text.is_empty()).then(|| text.into())
 }

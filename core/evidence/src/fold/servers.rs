@@ -94,14 +94,19 @@ impl ServerFold {
         for server in self.counts.values_mut() {
             server.readings.sort_by_key(|reading| reading.at);
             let database = names.intern(server.database_name());
-            let segments = server.split_at_resets();
+            let segments = server.split_at_counter_resets();
             let begin = server.readings.first().map_or(settings.period_end, |first| first.at);
             let mut from = settings.period_start.max(begin.start_of_day());
             while from < settings.period_end {
                 let to = from.start_of_day().plus_micros(DAY_US).min(settings.period_end);
                 let day =
                     names.intern(from.start_of_day().to_string().get(..10).unwrap_or_default());
-                rows.push(reconcile_day(&segments, (from, to), database.clone(), day));
+                rows.push(reconcile_daily_connections(
+                    &segments,
+                    (from, to),
+                    database.clone(),
+                    day,
+                ));
                 from = to;
             }
         }
@@ -110,7 +115,7 @@ impl ServerFold {
     }
 
     /// Returns the databases whose counter was not read at or after `end`. For these, a late direct connection is not counted yet.
-    pub(super) fn uncounted_databases(
+    pub(super) fn databases_without_final_reading(
         &self,
         sessions: &[SessionRow],
         end: Moment,
@@ -163,7 +168,7 @@ impl ServerReadings {
     }
 
     /// Splits the readings wherever the counter was reset or an edge process died.
-    fn split_at_resets(&self) -> Vec<Vec<BypassBounds>> {
+    fn split_at_counter_resets(&self) -> Vec<Vec<BypassBounds>> {
         let mut by_process: BTreeMap<&ProcessId, Vec<&CounterReading>> = BTreeMap::new();
         for reading in &self.readings {
             by_process.entry(&reading.process).or_default().push(reading);
@@ -189,18 +194,18 @@ impl ServerReadings {
                 segments.push(Vec::new());
             }
             before = Some(reading);
-            let (opened, opened_max) = opened_count_bounds(&by_process, reading, &gone);
+            let (opened, opened_max) = edge_connection_count_bounds(&by_process, reading, &gone);
             let (lower, upper) = (counted - opened_max, counted - opened);
             let beyond = BypassBounds { at: reading.at, counted, opened, lower, upper };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
-        segments.iter_mut().for_each(|segment| tighten_bounds(segment));
+        segments.iter_mut().for_each(|segment| tighten_bypass_bounds(segment));
         segments
     }
 }
 
 /// Returns bounds on the connections that all processes had opened at a reading.
-fn opened_count_bounds(
+fn edge_connection_count_bounds(
     processes: &BTreeMap<&ProcessId, Vec<&CounterReading>>,
     reading: &CounterReading,
     gone: &[Moment],
@@ -230,7 +235,7 @@ fn opened_count_bounds(
 }
 
 /// Tightens the bounds. The difference never decreases, so each bound also applies to neighboring readings.
-fn tighten_bounds(segment: &mut [BypassBounds]) {
+fn tighten_bypass_bounds(segment: &mut [BypassBounds]) {
     let mut least = i64::MIN;
     for beyond in segment.iter_mut() {
         least = least.max(beyond.lower);
@@ -243,7 +248,7 @@ fn tighten_bounds(segment: &mut [BypassBounds]) {
     }
 }
 
-fn reconcile_day(
+fn reconcile_daily_connections(
     segments: &[Vec<BypassBounds>],
     (from, to): (Moment, Moment),
     database: crate::text::SharedStr,

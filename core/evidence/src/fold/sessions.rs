@@ -68,7 +68,7 @@ impl<'s> SessionFold<'s> {
             row.ended_at = Some(at);
             row.controls
                 .iter_mut()
-                .for_each(|it| it.record_overrun(at.micros_since(row.time) / 1_000_000));
+                .for_each(|it| it.record_time_limit_overrun(at.micros_since(row.time) / 1_000_000));
         }
     }
 

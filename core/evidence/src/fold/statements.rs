@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use writ_audit::{Intent, Outcome, RelationUse, TextValue};
 use writ_model::config::is_protected;
 
-use super::{TimedEvent, str_at};
+use super::{TimedEvent, json_str_at};
 use crate::moment::Moment;
 use crate::tables::{AccessRow, RecordOrigin, StatementRow};
 use crate::text::{SharedStr, StringInterner};
@@ -131,7 +131,7 @@ impl StatementFold {
         let mut settings: HashMap<String, Vec<(Moment, bool)>> = HashMap::new();
         for event in events.iter().filter(|event| event.body.kind == "environment_set") {
             let payload = event.payload();
-            let name = str_at(&payload, "/environment/name");
+            let name = json_str_at(&payload, "/environment/name");
             let setting = payload.pointer("/environment/protected").and_then(|it| it.as_bool());
             settings
                 .entry(name.to_owned())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use writ_audit::{Record, RecordBody};
 
 use super::statements::COUNT_MAX;
-use super::{TimedEvent, str_at};
+use super::{TimedEvent, json_str_at};
 use crate::moment::Moment;
 use crate::tables::{PeriodSettings, StreamRow};
 
@@ -149,13 +149,13 @@ pub(super) fn enrolled_edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
         match event.body.kind.as_str() {
             "node_enrolled" => {
                 let payload = event.payload();
-                if str_at(&payload, "/kind") == "edge" {
+                if json_str_at(&payload, "/kind") == "edge" {
                     let edge = Edge { enrolled: event.at, removed: None };
-                    edges.insert(str_at(&payload, "/name").to_owned(), edge);
+                    edges.insert(json_str_at(&payload, "/name").to_owned(), edge);
                 }
             }
             "node_removed" => {
-                if let Some(edge) = edges.get_mut(str_at(&event.payload(), "/name")) {
+                if let Some(edge) = edges.get_mut(json_str_at(&event.payload(), "/name")) {
                     edge.removed = Some(event.at);
                 }
             }

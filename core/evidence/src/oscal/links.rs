@@ -70,7 +70,7 @@ impl<'p> LinkChecker<'p> {
                     .into_iter()
                     .flatten()
                     .for_each(|link| self.check_file_hash(link)),
-                "methods" => self.check_methods(value),
+                "methods" => self.check_assessment_methods(value),
                 "results" => {
                     value
                         .as_array()
@@ -97,23 +97,23 @@ impl<'p> LinkChecker<'p> {
             "observation-uuid" | "actor-uuid" if !self.ids.contains(text) => {
                 self.add_error(format!("{name} `{text}` has no target"));
             }
-            "control-id" if !self.is_control(text) => {
+            "control-id" if !self.is_known_control_id(text) => {
                 self.add_error(format!("unknown control `{text}`"));
             }
-            "target-id" if !self.is_objective(text) => {
+            "target-id" if !self.is_known_objective_id(text) => {
                 self.add_error(format!("unknown objective `{text}`"));
             }
             _ => {}
         }
     }
 
-    fn is_control(&self, id: &str) -> bool {
+    fn is_known_control_id(&self, id: &str) -> bool {
         let controls = self.framework.controls();
         let shown = controls.shown.iter().any(|control| to_oscal_token(&control.id) == id);
         shown || IMPLEMENTED_CONTROLS.iter().any(|(control, _)| *control == id)
     }
 
-    fn is_objective(&self, id: &str) -> bool {
+    fn is_known_objective_id(&self, id: &str) -> bool {
         let controls = &self.framework.controls().shown;
         controls.iter().any(|control| control_objectives(control).iter().any(|known| known == id))
     }
@@ -154,7 +154,7 @@ impl<'p> LinkChecker<'p> {
         }
     }
 
-    fn check_methods(&mut self, methods: &Value) {
+    fn check_assessment_methods(&mut self, methods: &Value) {
         for method in methods.as_array().into_iter().flatten().filter_map(Value::as_str) {
             if !ASSESSMENT_METHODS.contains(&method) {
                 self.add_error(format!(

@@ -15,7 +15,7 @@ use crate::framework::{Control, Framework};
 use crate::moment::Moment;
 use crate::options::ExportOptions;
 use crate::pack::ManifestEntry;
-use crate::report::result_text;
+use crate::report::test_result_text;
 
 /// The OSCAL version written.
 const VERSION: &str = "1.2.1";
@@ -226,8 +226,11 @@ impl DocumentBuilder<'_> {
         props.extend(
             names.into_iter().filter_map(|(key, name)| Some(property_json(key, name.as_ref()?))),
         );
-        let observations: Vec<Value> =
-            evidence.results.iter().map(|outcome| self.test_observation(outcome)).collect();
+        let observations: Vec<Value> = evidence
+            .results
+            .iter()
+            .map(|outcome| self.build_observation_for_test(outcome))
+            .collect();
         let (from, to) = (settings.period_start, settings.period_end);
         let mut result = json!({
             "uuid": self.uuid_for("result"),
@@ -278,7 +281,7 @@ impl DocumentBuilder<'_> {
         doubts.chain(incomplete).chain(missing).chain([others]).collect::<Vec<_>>().join("\n")
     }
 
-    fn test_observation(&self, outcome: &TestResult) -> Value {
+    fn build_observation_for_test(&self, outcome: &TestResult) -> Value {
         let TestResult { id, kind, title, description, population, found, .. } = outcome;
         let (cases, items) = (found.cases, found.items.len());
         let name = match kind {
@@ -297,7 +300,7 @@ impl DocumentBuilder<'_> {
         json!({
             "uuid": self.uuid_for(&format!("observation {id}")),
             "title": id,
-            "description": format!("{title}. Population: {cases} {}. Test performed: {} Result: {}.", description.population, description.procedure, result_text(outcome)),
+            "description": format!("{title}. Population: {cases} {}. Test performed: {} Result: {}.", description.population, description.procedure, test_result_text(outcome)),
             "props": [property_json("population", cases), property_json(name, items)],
             "methods": [assessment_method(*kind)],
             "types": ["control-objective"],

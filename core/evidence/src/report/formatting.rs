@@ -22,7 +22,7 @@ pub(crate) fn escape_invisible(text: &str) -> String {
 }
 
 /// Truncates and escapes untrusted text.
-pub(super) fn truncate_escaped(text: &str) -> String {
+pub(super) fn truncate_and_escape(text: &str) -> String {
     let mut short: String = text.chars().take(CHARS_MAX).collect();
     if short.len() < text.len() {
         short.push('…');
@@ -30,7 +30,7 @@ pub(super) fn truncate_escaped(text: &str) -> String {
     escape_invisible(&short)
 }
 
-pub(super) fn pluralize(number: usize, one: &str, many: &str) -> String {
+pub(super) fn format_count_with_noun(number: usize, one: &str, many: &str) -> String {
     let number = number as u64;
     format!("{} {}", format_thousands(number), if number == 1 { one } else { many })
 }
@@ -38,7 +38,7 @@ pub(super) fn pluralize(number: usize, one: &str, many: &str) -> String {
 pub(super) fn format_name_list<'t>(all: impl Iterator<Item = &'t SharedStr>) -> String {
     let all: BTreeSet<&SharedStr> = all.filter(|name| !name.is_empty()).collect();
     let some: Vec<String> =
-        all.iter().take(NAMES_SHOWN_MAX).map(|name| truncate_escaped(name)).collect();
+        all.iter().take(NAMES_SHOWN_MAX).map(|name| truncate_and_escape(name)).collect();
     let more = all.len().saturating_sub(NAMES_SHOWN_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     if all.is_empty() { "none".to_owned() } else { format!("{}{more}", some.join(", ")) }
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn formatting_escapes_invisible_characters_truncates_text_and_groups_digits() {
         assert_eq!(escape_invisible("a\u{202e}gpj\u{0}é日"), "a\\u{202e}gpj\\u{0}é日");
-        assert_eq!(truncate_escaped(&"x".repeat(1_000_000)).chars().count(), CHARS_MAX + 1);
+        assert_eq!(truncate_and_escape(&"x".repeat(1_000_000)).chars().count(), CHARS_MAX + 1);
         assert_eq!(
             (format_thousands(0), format_thousands(1_234_567)),
             ("0".to_owned(), "1,234,567".to_owned())

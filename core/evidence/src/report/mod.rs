@@ -118,9 +118,9 @@ impl Report {
         Self {
             title: format!("Database Access Evidence Report: {}", controls.title),
             integrity_warning: alarm.map(|doubt| format!("Do not rely on this report: {doubt}.")),
-            identification: summary::identification_fields(evidence),
+            identification: summary::report_identification_fields(evidence),
             conclusion: summary::overall_conclusion(evidence),
-            results: summary::result_fields(evidence),
+            results: summary::result_summary_fields(evidence),
             sections: sections::build_sections(evidence, controls),
         }
     }
@@ -136,11 +136,11 @@ pub(crate) fn conclusion_text(evidence: &Evidence) -> String {
 }
 
 /// Returns a test's result in the words that every document uses.
-pub(crate) fn result_text(outcome: &TestResult) -> String {
-    result_span(outcome).text
+pub(crate) fn test_result_text(outcome: &TestResult) -> String {
+    styled_test_result(outcome).text
 }
 
-fn result_span(outcome: &TestResult) -> TextSpan {
+fn styled_test_result(outcome: &TestResult) -> TextSpan {
     let items = outcome.found.items.len();
     let tone = match outcome.status {
         TestStatus::NoExceptions => TextStyle::Good,
@@ -159,15 +159,17 @@ impl TestStatus {
         match self {
             Self::NoExceptions => "No exceptions noted".to_owned(),
             Self::ExceptionsNoted if kind == TestKind::Completeness => {
-                formatting::pluralize(items, "gap noted", "gaps noted")
+                formatting::format_count_with_noun(items, "gap noted", "gaps noted")
             }
             Self::ExceptionsNoted => {
-                formatting::pluralize(items, "exception noted", "exceptions noted")
+                formatting::format_count_with_noun(items, "exception noted", "exceptions noted")
             }
             Self::Inconclusive => "Inconclusive".to_owned(),
             Self::NotTested => "No occurrences".to_owned(),
             Self::ManualReview if items == 0 => "Nothing to review".to_owned(),
-            Self::ManualReview => formatting::pluralize(items, "item to review", "items to review"),
+            Self::ManualReview => {
+                formatting::format_count_with_noun(items, "item to review", "items to review")
+            }
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use sha2::{Digest, Sha256};
 
-use super::formatting::{format_thousands, truncate_escaped};
+use super::formatting::{format_thousands, truncate_and_escape};
 use super::{
     ContentBlock, ReportTable, Section, TableCell, TableRow, TextSpan, TextStyle, plain_text,
-    result_span, styled_span,
+    styled_span, styled_test_result,
 };
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult};
@@ -31,26 +31,26 @@ pub(super) fn build_sections(evidence: &Evidence, controls: &ControlCatalog) -> 
         blocks: [muted_paragraph(about)].into_iter().chain(tables).collect(),
     };
     let mut review = vec![
-        test_table(evidence, TestKind::Review),
+        build_test_results_table(evidence, TestKind::Review),
         ContentBlock::Paragraph(vec![styled_span(TextStyle::Strong, "Items to review")]),
-        item_table(evidence, &[TestKind::Review]),
+        build_findings_table(evidence, &[TestKind::Review]),
     ];
     review.extend(unknown_leavers_note(evidence));
     vec![
         section(
             "Exceptions and gaps noted",
             "Each entry needs a response from management. For a terminated user, the time is the termination; for any other account, the end of the period.",
-            vec![item_table(evidence, &[TestKind::Exception, TestKind::Completeness])],
+            vec![build_findings_table(evidence, &[TestKind::Exception, TestKind::Completeness])],
         ),
         section(
             "Tests of controls",
             "Each test covers its whole population; no sampling was used. A test with no occurrences is not a pass.",
-            vec![test_table(evidence, TestKind::Exception)],
+            vec![build_test_results_table(evidence, TestKind::Exception)],
         ),
         section(
             "Completeness of the audit log",
             "A gap or an inconclusive result here limits the reliance that can be placed on every other test.",
-            vec![test_table(evidence, TestKind::Completeness)],
+            vec![build_test_results_table(evidence, TestKind::Completeness)],
         ),
         section(
             "Items for manual review",
@@ -68,21 +68,21 @@ fn link_span(text: &str, to: String) -> TextSpan {
     TextSpan { style: TextStyle::Plain, text: text.to_owned(), link: Some(to) }
 }
 
-fn overflow_note(total: usize) -> Option<String> {
+fn omitted_items_note(total: usize) -> Option<String> {
     let more = total.saturating_sub(ITEMS_SHOWN_MAX);
     (more > 0).then(|| format!("{} more in results.json", format_thousands(more as u64)))
 }
 
 /// Lists the user, time and object of each item that tests of these kinds found.
-fn item_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock {
+fn build_findings_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock {
     let mut rows = Vec::new();
     for test in kinds.iter().flat_map(|kind| evidence.results_of_kind(*kind)) {
         let details = test.details.iter().take(ITEMS_SHOWN_MAX);
         let details = details.map(|item| {
-            [truncate_escaped(&item.user), item.time.short(), truncate_escaped(&item.object)]
+            [truncate_and_escape(&item.user), item.time.short(), truncate_and_escape(&item.object)]
         });
         let more =
-            overflow_note(test.details.len()).map(|more| [String::new(), String::new(), more]);
+            omitted_items_note(test.details.len()).map(|more| [String::new(), String::new(), more]);
         for cells in details.chain(more) {
             let cells = [test.title.to_owned()].into_iter().chain(cells);
             rows.push(table_row(cells.map(|text| plain_text(text).into()).collect()));
@@ -95,7 +95,7 @@ fn item_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock {
     ContentBlock::Table(ReportTable { header, width_percents: &[30, 18, 20, 32], rows })
 }
 
-fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
+fn build_test_results_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
     let test = |outcome: &TestResult| {
         let TestResult { id, title, description, found, .. } = outcome;
         let cells = vec![
@@ -111,7 +111,7 @@ fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
                 notes: vec![plain_text(description.population)],
             },
             TableCell {
-                text: vec![result_span(outcome)],
+                text: vec![styled_test_result(outcome)],
                 notes: vec![vec![link_span("SQL", format!("queries/{id}.sql"))]],
             },
         ];
@@ -124,8 +124,8 @@ fn test_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
 
 fn unknown_leavers_note(evidence: &Evidence) -> Option<ContentBlock> {
     let all = &evidence.unknown_leavers;
-    let names = all.iter().take(ITEMS_SHOWN_MAX).map(|name| truncate_escaped(name));
-    let names = names.chain(overflow_note(all.len())).collect::<Vec<_>>().join(", ");
+    let names = all.iter().take(ITEMS_SHOWN_MAX).map(|name| truncate_and_escape(name));
+    let names = names.chain(omitted_items_note(all.len())).collect::<Vec<_>>().join(", ");
     let text = format!("People on the termination list who have no account in Writ: {names}");
     (!all.is_empty()).then(|| ContentBlock::Paragraph(plain_text(text)))
 }
@@ -137,7 +137,7 @@ fn control_results_cell(evidence: &Evidence, control: &Control) -> TableCell {
             vec![
                 link_span(outcome.title, format!("#{id}")),
                 styled_span(TextStyle::Plain, ": "),
-                result_span(outcome),
+                styled_test_result(outcome),
             ]
         }
         None => {

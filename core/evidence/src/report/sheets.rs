@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::summary::INTRODUCTION;
 use super::xlsx::{Sheet, SheetCell, build_xlsx};
-use super::{Report, result_text, strip_styling};
+use super::{Report, strip_styling, test_result_text};
 use crate::checks::TestKind;
 use crate::evidence::{Evidence, TestResult};
 use crate::tables::{TABLE_SCHEMAS, TableShape};
@@ -74,7 +74,11 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
         let TestResult { id, title, description, found, .. } = outcome;
         let names = [*id, title, description.procedure, description.population].map(text_cell);
         let (cases, items) = (number_cell(found.cases), number_cell(found.items.len() as u64));
-        sheet.add_row(names.into_iter().chain([cases, items, text_cell(result_text(outcome))]));
+        sheet.add_row(names.into_iter().chain([
+            cases,
+            items,
+            text_cell(test_result_text(outcome)),
+        ]));
     }
     sheet
 }

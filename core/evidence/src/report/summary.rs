@@ -1,7 +1,7 @@
 //! Page 1 of the report: identification, conclusion and summary of results.
 
-use super::formatting::{format_name_list, format_thousands, pluralize};
-use super::{RichText, SummaryField, TextStyle, plain_text, result_span, styled_span};
+use super::formatting::{format_count_with_noun, format_name_list, format_thousands};
+use super::{RichText, SummaryField, TextStyle, plain_text, styled_span, styled_test_result};
 use crate::checks::TestKind;
 use crate::evidence::{ConnectionTotals, Evidence, TestResult, TestStatus};
 
@@ -11,16 +11,16 @@ const CONTROLS_SHOWN_MAX: usize = 9;
 pub(super) const INTRODUCTION: &str = "This report tests the controls over access to the databases in scope. It was generated from the audit log of Writ, a gateway that authorizes and records each database statement. It is evidence for an audit, not an auditor's opinion.";
 
 /// Returns the fields that identify the report.
-pub(super) fn identification_fields(evidence: &Evidence) -> Vec<SummaryField> {
+pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryField> {
     let (tables, setup) = (&evidence.tables, &evidence.options);
     let (from, to) = (setup.settings.period_start.short(), setup.settings.period_end.short());
     let counted = tables.server_sessions.iter().map(|row| &row.database);
     let scope = format!(
         "Databases: {}. Activity: {}, {}, {}.",
         format_name_list(tables.sessions.iter().map(|row| &row.database).chain(counted)),
-        pluralize(tables.accounts.len(), "account", "accounts"),
-        pluralize(tables.sessions.len(), "client session", "client sessions"),
-        pluralize(tables.statements.len(), "SQL statement", "SQL statements"),
+        format_count_with_noun(tables.accounts.len(), "account", "accounts"),
+        format_count_with_noun(tables.sessions.len(), "client session", "client sessions"),
+        format_count_with_noun(tables.statements.len(), "SQL statement", "SQL statements"),
     );
     let system = setup.system.as_deref().unwrap_or("PostgreSQL databases accessed through Writ");
     let preparer = setup.preparer.as_deref().unwrap_or("Not stated");
@@ -55,11 +55,11 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
         (0, _) if is_complete => (TextStyle::Good, "No exceptions noted."),
         (0, _) => (TextStyle::Look, "Qualified: the evidence is incomplete."),
     };
-    let tests = pluralize(tested, "control test", "control tests");
+    let tests = format_count_with_noun(tested, "control test", "control tests");
     let mut reason = match evidence.exception_count() {
         0 => format!(" Testing found no exceptions in {tests}."),
         all => {
-            let exceptions = pluralize(all, "exception", "exceptions");
+            let exceptions = format_count_with_noun(all, "exception", "exceptions");
             format!(" Testing found {exceptions} in {failed} of {tests}.")
         }
     };
@@ -72,11 +72,11 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
 }
 
 /// Returns the fields that support the conclusion. Fields with nothing to report are omitted.
-pub(super) fn result_fields(evidence: &Evidence) -> Vec<SummaryField> {
+pub(super) fn result_summary_fields(evidence: &Evidence) -> Vec<SummaryField> {
     let fields = [
         ("Exceptions", describe_exceptions(evidence)),
         ("Completeness", describe_completeness(evidence)),
-        ("Direct access", describe_direct_access(evidence)),
+        ("Direct access", describe_gateway_bypass(evidence)),
         ("Manual review", describe_manual_review(evidence)),
         ("Not tested", describe_untested(evidence)),
         ("Out of scope", describe_out_of_scope(evidence)),
@@ -105,7 +105,7 @@ fn describe_completeness(evidence: &Evidence) -> RichText {
     }
     let records =
         format_thousands(evidence.checkpoints.end_index() - evidence.checkpoints.start_index());
-    let sources = pluralize(evidence.tables.streams.len(), "source", "sources");
+    let sources = format_count_with_noun(evidence.tables.streams.len(), "source", "sources");
     let signed = format!(". Signed checkpoints cover {records} audit records from {sources}.");
     let gaps = evidence.completeness_gaps().join("; ");
     if gaps.is_empty() {
@@ -121,7 +121,7 @@ fn describe_completeness(evidence: &Evidence) -> RichText {
 }
 
 /// Compares the databases' own connection counts with Writ's.
-fn describe_direct_access(evidence: &Evidence) -> RichText {
+fn describe_gateway_bypass(evidence: &Evidence) -> RichText {
     let counts = match evidence.connection_totals() {
         Some(ConnectionTotals { counted_by_server, opened_by_edges, .. }) => {
             format!(
@@ -133,13 +133,13 @@ fn describe_direct_access(evidence: &Evidence) -> RichText {
         None => " in the test for connections that bypassed Writ. No day could be reconciled."
             .to_owned(),
     };
-    let result = evidence.result("nobody-went-around").map(result_span);
+    let result = evidence.result("nobody-went-around").map(styled_test_result);
     result.into_iter().chain(plain_text(counts)).collect()
 }
 
 fn describe_manual_review(evidence: &Evidence) -> RichText {
     let items = evidence.results_of_kind(TestKind::Review).map(|test| test.found.items.len()).sum();
-    let items = pluralize(items, "item needs", "items need");
+    let items = format_count_with_noun(items, "item needs", "items need");
     plain_text(format!("{items} a reviewer's judgment (section 4). These are not exceptions."))
 }
 
@@ -147,7 +147,7 @@ fn describe_untested(evidence: &Evidence) -> RichText {
     let empty =
         evidence.results_of_kind(TestKind::Exception).filter(|test| test.found.cases == 0).count();
     let empty = (empty > 0).then(|| {
-        let tests = pluralize(empty, "control test", "control tests");
+        let tests = format_count_with_noun(empty, "control test", "control tests");
         format!("{tests} had no occurrences to test in the period.")
     });
     let leavers = (!evidence.skipped_tests.is_empty())

@@ -47,7 +47,7 @@ impl<'f> FileComparer<'f> {
         }
     }
 
-    fn expect_line(&mut self, line: &[u8]) {
+    fn compare_next_line(&mut self, line: &[u8]) {
         let next = self.next_stored_line();
         if next.as_deref() == Some(line) {
             return self.report_missing_lines();
@@ -105,7 +105,7 @@ impl Write for FileComparer<'_> {
         }
         for part in parts {
             let line = std::mem::replace(&mut self.partial_line, part.to_vec());
-            self.expect_line(&line);
+            self.compare_next_line(&line);
         }
         Ok(bytes.len())
     }

@@ -25,7 +25,7 @@ const SQL_DIGESTS: [&str; 5] = [
 ];
 
 /// Returns the format that added a file.
-fn format_adding_file(file: &str) -> u32 {
+fn first_format_with_file(file: &str) -> u32 {
     match file {
         "documents/tests.json" => 2,
         "queries/break-glass.sql" | "queries/observe-mode.sql" => 3,
@@ -48,7 +48,7 @@ struct StoredTest {
     items: Vec<String>,
 }
 
-fn is_sql(name: &str) -> bool {
+fn is_in_sql_directory(name: &str) -> bool {
     ["documents/", "queries/", "tables/"].iter().any(|directory| name.starts_with(directory))
 }
 
@@ -72,8 +72,11 @@ pub(super) fn verify_legacy_files(
     names: &mut Vec<String>,
     verdict: &mut VerificationReport,
 ) -> io::Result<()> {
-    let sql: BTreeMap<&str, &str> =
-        listed.iter().filter(|f| is_sql(&f.name)).map(|f| (&*f.name, &*f.sha256)).collect();
+    let sql: BTreeMap<&str, &str> = listed
+        .iter()
+        .filter(|f| is_in_sql_directory(&f.name))
+        .map(|f| (&*f.name, &*f.sha256))
+        .collect();
     let sql: String = sql.iter().map(|(name, hash)| format!("{hash}  {name}\0")).collect();
     let digest = hex::encode(Sha256::digest(sql));
     if !(1..).zip(SQL_DIGESTS).any(|known| known == (*format, digest.as_str())) {
@@ -86,17 +89,17 @@ pub(super) fn verify_legacy_files(
         let mut text = Vec::new();
         file.take(IN_MEMORY_FILE_BYTES_MAX).read_to_end(&mut text)?;
         if !serde_json::from_slice(&text)
-            .is_ok_and(|stored| results_match(&stored, evidence, *format))
+            .is_ok_and(|stored| stored_results_match_recomputed(&stored, evidence, *format))
         {
             verdict.add_failure(RESULTS_FILE, "the test results do not match the records");
         }
     }
     let is_population = |name: &String| name.starts_with("populations/");
-    let is_newer = |name: &String| format_adding_file(name) > *format;
+    let is_newer = |name: &String| first_format_with_file(name) > *format;
     for name in names.iter().filter(|name| !is_population(name) && !is_newer(name)) {
         if !listed.iter().any(|file| file.name == *name) {
             verdict.add_failure(name, "file is missing");
-        } else if !is_sql(name) {
+        } else if !is_in_sql_directory(name) {
             verdict.unverified_files.push(name.clone());
         }
     }
@@ -104,7 +107,11 @@ pub(super) fn verify_legacy_files(
     Ok(())
 }
 
-fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bool {
+fn stored_results_match_recomputed(
+    stored: &StoredResults,
+    evidence: &Evidence,
+    format: u32,
+) -> bool {
     // In format 1, the population of `reviewed` was that of `dormant`: every enabled account.
     let cases = |id: &str| {
         let id = if id == "reviewed" && format == 1 { "dormant" } else { id };
@@ -113,7 +120,7 @@ fn results_match(stored: &StoredResults, evidence: &Evidence, format: u32) -> bo
     // A pack that has items for the added test cannot be in an earlier format.
     let expected = || {
         evidence.results.iter().filter(|test| {
-            format >= format_adding_file(&format!("queries/{}.sql", test.id))
+            format >= first_format_with_file(&format!("queries/{}.sql", test.id))
                 || test.found.cases > 0
         })
     };

@@ -326,7 +326,7 @@ fn fold_and_verify_records(
             .for_each(|doubt| verdict.add_failure(MANIFEST_FILE, doubt));
     }
     for anchor in trusted.anchors {
-        if let Some(what) = anchor_mismatch(&evidence, anchor) {
+        if let Some(what) = describe_anchor_mismatch(&evidence, anchor) {
             verdict.add_failure(RECORDS_FILE, what);
         }
     }
@@ -334,7 +334,7 @@ fn fold_and_verify_records(
 }
 
 /// Returns an error message if the records do not extend the anchored log.
-fn anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
+fn describe_anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
     let Anchor { lake, checkpoint, records, root, key: _ } = anchor;
     let last = &evidence.checkpoints.last.content;
     let said = format!("your anchor (checkpoint {checkpoint}, {records} records)");

@@ -78,7 +78,7 @@ impl Pack {
         };
         let mut writer = PackWriter::new(setup, &seals, borders, Box::new(create)).expect("a pack");
         if let Some(gone) = &lake.gone {
-            writer.add_retired_prefix(gone).expect("it goes on");
+            writer.add_retired_subtree_roots(gone).expect("it goes on");
         }
         for stored in lake.records.iter().filter(|stored| stored.index < seals.end_index()) {
             let mut stored = stored.clone();

@@ -131,7 +131,7 @@ pub(super) fn wrap_text(
 }
 
 /// Returns the PDF operators that draw a line at the current position.
-pub(super) fn text_operators(line: &[Letter], size: u32) -> String {
+pub(super) fn pdf_operators_for_line(line: &[Letter], size: u32) -> String {
     let mut out = String::new();
     for run in line.chunk_by(|one, next| one.pen == next.pen) {
         let Some(Letter { pen: (font, colour), .. }) = run.first() else { continue };

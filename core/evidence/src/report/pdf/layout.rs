@@ -6,7 +6,8 @@ use super::super::{
     styled_span,
 };
 use super::fonts::{
-    Colour, FAILURE_COLOR, Font, MUTED_COLOR, TEXT_COLOR, TextPen, text_operators, wrap_text,
+    Colour, FAILURE_COLOR, Font, MUTED_COLOR, TEXT_COLOR, TextPen, pdf_operators_for_line,
+    wrap_text,
 };
 
 /// The width of a box.
@@ -110,7 +111,7 @@ impl LayoutBox {
                 self.texts.push(PlacedText {
                     x,
                     y_offset: down + size,
-                    operators: text_operators(&line, size),
+                    operators: pdf_operators_for_line(&line, size),
                 });
                 down += size * 4 / 3;
             }

@@ -38,7 +38,7 @@ impl PageStreams {
         }
         for text in &strip.texts {
             if let Some((page, y)) = self.page_and_y_at(top + text.y_offset) {
-                page.push_str(&positioned_text(text.x, y, &text.operators));
+                page.push_str(&pdf_text_object_at(text.x, y, &text.operators));
             }
         }
         if let Some((colour, thick)) = strip.style.bottom_border {
@@ -47,7 +47,7 @@ impl PageStreams {
     }
 }
 
-fn positioned_text(x: u32, y: u32, drawn: &str) -> String {
+fn pdf_text_object_at(x: u32, y: u32, drawn: &str) -> String {
     format!("BT {} {y} Td\n{drawn}ET\n", LEFT_MARGIN + x)
 }
 
@@ -72,7 +72,7 @@ pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String>
         let texts = layout_footer(format!("{of} · page {number} of {count}")).texts;
         let foot = texts
             .iter()
-            .map(|text| positioned_text(text.x, FOOTER_TOP - text.y_offset, &text.operators));
+            .map(|text| pdf_text_object_at(text.x, FOOTER_TOP - text.y_offset, &text.operators));
         format!("0.01 0 0 0.01 0 0 cm\n{page}{}", foot.collect::<String>())
     };
     (1..).zip(pages.0).map(whole).collect()
