@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_model::config::{
-    ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor, resolve_delegated,
+    ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor, resolve_delegated_actor,
 };
 use writ_model::{Actor, AuthenticationFacts, Delegation, EnvironmentName, PrincipalId, Timestamp};
 
@@ -149,7 +149,7 @@ impl TokenClaims {
     /// Returns the token's actor if the token is not revoked. Ignores expiry.
     fn actor_if_not_revoked(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
         let person = self.delegation.as_ref().and_then(Delegation::acts_for);
-        let actor = resolve_delegated(principals, &self.sub, person)?;
+        let actor = resolve_delegated_actor(principals, &self.sub, person)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.
         if self.generation != combined_generation(&actor, by.as_ref())

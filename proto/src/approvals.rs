@@ -199,7 +199,7 @@ impl v1::ApprovalRequest {
         vec![
             ("Description", template.description.clone()),
             ("Parameters", parameters.collect::<Vec<_>>().join(", ")),
-            ("May use it", template.describe_users()),
+            ("May use it", template.describe_allowed_users()),
             ("Limits", format!("{rows_max} rows per table and run, {runs_per_hour} runs per hour")),
             ("Valid for", template.lifetime.describe()),
         ]

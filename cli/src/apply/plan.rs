@@ -155,7 +155,7 @@ fn environment_steps(
     let protected = spec.protected.or(Some(true).filter(|_| !is_older));
     let new = v1::Environment {
         name: name.to_owned(),
-        protected: writ_model::config::stored_protection(name, protected),
+        protected: writ_model::config::protected_setting_to_store(name, protected),
         staleness_max_ms: staleness.map_err(Failure::usage).map_err(prefix_error_with(&label))?,
         when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
         // `writ environments add` manages client authentication.
@@ -168,7 +168,7 @@ fn environment_steps(
             .trim_start_matches("WHEN_STALE_")
             .to_lowercase()
             .replace('_', "-");
-        let protected = writ_model::config::is_protected(&it.name, it.protected);
+        let protected = writ_model::config::is_environment_protected(&it.name, it.protected);
         json!({ "protected": protected, "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale })
     };
     let mut steps = Vec::new();

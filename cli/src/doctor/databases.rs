@@ -2,7 +2,7 @@
 
 use tokio_postgres::Client;
 use writ_model::config::BEHIND_POOLER_REASON;
-use writ_model::config::{LoginKind, is_protected};
+use writ_model::config::{LoginKind, is_environment_protected};
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
@@ -40,8 +40,9 @@ fn abbreviate_list(items: &[String], separator: &str) -> String {
 pub(super) fn check_environments_protected(report: &mut Report, environments: &[v1::Environment]) {
     const CHECK: &str = "protection";
     let names = |setting: Option<bool>| -> Vec<String> {
-        let is_listed =
-            |it: &&v1::Environment| it.protected == setting && !is_protected(&it.name, setting);
+        let is_listed = |it: &&v1::Environment| {
+            it.protected == setting && !is_environment_protected(&it.name, setting)
+        };
         environments.iter().filter(is_listed).map(|it| it.name.clone()).collect()
     };
     let (undeclared, declared) = (names(None), names(Some(false)));

@@ -170,7 +170,7 @@ impl FleetTracker {
         let before = table.last_change();
         table.merge_from_node(edge.as_str(), report, now);
         let (mut changes, _) = table.changes_since(before, None)?;
-        changes.counts.retain(|count| DelegationId::is_read_counter(&count.rule));
+        changes.counts.retain(|count| DelegationId::is_tag_read_counter(&count.rule));
         (!changes.counts.is_empty()).then_some(changes)
     }
 

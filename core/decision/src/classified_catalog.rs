@@ -107,7 +107,7 @@ pub fn masks_for_principal(
     catalog: &Catalog,
 ) -> Result<ColumnMasks, Denial> {
     let mut masks = policies.masks(subject, context, sensitive)?;
-    if masks.hides_data()
+    if masks.masks_non_system_column()
         && !policies.masks(subject, context, &server_activity_columns())?.is_empty()
     {
         writ_sql::mask_server_activity(catalog, &mut masks);

@@ -16,7 +16,9 @@ pub(crate) fn first_forbidden_column<'c>(
     masks: &ColumnMasks,
 ) -> Option<&'c ColumnRef> {
     let is_refused = |it: &&MaskComputation| {
-        it.is_constant && it.mask.tag.as_str() != UNCLASSIFIED && !masks.may_compute(&it.column)
+        it.is_constant
+            && it.mask.tag.as_str() != UNCLASSIFIED
+            && !masks.may_compute_on_mask(&it.column)
     };
     computed.iter().find(is_refused).map(|it| &it.column)
 }

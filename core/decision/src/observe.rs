@@ -30,7 +30,7 @@ pub(crate) fn apply_observe_mode(
     decision: Decision,
 ) -> Decision {
     if !request.policy.subject.actor.principal.is_in_observe_mode()
-        || (!facts.opaque.is_empty() && request.masks.hides_data())
+        || (!facts.opaque.is_empty() && request.masks.masks_non_system_column())
         || !facts.defined.code.is_empty()
     {
         return decision;

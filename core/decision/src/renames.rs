@@ -20,7 +20,8 @@ impl DecisionRequest<'_> {
     fn explain_unmasking_by_rename(&self, moved: &RenamedRelation) -> Option<String> {
         let relation = self.catalog.relation_by_oid(moved.oid)?;
         let (schema, name) = (relation.schema.as_str(), relation.name.as_str());
-        let masked = self.masks.relation(schema, name).filter(|masked| !masked.is_empty())?;
+        let masked =
+            self.masks.masks_of_relation(schema, name).filter(|masked| !masked.is_empty())?;
         let is_masked = |found: &&ColumnSensitivity| {
             found.column.schema == schema
                 && found.column.relation == name
@@ -44,7 +45,7 @@ impl DecisionRequest<'_> {
             Ok(then) => then,
             Err(denial) => return Some(denial.reason),
         };
-        let then = then.relation(&moved.schema, &moved.name);
+        let then = then.masks_of_relation(&moved.schema, &moved.name);
         let hidden = |column: &str| then.is_some_and(|then| then.contains_key(column));
         let shown =
             masked.keys().find(|column| !hidden(&renamed_column_ref(moved, column).column))?;

@@ -400,14 +400,20 @@ impl RecordedDecision<'_> {
                     column: name.clone(),
                 };
                 let kind = |masks: &ColumnMasks| {
-                    Some(masks.relation(&table.schema, &table.name)?.get(name)?.kind.clone())
+                    Some(
+                        masks
+                            .masks_of_relation(&table.schema, &table.name)?
+                            .get(name)?
+                            .kind
+                            .clone(),
+                    )
                 };
                 let kinds = [DecisionChange::Unmasked, DecisionChange::Masked];
                 let mut found =
                     compare_strictness(&kind(before), &kind(after), hides_all_of, kinds);
                 found.extend(
-                    (after.may_match(&column)
-                        && !before.may_match(&column)
+                    (after.may_match_real_values(&column)
+                        && !before.may_match_real_values(&column)
                         && kind(before).is_some())
                     .then_some(kinds[0]),
                 );

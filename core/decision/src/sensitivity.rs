@@ -48,7 +48,7 @@ impl KnownColumns {
         for entry in detected.chain(found).chain(overrides) {
             let ColumnRef { schema, relation, column } = &entry.column;
             // A marker says nothing about sensitivity, so detection still applies to its column.
-            if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_trust_marker) {
+            if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_text_trust_tag) {
                 known.trust_markers.insert(entry.column.clone(), marker);
                 continue;
             }
@@ -96,9 +96,9 @@ impl KnownColumns {
             let Some(table) = table.filter(|t| t.kind == RelationKind::PartitionedTable) else {
                 continue;
             };
-            let mut parts = catalog.children(table.oid).to_vec();
+            let mut parts = catalog.child_relation_oids(table.oid).to_vec();
             while let Some(oid) = parts.pop() {
-                parts.extend(catalog.children(oid));
+                parts.extend(catalog.child_relation_oids(oid));
                 let Some(part) = catalog.relation_by_oid(oid) else { continue };
                 let here = column_ref(part, &cleared.column);
                 let columns = self.tags.get_mut(&part.schema).and_then(|of| of.get_mut(&part.name));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::{
-    ColumnClassification, CredentialRef, Database, UpstreamTls, is_protected,
+    ColumnClassification, CredentialRef, Database, UpstreamTls, is_environment_protected,
 };
 use writ_model::role::RoleRule;
 use writ_model::{
@@ -83,7 +83,7 @@ pub struct SimulatedDatabase {
 impl From<DatabaseProfile> for SimulatedDatabase {
     fn from(profile: DatabaseProfile) -> Self {
         let DatabaseProfile { name, environment, owner, tags, roles, protected } = profile;
-        let is_protected = is_protected(environment.as_str(), protected);
+        let is_protected = is_environment_protected(environment.as_str(), protected);
         let entry = Database {
             name,
             environment,

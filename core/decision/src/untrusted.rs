@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use writ_model::delegation::untrusted_text::{UNTRUSTED_TEXT, is_untrusted};
+use writ_model::delegation::untrusted_text::{UNTRUSTED_TEXT, is_untrusted_text_column};
 use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind, StatementFacts, Tag};
 use writ_policy::ColumnSensitivity;
 
@@ -23,7 +23,9 @@ pub(crate) fn untrusted_text_columns(
         texts.map(move |column| column_ref(table, &column.name))
     });
     let found = texts
-        .filter(|it| is_untrusted(&it.relation, &it.column, known.trust_markers.get(it)))
+        .filter(|it| {
+            is_untrusted_text_column(&it.relation, &it.column, known.trust_markers.get(it))
+        })
         .map(|column| ColumnSensitivity { column, tag: tag.clone() });
     // A copy that is harmless to disclose can still hold an instruction, so no override applies.
     let all = add_derived_columns(catalog, &KnownColumns::default(), found.collect());
@@ -42,7 +44,7 @@ pub fn tags_read_by_statement(
     let mut is_untrusted = !facts.opaque.is_empty();
     let mut tags = BTreeSet::new();
     for table in &facts.reads {
-        let masked = masks.relation(&table.schema, &table.name);
+        let masked = masks.masks_of_relation(&table.schema, &table.name);
         for name in &table.columns {
             let mask = masked.and_then(|columns| columns.get(name));
             if mask.is_some_and(|it| matches!(it.kind, MaskKind::Redact | MaskKind::Null)) {

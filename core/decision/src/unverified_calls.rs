@@ -38,7 +38,8 @@ pub(crate) fn make_opaque_reasons_approvable(
     let replaced = |reason: &OpaqueReason| match user_function_oids(reason, catalog).as_slice() {
         // An event trigger is stored code that the DDL runs. It returns nothing.
         [oid]
-            if facts.has_permanent_ddl() && catalog.hooks(0).any(|hook| hook.function == *oid) =>
+            if facts.has_permanent_ddl()
+                && catalog.relation_hooks(0).any(|hook| hook.function == *oid) =>
         {
             OpaqueReason::StoredCode(format!("event trigger {}", reason.detail()))
         }

@@ -173,7 +173,7 @@ impl Catalog {
     #[must_use]
     pub fn with_implicit_code(self, behind: ImplicitCode) -> Self {
         let mut catalog = Self { behind: ImplicitCodeIndex::new(behind), ..self };
-        catalog.behind.may_set_path = catalog.has_trigger_that_sets_path();
+        catalog.behind.may_set_path = catalog.may_trigger_set_search_path();
         catalog
     }
 
@@ -240,7 +240,7 @@ impl Catalog {
 
     /// The oids of direct inheritance or partition children.
     #[must_use]
-    pub fn children(&self, oid: u32) -> &[u32] {
+    pub fn child_relation_oids(&self, oid: u32) -> &[u32] {
         self.children.get(&oid).map_or(&[], Vec::as_slice)
     }
 }

@@ -282,22 +282,22 @@ impl Environment {
     /// Returns true if the default pack's guardrails apply.
     #[must_use]
     pub fn is_protected(&self) -> bool {
-        is_protected(self.name.as_str(), self.protected)
+        is_environment_protected(self.name.as_str(), self.protected)
     }
 }
 
 /// Returns whether the environment `name` is protected, given its stored setting. Before that setting
 /// existed, two names were protected, and an environment from that time keeps its behavior.
 #[must_use]
-pub fn is_protected(name: &str, protected: Option<bool>) -> bool {
+pub fn is_environment_protected(name: &str, protected: Option<bool>) -> bool {
     protected.unwrap_or(matches!(name, "prod" | "production"))
 }
 
 /// Returns the setting `protected` as it is stored. It is left out if the name alone protects the
 /// environment, so that earlier versions can still read the log.
 #[must_use]
-pub fn stored_protection(name: &str, protected: Option<bool>) -> Option<bool> {
-    protected.filter(|is_set| !(*is_set && is_protected(name, None)))
+pub fn protected_setting_to_store(name: &str, protected: Option<bool>) -> Option<bool> {
+    protected.filter(|is_set| !(*is_set && is_environment_protected(name, None)))
 }
 
 /// A public key that verifies tokens.
@@ -444,7 +444,7 @@ pub fn resolve_actor(
 
 /// Resolves `id` as [`resolve_actor`] does. Under a delegation, `person` replaces the chain that the
 /// agent was registered with.
-pub fn resolve_delegated(
+pub fn resolve_delegated_actor(
     principals: &dyn PrincipalLookup,
     id: &PrincipalId,
     person: Option<&PrincipalId>,
@@ -490,8 +490,8 @@ mod tests {
         let config =
             config(vec![principal("agent:a", Some("user:dana")), principal("user:dana", None)]);
         let actor = config.actor(&"agent:a".parse().expect("id")).expect("actor");
-        assert!(actor.involves(&"user:dana".parse().expect("id")));
-        assert!(!actor.involves(&"user:eve".parse().expect("id")));
+        assert!(actor.is_or_acts_for(&"user:dana".parse().expect("id")));
+        assert!(!actor.is_or_acts_for(&"user:eve".parse().expect("id")));
     }
 
     #[test]

@@ -185,7 +185,7 @@ impl FromStr for CredentialRef {
 impl CredentialRef {
     /// Returns true if its source changes or issues it without a person's help.
     #[must_use]
-    pub fn is_managed(&self) -> bool {
+    pub fn is_rotated_automatically(&self) -> bool {
         match self {
             Self::Cloud(_) => true,
             Self::Vault(reference) => reference.is_static_role(),

@@ -32,7 +32,7 @@ impl ApprovalStep {
 
     /// Returns `earlier` followed by the last step, unless that needs no votes.
     #[must_use]
-    pub fn sequence(earlier: &[Self], approvers: &[GroupName], quorum: u32) -> Vec<Self> {
+    pub fn with_final_step(earlier: &[Self], approvers: &[GroupName], quorum: u32) -> Vec<Self> {
         let last = (quorum > 0).then(|| Self { approvers: approvers.to_vec(), quorum });
         earlier.iter().cloned().chain(last).collect()
     }
@@ -73,7 +73,7 @@ impl HoldTerms {
     /// Returns all steps in order. There are none if a confirmation is enough.
     #[must_use]
     pub fn steps(&self) -> Vec<ApprovalStep> {
-        ApprovalStep::sequence(&self.earlier_steps, &self.approvers, self.quorum)
+        ApprovalStep::with_final_step(&self.earlier_steps, &self.approvers, self.quorum)
     }
 
     /// Adds the terms of another rule, so that an approval satisfies both.

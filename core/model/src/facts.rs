@@ -401,7 +401,7 @@ pub struct StatementFacts {
 impl StatementFacts {
     /// Returns the facts of a plain SELECT from one relation.
     #[must_use]
-    pub fn select(relation: RelationUse) -> Self {
+    pub fn for_plain_select(relation: RelationUse) -> Self {
         Self {
             kinds: [StatementKind::Select].into(),
             statements: 1,
@@ -448,20 +448,20 @@ impl StatementFacts {
 
     /// Returns true if every write provably affects few existing rows.
     #[must_use]
-    pub fn is_bounded(&self) -> bool {
+    pub fn are_writes_bounded(&self) -> bool {
         self.extent == WriteExtent::Bounded
     }
 
     /// Returns true if every write provably has a condition that can exclude rows.
     #[must_use]
-    pub fn has_predicate(&self) -> bool {
+    pub fn all_writes_have_predicate(&self) -> bool {
         self.extent >= WriteExtent::Filtered
     }
 
     /// Returns true if the server reports the number of changed rows before the change is
     /// committed, so that an oversized change can be rolled back.
     #[must_use]
-    pub fn is_countable(&self) -> bool {
+    pub fn can_count_rows_before_commit(&self) -> bool {
         let ends_transactions =
             self.statements > 1 && self.kinds.contains(&StatementKind::Transaction);
         !self.uncounted_changes && !ends_transactions
@@ -520,7 +520,7 @@ impl StatementFacts {
 
     /// Returns true if the query creates or drops named prepared statements.
     #[must_use]
-    pub fn changes_prepared_names(&self) -> bool {
+    pub fn changes_prepared_statements(&self) -> bool {
         !self.prepares.is_empty() || !self.deallocates.is_empty()
     }
 

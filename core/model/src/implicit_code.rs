@@ -298,7 +298,7 @@ impl ImplicitCodeIndex {
 impl crate::Catalog {
     /// Returns true if a trigger or an event trigger may change the search path, also through the functions that it
     /// names. The edge notices every other call of such a function.
-    pub(crate) fn has_trigger_that_sets_path(&self) -> bool {
+    pub(crate) fn may_trigger_set_search_path(&self) -> bool {
         let mut others: Vec<&FunctionBody> = self.implicit_code().functions.iter().collect();
         let has = |function: &FunctionBody, test: &dyn Fn(&str) -> bool| {
             function.body.as_deref().is_some_and(test)
@@ -308,7 +308,7 @@ impl crate::Catalog {
         while !setters.is_empty() {
             if setters
                 .iter()
-                .any(|it| it.trigger || self.hooks(0).any(|hook| hook.function == it.oid))
+                .any(|it| it.trigger || self.relation_hooks(0).any(|hook| hook.function == it.oid))
             {
                 return true;
             }
@@ -326,13 +326,13 @@ impl crate::Catalog {
     /// Returns true if stored code, such as a trigger, may change a session's search path without the edge
     /// noticing (E9).
     #[must_use]
-    pub fn may_set_path_unseen(&self) -> bool {
+    pub fn may_set_search_path_unnoticed(&self) -> bool {
         self.behind.may_set_path
     }
 
     /// Returns true if the snapshot includes implicit code.
     #[must_use]
-    pub fn knows_implicit_code(&self) -> bool {
+    pub fn is_implicit_code_loaded(&self) -> bool {
         self.behind.known
     }
 
@@ -355,7 +355,7 @@ impl crate::Catalog {
     }
 
     /// Returns the functions that run implicitly when a relation is used.
-    pub fn hooks(&self, relation: u32) -> impl Iterator<Item = &RelationHook> {
+    pub fn relation_hooks(&self, relation: u32) -> impl Iterator<Item = &RelationHook> {
         lookup_indexed(&self.behind.all.hooks, &self.behind.hooks, &relation)
     }
 

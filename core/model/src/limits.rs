@@ -127,7 +127,7 @@ impl Limits {
 
     /// Returns true if the rows or bytes sent to the client must be counted.
     #[must_use]
-    pub fn counts_rows(&self) -> bool {
+    pub fn needs_output_counting(&self) -> bool {
         self.rows_max.is_some() || self.bytes_max.is_some() || !self.budgets.is_empty()
     }
 
@@ -197,6 +197,10 @@ mod tests {
         assert_eq!(limits.rows_affected_max, None);
         assert_eq!(limits.budgets, [budget("a", 5), budget("b", 2)], "each rule has its own");
         assert_eq!(limits.bits, [bits("user:dana", 5), bits("agent:a", 2)]);
-        assert!(limits.counts_rows() && !limits.is_unlimited() && Limits::default().is_unlimited());
+        assert!(
+            limits.needs_output_counting()
+                && !limits.is_unlimited()
+                && Limits::default().is_unlimited()
+        );
     }
 }

@@ -50,13 +50,17 @@ impl ColumnMasks {
 
     /// The masked columns of one relation; `None` where it has none.
     #[must_use]
-    pub fn relation(&self, schema: &str, relation: &str) -> Option<&BTreeMap<String, ColumnMask>> {
+    pub fn masks_of_relation(
+        &self,
+        schema: &str,
+        relation: &str,
+    ) -> Option<&BTreeMap<String, ColumnMask>> {
         self.by_relation.get(schema)?.get(relation)
     }
 
     /// Sets whether the principal may compare its own values with the column's real values rather
     /// than the masked ones.
-    pub fn set_may_match(&mut self, column: ColumnRef, may: bool) {
+    pub fn set_may_match_real_values(&mut self, column: ColumnRef, may: bool) {
         if may {
             self.matched.insert(column);
         } else {
@@ -64,20 +68,20 @@ impl ColumnMasks {
         }
     }
 
-    /// Returns true if [`Self::set_may_match`] enabled matching on the column.
+    /// Returns true if [`Self::set_may_match_real_values`] enabled matching on the column.
     #[must_use]
-    pub fn may_match(&self, column: &ColumnRef) -> bool {
+    pub fn may_match_real_values(&self, column: &ColumnRef) -> bool {
         self.matched.contains(column)
     }
 
     /// Returns true if matching is enabled on any column.
     #[must_use]
-    pub fn may_match_any(&self) -> bool {
+    pub fn may_match_any_column(&self) -> bool {
         !self.matched.is_empty()
     }
 
     /// Sets whether a statement may filter, join, group or aggregate on the column's constant mask.
-    pub fn set_may_compute(&mut self, column: &ColumnRef, may: bool) {
+    pub fn set_may_compute_on_mask(&mut self, column: &ColumnRef, may: bool) {
         if may {
             self.computable.insert(column.clone());
         } else {
@@ -85,9 +89,9 @@ impl ColumnMasks {
         }
     }
 
-    /// Returns true if [`Self::set_may_compute`] enabled computing on the column.
+    /// Returns true if [`Self::set_may_compute_on_mask`] enabled computing on the column.
     #[must_use]
-    pub fn may_compute(&self, column: &ColumnRef) -> bool {
+    pub fn may_compute_on_mask(&self, column: &ColumnRef) -> bool {
         self.computable.contains(column)
     }
 
@@ -105,7 +109,7 @@ impl ColumnMasks {
 
     /// Turns these into the masks of a session that connects as the restricted role or the writer role. Neither can read a
     /// masked column, so every mask becomes a constant, and no column can be matched.
-    pub fn restrict(&mut self) {
+    pub fn restrict_to_limited_role(&mut self) {
         self.is_restricted = true;
         self.matched.clear();
         let relations = self.by_relation.values_mut().flat_map(BTreeMap::values_mut);
@@ -116,9 +120,9 @@ impl ColumnMasks {
         }
     }
 
-    /// Whether [`Self::restrict`] was called.
+    /// Whether [`Self::restrict_to_limited_role`] was called.
     #[must_use]
-    pub fn is_restricted(&self) -> bool {
+    pub fn is_for_limited_role(&self) -> bool {
         self.is_restricted
     }
 
@@ -126,7 +130,7 @@ impl ColumnMasks {
     /// write were rolled back. This counts the masked columns that the write replaces, and is at
     /// least 1 if a constraint could reveal a masked value.
     #[must_use]
-    pub fn guesses_per_row(&self, facts: &StatementFacts) -> u32 {
+    pub fn leaked_bits_per_changed_row(&self, facts: &StatementFacts) -> u32 {
         use StatementKind as K;
         if self.is_empty() || facts.writes.is_empty() {
             return 0;
@@ -136,7 +140,7 @@ impl ColumnMasks {
             || [K::Update, K::Merge].iter().any(|kind| facts.kinds.contains(kind));
         let mut columns = BTreeSet::new();
         for write in facts.writes.iter().filter(|_| replaces) {
-            let masked = self.relation(&write.schema, &write.name);
+            let masked = self.masks_of_relation(&write.schema, &write.name);
             let masked = masked.into_iter().flat_map(BTreeMap::keys);
             columns.extend(masked.filter(|column| write.columns.contains(*column)));
         }
@@ -146,7 +150,7 @@ impl ColumnMasks {
 
     /// Returns true if any column outside the system schemas is masked.
     #[must_use]
-    pub fn hides_data(&self) -> bool {
+    pub fn masks_non_system_column(&self) -> bool {
         let of_server = |schema: &str| matches!(schema, "pg_catalog" | "information_schema");
         self.by_relation.keys().any(|schema| !of_server(schema))
     }

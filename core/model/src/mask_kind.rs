@@ -124,7 +124,7 @@ impl MaskKind {
 
     /// Whether the mask needs the mask key.
     #[must_use]
-    pub fn is_keyed(&self) -> bool {
+    pub fn needs_mask_key(&self) -> bool {
         match self {
             Self::Hash { .. } | Self::Token | Self::Noise { .. } | Self::Shift { .. } => true,
             Self::Redact | Self::Null | Self::Partial(_) | Self::Bucket(_) | Self::Json { .. } => {

@@ -64,7 +64,7 @@ impl Policies {
                     column: name.clone(),
                 };
                 let masked = masks
-                    .relation(&table.schema, &table.name)
+                    .masks_of_relation(&table.schema, &table.name)
                     .is_some_and(|it| it.contains_key(name));
                 let own = tags
                     .get(&column)

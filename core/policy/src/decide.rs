@@ -278,7 +278,7 @@ fn required_permissions(
         }
     }
     let writes_kind = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
-        || !facts.is_bounded();
+        || !facts.are_writes_bounded();
     if writes_kind && facts.writes.is_empty() {
         asked.push(RequiredPermission::new("Write", database.clone()));
     }

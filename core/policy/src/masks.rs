@@ -107,9 +107,15 @@ fn unique_column_batches(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSens
 /// only if every tag allows it.
 fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecision) {
     let before = masks
-        .relation(&column.schema, &column.relation)
+        .masks_of_relation(&column.schema, &column.relation)
         .and_then(|columns| columns.get(&column.column))
-        .map(|mask| (mask.kind.clone(), masks.may_match(column), masks.may_compute(column)));
+        .map(|mask| {
+            (
+                mask.kind.clone(),
+                masks.may_match_real_values(column),
+                masks.may_compute_on_mask(column),
+            )
+        });
     let MaskDecision { kind, may_match, may_compute } = hidden;
     let (kind, may_match, may_compute) = match before {
         Some((other, matched, computed)) => {
@@ -117,10 +123,10 @@ fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Mask
         }
         None => (kind, may_match, may_compute),
     };
-    masks.set_may_compute(column, may_compute);
+    masks.set_may_compute_on_mask(column, may_compute);
     let mask = ColumnMask { kind, tag: tag.clone() };
     masks.insert(&column.schema, &column.relation, &column.column, mask);
-    masks.set_may_match(column.clone(), may_match);
+    masks.set_may_match_real_values(column.clone(), may_match);
 }
 
 /// The masking decision for one column and tag.

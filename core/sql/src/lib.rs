@@ -417,7 +417,7 @@ impl Analysis {
         let has = |kinds: &[K]| kinds.iter().any(|kind| self.facts.kinds.contains(kind));
         let silent =
             has(&[K::Merge, K::CopyIn]) || self.proposed.updates_by_masked_key(catalog, masks);
-        let unbounded = has(&[K::Update, K::Delete]) && !self.facts.is_bounded();
+        let unbounded = has(&[K::Update, K::Delete]) && !self.facts.are_writes_bounded();
         self.proposed.rows.filter(|_| !silent && !unbounded).map(|rows| rows.max(1))
     }
 
@@ -468,7 +468,8 @@ impl Analysis {
             &self.facts,
         ));
         let found = found.into_iter().map(OpaqueReason::Oracle);
-        let replaced = self.facts.defined.replaces.iter().filter(|_| masks.hides_data());
+        let replaced =
+            self.facts.defined.replaces.iter().filter(|_| masks.masks_non_system_column());
         found
             .chain(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts))
             .chain(replaced.cloned().map(OpaqueReason::Replacement))

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use writ_model::config::{
-    ActorError, Database, EdgeConfig, Environment, StaleConfigAction, resolve_delegated,
+    ActorError, Database, EdgeConfig, Environment, StaleConfigAction, resolve_delegated_actor,
 };
 use writ_model::label::LabelText;
 use writ_model::{
@@ -45,7 +45,7 @@ impl ConnectingClient {
 
     /// Resolves the session's principal and its chain, with the groups that they have at `now`.
     fn actor(&self, config: &EdgeConfig, now: Timestamp) -> Result<Actor, ActorError> {
-        Ok(resolve_delegated(config, &self.principal, self.person())?.with_groups_at(now))
+        Ok(resolve_delegated_actor(config, &self.principal, self.person())?.with_groups_at(now))
     }
 
     fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {

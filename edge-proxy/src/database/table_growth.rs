@@ -79,7 +79,7 @@ impl RowCounts {
             let own = self.by_oid.get(&oid).copied().unwrap_or_default();
             sum.written = sum.written.saturating_add(own.written);
             sum.live = sum.live.saturating_add(own.live);
-            open.extend(catalog.children(oid));
+            open.extend(catalog.child_relation_oids(oid));
         }
         sum
     }

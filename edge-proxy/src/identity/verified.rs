@@ -79,7 +79,7 @@ impl VerifiedIdentity {
             PresentedCredential::Token(token) => token.issued_by(),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
         };
-        issued_by == Some(id) || self.actor().involves(id)
+        issued_by == Some(id) || self.actor().is_or_acts_for(id)
     }
 
     /// Returns every id whose revocation ends this session: the principals that it depends on, and

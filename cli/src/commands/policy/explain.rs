@@ -84,8 +84,10 @@ impl SnapshotDatabase {
         let outcome = session.decide(&self.catalog, masks, sql);
         let mut masked = Vec::new();
         for table in outcome.facts.reads.iter().filter(|_| outcome.reads_masked_values()) {
-            let of_table =
-                masks.iter().filter_map(|it| it.relation(&table.schema, &table.name)).flatten();
+            let of_table = masks
+                .iter()
+                .filter_map(|it| it.masks_of_relation(&table.schema, &table.name))
+                .flatten();
             let read = of_table.filter(|(column, _)| table.columns.contains(*column));
             masked.extend(read.map(|(column, mask)| {
                 (

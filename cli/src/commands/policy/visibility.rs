@@ -130,13 +130,19 @@ fn facts_for_plain_select(columns: &[ColumnClassification]) -> StatementFacts {
         .map(|it| (it.column.schema.clone(), it.column.relation.clone()))
         .unwrap_or_default();
     let columns = columns.iter().map(|it| it.column.column.clone()).collect();
-    StatementFacts::select(RelationUse { oid: 0, schema, name, columns, through_view: false })
+    StatementFacts::for_plain_select(RelationUse {
+        oid: 0,
+        schema,
+        name,
+        columns,
+        through_view: false,
+    })
 }
 
 fn visibility_row(found: &ColumnClassification, read: &Decision, masks: &ColumnMasks) -> Value {
     let column = &found.column;
     let mask = masks
-        .relation(&column.schema, &column.relation)
+        .masks_of_relation(&column.schema, &column.relation)
         .and_then(|columns| columns.get(&column.column));
     let (sees, why) = match (&read.verdict, mask) {
         (Verdict::Deny(denial), _) => ("nothing", denial.reason.clone()),

@@ -129,7 +129,7 @@ impl ApprovalRequest {
     /// Returns all steps in order. There are none if a confirmation is enough.
     #[must_use]
     pub fn steps(&self) -> Vec<ApprovalStep> {
-        ApprovalStep::sequence(&self.earlier_steps, &self.approvers, self.quorum)
+        ApprovalStep::with_final_step(&self.earlier_steps, &self.approvers, self.quorum)
     }
 
     /// Returns the groups of all steps.

@@ -2,7 +2,7 @@
 //!
 //! A confirmation is not a vote. It never counts towards a quorum.
 
-use writ_model::config::resolve_delegated;
+use writ_model::config::resolve_delegated_actor;
 use writ_model::{Actor, ApprovalId, DurationMs, PrincipalId, PrincipalKind, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
@@ -54,7 +54,7 @@ impl ControlState {
         });
         let ended = || Refusal::Conflict(format!("delegation {} has ended", named.id));
         let person = known.ok_or_else(ended)?.1.terms.acts_for();
-        Ok(resolve_delegated(self, &request.principal, person)?)
+        Ok(resolve_delegated_actor(self, &request.principal, person)?)
     }
 }
 

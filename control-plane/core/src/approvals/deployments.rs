@@ -8,7 +8,7 @@ use writ_model::approval::deployment::{
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::PURPOSE_BYTES_MAX;
-use writ_model::delegation::untrusted_text::is_trust_marker;
+use writ_model::delegation::untrusted_text::is_text_trust_tag;
 use writ_model::{
     ApprovalId, BindingDigest, DatabaseName, Delegation, DelegationAmounts, DurationMs,
     EnvironmentName, HoldTerms, PrincipalKind, RuleId, Timestamp,
@@ -347,7 +347,7 @@ fn decide_edge_report(
     let copies = report
         .copies
         .iter()
-        .filter(|(column, tag)| is_open(column) && !is_trust_marker(tag))
+        .filter(|(column, tag)| is_open(column) && !is_text_trust_tag(tag))
         .cloned();
     let tagged = |(column, tag)| Event::ClassificationOverridden {
         database: database.clone(),

@@ -150,7 +150,7 @@ fn check_not_requester(
 ) -> Result<(), Refusal> {
     let (id, request) = (&approver.principal.id, &approval.request);
     let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
-    if approver.involves(&request.principal) {
+    if approver.is_or_acts_for(&request.principal) {
         return no(match (&request.access, &request.config) {
             (Some(_), _) => "they cannot approve their own access",
             (_, Some(_)) => "they cannot approve their own change",
@@ -160,7 +160,7 @@ fn check_not_requester(
     }
     let requester_chain = state.resolve_requester(request, at).map(|a| a.chain).unwrap_or_default();
     let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
-    if behind.any(|involved| approver.involves(involved)) {
+    if behind.any(|involved| approver.is_or_acts_for(involved)) {
         return no(match approval.is_unconfirmed() {
             _ if request.is_for_observe_mode() => {
                 "they requested it; another administrator must approve"

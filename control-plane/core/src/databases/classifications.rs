@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::delegation::untrusted_text::{
-    TRUSTED_TEXT, UNTRUSTED_TEXT, is_trust_marker, is_untrusted,
+    TRUSTED_TEXT, UNTRUSTED_TEXT, is_text_trust_tag, is_untrusted_text_column,
 };
 use writ_model::ids::DETECTED_TAGS;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
@@ -64,8 +64,8 @@ impl ClassifiedColumns {
     pub fn with_untrusted_flags(&self) -> Vec<(ColumnClassification, bool)> {
         let split = |entry: ColumnClassification| {
             let ColumnRef { relation, column, .. } = &entry.column;
-            let untrusted = is_untrusted(relation, column, entry.tag.as_ref());
-            if !entry.tag.as_ref().is_some_and(is_trust_marker) {
+            let untrusted = is_untrusted_text_column(relation, column, entry.tag.as_ref());
+            if !entry.tag.as_ref().is_some_and(is_text_trust_tag) {
                 return (entry, untrusted);
             }
             let place = self.detected.binary_search_by(|it| it.column.cmp(&entry.column));
@@ -229,7 +229,7 @@ pub(crate) fn decide_override(
         check_column_exists(state, database, column)?;
         tag.map_or(Ok(()), |tag| check_tag_typo(state, tag))?;
     }
-    if tag.is_some_and(is_trust_marker) {
+    if tag.is_some_and(is_text_trust_tag) {
         check_mask_preserved(state, database, column)?;
     }
     override_events(state, database, column, tag, reason)
@@ -243,7 +243,7 @@ fn check_mask_preserved(
 ) -> Result<(), Refusal> {
     let overrides = state.classifications.get(database).into_iter().flat_map(|it| &*it.overrides);
     let mut tags = overrides.filter(|it| it.column == *column).filter_map(|it| it.tag.as_ref());
-    tags.find(|tag| !is_trust_marker(tag)).map_or(Ok(()), |tag| {
+    tags.find(|tag| !is_text_trust_tag(tag)).map_or(Ok(()), |tag| {
         Err(Refusal::Conflict(format!(
             "{column} is masked because of its manual tag {tag}, which this tag would replace; reset the column first if that is intended"
         )))

@@ -328,6 +328,6 @@ fn needs_credential_format_level(database: &Database) -> bool {
     let limited = database.restricted.iter().chain(&database.writer).map(|it| &it.credential);
     limited.chain([&database.credential]).any(|it| match it {
         CredentialRef::Vault(reference) => reference.path().split('/').nth(1) != Some("data"),
-        other => other.is_managed(),
+        other => other.is_rotated_automatically(),
     })
 }

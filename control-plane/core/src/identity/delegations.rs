@@ -85,7 +85,7 @@ pub(super) fn start(
         return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
     }
     let agent = &token.principal;
-    writ_model::config::resolve_delegated(state, agent, Some(person))?;
+    writ_model::config::resolve_delegated_actor(state, agent, Some(person))?;
     let amounts = [budget.rows, budget.bytes, budget.statements];
     let own = state.active_delegations(at).filter(|(_, it)| it.terms.person == *person).count();
     let problem = if agent.kind() != PrincipalKind::Agent {

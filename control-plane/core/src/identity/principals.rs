@@ -165,7 +165,7 @@ fn check_not_last_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(
     let stays = |id: &PrincipalId| {
         id != leaving
             && state.is_member(id, &[GROUP_ADMINS])
-            && state.resolve_actor_chain(id).is_ok_and(|actor| !actor.involves(leaving))
+            && state.resolve_actor_chain(id).is_ok_and(|actor| !actor.is_or_acts_for(leaving))
     };
     if state.principals.keys().any(stays) {
         return Ok(());

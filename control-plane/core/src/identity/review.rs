@@ -55,8 +55,8 @@ pub(crate) fn decide_access_review(
         let known = principals::find_principal(state, id)?;
         // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
         let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
-            || state.resolve_actor_chain(id).is_ok_and(|account| account.involves(reviewer));
-        if signs.involves(id) || is_own {
+            || state.resolve_actor_chain(id).is_ok_and(|account| account.is_or_acts_for(reviewer));
+        if signs.is_or_acts_for(id) || is_own {
             return Err(Refusal::Forbidden {
                 actor: reviewer.to_string(),
                 needs: format!("{GROUP_ADMINS}, and a reviewer who is independent of {id}"),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use tonic::Status;
 use writ_control_core::identity::delegations::IssuedDelegation;
 use writ_control_core::{ControlState, IssuedToken};
-use writ_model::config::resolve_delegated;
+use writ_model::config::resolve_delegated_actor;
 use writ_model::delegation::DelegationUsage;
 use writ_model::{Delegation, DelegationAmounts, DurationMs, PrincipalId, Timestamp};
 use writ_node::token::{Audience, TokenClaims};
@@ -58,7 +58,7 @@ impl AdminHandler {
         let (issued, state) = self.record_token(caller, token).await?;
         let recorded = issued.delegation.as_ref().map(|it| it.terms.clone());
         let terms = recorded.ok_or_else(|| Status::internal("no delegation was started"))?;
-        let actor = resolve_delegated(&*state, &issued.principal, Some(&terms.person));
+        let actor = resolve_delegated_actor(&*state, &issued.principal, Some(&terms.person));
         let actor = actor.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let audience: Audience = issued.audience.parse().map_err(invalid_argument)?;
         let delegation =

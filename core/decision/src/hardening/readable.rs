@@ -97,7 +97,7 @@ fn view_reads_masked_column(catalog: &Catalog, masks: &ColumnMasks, view: &Relat
     let all = format!("TABLE {}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
     let analysis = writ_sql::analyze(&all, catalog, &NameContext::default());
     let is_masked = |read: &RelationUse| {
-        let masked = masks.relation(&read.schema, &read.name);
+        let masked = masks.masks_of_relation(&read.schema, &read.name);
         masked.is_some_and(|masked| read.columns.iter().any(|c| masked.contains_key(c)))
     };
     !analysis.facts().opaque.is_empty() || analysis.facts().reads.iter().any(is_masked)
@@ -126,11 +126,12 @@ fn triggers_that_read_masked(
         tables.into_iter().any(|name| {
             let mut masked = catalog
                 .relations_named(&name)
-                .filter_map(|it| masks.relation(&it.schema, &it.name));
+                .filter_map(|it| masks.masks_of_relation(&it.schema, &it.name));
             masked.any(|masked| masked.keys().any(|column| columns.contains(column)))
         })
     };
-    let triggers = catalog.hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger);
+    let triggers =
+        catalog.relation_hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger);
     let functions = triggers.filter_map(|hook| catalog.function_by_oid(hook.function));
     let body = |oid| catalog.function_body(oid).and_then(|it| it.body.as_deref());
     functions

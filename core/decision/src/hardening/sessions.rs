@@ -100,10 +100,10 @@ impl LimitedRoles {
 #[must_use]
 pub fn masks_all_sensitive(masks: &ColumnMasks, sensitive: &[ColumnSensitivity]) -> bool {
     let is_masked = |ColumnSensitivity { column, .. }: &ColumnSensitivity| {
-        let masked = masks.relation(&column.schema, &column.relation);
+        let masked = masks.masks_of_relation(&column.schema, &column.relation);
         masked.is_some_and(|masked| masked.contains_key(&column.column))
     };
-    !masks.may_match_any() && sensitive.iter().all(is_masked)
+    !masks.may_match_any_column() && sensitive.iter().all(is_masked)
 }
 
 /// Returns true if the writer role lacks the rights for a statement.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use writ_audit::{Intent, Outcome, RelationUse, TextValue};
-use writ_model::config::is_protected;
+use writ_model::config::is_environment_protected;
 
 use super::{TimedEvent, json_str_at};
 use crate::moment::Moment;
@@ -136,7 +136,7 @@ impl StatementFold {
             settings
                 .entry(name.to_owned())
                 .or_default()
-                .push((event.at, is_protected(name, setting)));
+                .push((event.at, is_environment_protected(name, setting)));
         }
         for row in &mut self.rows {
             let mut all = settings.get(&*row.environment).into_iter().flatten();

@@ -62,7 +62,7 @@ impl Actor {
     /// Returns true if a membership that [`Actor::with_groups_at`] added has ended by `now`.
     #[inline]
     #[must_use]
-    pub fn has_lost_access(&self, now: Timestamp) -> bool {
+    pub fn has_expired_membership(&self, now: Timestamp) -> bool {
         let has_lost = |one: &Principal| one.temporary.iter().any(|it| it.until <= now);
         has_lost(&self.principal) || self.chain.iter().any(has_lost)
     }

@@ -137,7 +137,7 @@ pub struct DeploymentReport {
 impl DeploymentReport {
     /// Adds the report of another edge, and cuts each list of lines off at [`REPORT_LINES_MAX`].
     pub fn merge(&mut self, other: Self) {
-        fn extend_capped<T: Ord>(all: &mut BTreeSet<T>, more: BTreeSet<T>) -> bool {
+        fn extend_up_to_line_limit<T: Ord>(all: &mut BTreeSet<T>, more: BTreeSet<T>) -> bool {
             let mut more = more.into_iter();
             all.extend(more.by_ref().take(REPORT_LINES_MAX.saturating_sub(all.len())));
             more.any(|it| !all.contains(&it))
@@ -146,11 +146,12 @@ impl DeploymentReport {
         // A copy that is left out would stay unmasked.
         self.copies.extend(copies);
         self.truncated |= truncated
-            | extend_capped(&mut self.schema, schema)
-            | extend_capped(&mut self.code, code)
-            | extend_capped(&mut self.classified, classified)
-            | role_problems
-                .is_some_and(|it| extend_capped(self.role_problems.get_or_insert_default(), it));
+            | extend_up_to_line_limit(&mut self.schema, schema)
+            | extend_up_to_line_limit(&mut self.code, code)
+            | extend_up_to_line_limit(&mut self.classified, classified)
+            | role_problems.is_some_and(|it| {
+                extend_up_to_line_limit(self.role_problems.get_or_insert_default(), it)
+            });
     }
 
     /// Returns the report as titled lists of lines.

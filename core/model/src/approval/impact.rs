@@ -132,7 +132,7 @@ impl RowCounts {
     }
 
     /// Raises each count to at least that in `other`.
-    pub fn raise_to(&mut self, other: &Self) {
+    pub fn raise_to_at_least(&mut self, other: &Self) {
         for (table, rows) in &other.0 {
             self.0.insert(table.clone(), self.for_table(table).combine_counts(*rows, u64::max));
         }
@@ -157,7 +157,7 @@ impl Default for RowMargin {
 impl RowMargin {
     /// Returns the limit for `measured`. A count of 0 gets a margin only where `own` is not 0.
     #[must_use]
-    pub fn limit_for(self, measured: &RowCounts, own: &RowCounts) -> RowCounts {
+    pub fn row_limits_with_margin(self, measured: &RowCounts, own: &RowCounts) -> RowCounts {
         let widened = |rows: u64, own: u64| match (rows, own) {
             (0, 0) => 0,
             _ => rows.saturating_add(
@@ -283,7 +283,7 @@ impl Impact {
         };
         let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
         let all = [
-            ("Dry run", self.dry_run_lines()),
+            ("Dry run", self.describe_dry_run()),
             (
                 "Limit",
                 self.limit.as_ref().map(|it| self.describe_row_counts(it)).unwrap_or_default(),
@@ -297,7 +297,7 @@ impl Impact {
         all.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
     }
 
-    fn dry_run_lines(&self) -> Vec<String> {
+    fn describe_dry_run(&self) -> Vec<String> {
         match &self.dry_run {
             None => Vec::new(),
             Some(DryRunResult::NotMeasured { reason }) => {
@@ -341,8 +341,8 @@ mod tests {
     #[test]
     fn the_margin_is_a_tenth_and_at_least_ten_rows() {
         for (measured, limit) in [(0, 10), (40, 50), (2_000, 2_200)] {
-            let found =
-                RowMargin::default().limit_for(&counts("a", 0, measured), &counts("a", 0, 1));
+            let found = RowMargin::default()
+                .row_limits_with_margin(&counts("a", 0, measured), &counts("a", 0, 1));
             assert_eq!(found, counts("a", 0, limit));
         }
     }

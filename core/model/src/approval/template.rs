@@ -65,7 +65,7 @@ pub struct TemplateProposal {
     pub template: Template,
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn validate_name_syntax(name: &str) -> Result<(), String> {
     let is_word = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
     if !is_word || name.len() > NAME_BYTES_MAX {
@@ -79,7 +79,10 @@ fn check_name(name: &str) -> Result<(), String> {
 impl Template {
     /// Checks the names and the limits. The error says what to correct.
     pub fn validate(&self) -> Result<(), String> {
-        [&self.name].into_iter().chain(&self.parameters).try_for_each(|name| check_name(name))?;
+        [&self.name]
+            .into_iter()
+            .chain(&self.parameters)
+            .try_for_each(|name| validate_name_syntax(name))?;
         let users = self.groups.len() + self.principals.len();
         let distinct: BTreeSet<&String> = self.parameters.iter().collect();
         let problem = if RESERVED_NAMES.contains(&self.name.as_str()) {
@@ -117,7 +120,7 @@ impl Template {
 
     /// Returns the groups and principals that may use the template, separated by commas.
     #[must_use]
-    pub fn describe_users(&self) -> String {
+    pub fn describe_allowed_users(&self) -> String {
         let groups = self.groups.iter().map(ToString::to_string);
         groups.chain(self.principals.iter().map(ToString::to_string)).collect::<Vec<_>>().join(", ")
     }

@@ -99,7 +99,7 @@ impl DelegationId {
 
     /// Returns true if a counter with this name records that a delegation has read a tag.
     #[must_use]
-    pub fn is_read_counter(name: &str) -> bool {
+    pub fn is_tag_read_counter(name: &str) -> bool {
         name.contains(TAG_READ_INFIX)
     }
 }

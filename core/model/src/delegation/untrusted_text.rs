@@ -23,13 +23,13 @@ const ALWAYS_UNTRUSTED_COLUMNS: &str = "about bio biography instruction referer 
 
 /// Returns true if `tag` says who writes a column, and not what the column holds.
 #[must_use]
-pub fn is_trust_marker(tag: &Tag) -> bool {
+pub fn is_text_trust_tag(tag: &Tag) -> bool {
     matches!(tag.as_str(), UNTRUSTED_TEXT | TRUSTED_TEXT)
 }
 
 /// Returns true if outsiders write a column. `marker` is the tag of its override, if any.
 #[must_use]
-pub fn is_untrusted(table: &str, column: &str, marker: Option<&Tag>) -> bool {
+pub fn is_untrusted_text_column(table: &str, column: &str, marker: Option<&Tag>) -> bool {
     match marker.map(Tag::as_str) {
         Some(UNTRUSTED_TEXT) => true,
         Some(TRUSTED_TEXT) => false,
@@ -92,15 +92,15 @@ mod tests {
             ("products", "title", false),
             ("orders", "", false),
         ] {
-            assert_eq!(is_untrusted(table, column, None), expected, "{table}.{column}");
+            assert_eq!(is_untrusted_text_column(table, column, None), expected, "{table}.{column}");
         }
     }
 
     #[test]
     fn an_override_takes_precedence_over_the_names() {
         let tag = |text: &str| text.parse::<Tag>().expect("a tag");
-        assert!(is_untrusted("products", "title", Some(&tag(UNTRUSTED_TEXT))));
-        assert!(!is_untrusted("tickets", "body", Some(&tag(TRUSTED_TEXT))));
-        assert!(is_untrusted("tickets", "body", Some(&tag("pii.name"))));
+        assert!(is_untrusted_text_column("products", "title", Some(&tag(UNTRUSTED_TEXT))));
+        assert!(!is_untrusted_text_column("tickets", "body", Some(&tag(TRUSTED_TEXT))));
+        assert!(is_untrusted_text_column("tickets", "body", Some(&tag("pii.name"))));
     }
 }

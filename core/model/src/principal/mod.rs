@@ -66,7 +66,7 @@ impl Actor {
     /// Returns true if `id` is the principal or is in its delegation chain. Such a principal may
     /// not approve this actor's requests (C4).
     #[must_use]
-    pub fn involves(&self, id: &PrincipalId) -> bool {
+    pub fn is_or_acts_for(&self, id: &PrincipalId) -> bool {
         self.principal.id == *id || self.chain_ids().any(|c| c == id)
     }
 }

@@ -223,7 +223,7 @@ fn matching_is_permitted_by_tag_for_everyone_in_the_chain() {
     let matched = |policies: &Policies, actor: &Actor| {
         let masks = masks(policies, actor);
         let may = |column: &str| {
-            masks.may_match(&ColumnRef {
+            masks.may_match_real_values(&ColumnRef {
                 schema: "public".to_owned(),
                 relation: "customers".to_owned(),
                 column: column.to_owned(),
@@ -257,9 +257,11 @@ fn matching_is_permitted_by_tag_for_everyone_in_the_chain() {
         let reversed = [tags[1].clone(), tags[0].clone()];
         [tags, reversed].map(|tags| {
             let masks = p.masks(&subject, &request(), &tags).expect("masks");
-            let kind =
-                format!("{:?}", masks.relation("public", "customers").expect("masked")["ssn"].kind);
-            (masks.may_match(&tags[0].column), kind)
+            let kind = format!(
+                "{:?}",
+                masks.masks_of_relation("public", "customers").expect("masked")["ssn"].kind
+            );
+            (masks.may_match_real_values(&tags[0].column), kind)
         })
     };
     let by_one = r#"permit (principal, action == Action::"Match", resource) when { resource.tag == "pii.email" };

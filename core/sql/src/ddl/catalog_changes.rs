@@ -514,7 +514,7 @@ impl NameResolver<'_> {
         let Some(masks) = rewriter.masks else { return };
         let members = inheritance_family(self.catalog, relation, false);
         let masked = |r: &&Relation| {
-            masks.relation(&r.schema, &r.name).is_some_and(|m| m.contains_key(column))
+            masks.masks_of_relation(&r.schema, &r.name).is_some_and(|m| m.contains_key(column))
         };
         if members.iter().any(masked) {
             rewriter.refuse_rewrite(format!(

@@ -221,7 +221,8 @@ impl<'c> RollbackCheck<'c> {
                 continue;
             }
             self.check_hooks(table.oid, |hook| events.can_fire(hook, catalog))?;
-            let fired = catalog.hooks(table.oid).filter(|hook| events.can_fire(hook, catalog));
+            let fired =
+                catalog.relation_hooks(table.oid).filter(|hook| events.can_fire(hook, catalog));
             self.scope.trigger_functions.extend(fired.map(|hook| hook.function));
             self.scope.written.insert(table.oid);
             if !masks_of(catalog, masks, table).is_empty() {
@@ -283,7 +284,7 @@ impl<'c> RollbackCheck<'c> {
         if table.kind == RelationKind::ForeignTable {
             return Err(format!("{} is a foreign table, which a rollback may not restore", name()));
         }
-        for hook in catalog.hooks(oid).filter(|hook| runs(hook)) {
+        for hook in catalog.relation_hooks(oid).filter(|hook| runs(hook)) {
             match catalog.function_by_oid(hook.function) {
                 _ if hook.event == HookEvent::Rule => return Err(format!("{} has a rule", name())),
                 Some(function) => self.check_function(
@@ -339,7 +340,7 @@ impl<'c> RollbackCheck<'c> {
         let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
         if mask::reads_masked_column(catalog.into(), masks, &facts)
             || !constraint_oracles::probed_constraints(catalog, masks, &facts).is_empty()
-            || masks.guesses_per_row(&facts) > 0
+            || masks.leaked_bits_per_changed_row(&facts) > 0
             || used.any(|table| table.row_security)
             || row.is_some_and(|table| self.reads_masked_row(table, text))
         {

@@ -121,7 +121,7 @@ fn with_partitions(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     let (mut found, mut next) = (BTreeSet::new(), vec![oid]);
     while let Some(oid) = next.pop() {
         if found.insert(oid) {
-            next.extend(catalog.children(oid));
+            next.extend(catalog.child_relation_oids(oid));
         }
     }
     found

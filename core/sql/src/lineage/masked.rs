@@ -140,7 +140,7 @@ pub(super) fn trace_null_test<'a>(
     pass.trace_optional(tested, scope, &mut part);
     add_unless(sum, part, |source| {
         find_masked_column(pass, source).is_some_and(|(_, column, mask)| {
-            mask_expressions::preserves_null(column, &mask, masks.is_restricted())
+            mask_expressions::preserves_null(column, &mask, masks.is_for_limited_role())
         })
     });
 }
@@ -170,7 +170,7 @@ pub(super) fn trace_filter<'a>(
                 is_alone
                     && find_masked_column(pass, source)
                         .zip(pass.masks)
-                        .is_some_and(|((name, ..), masks)| masks.may_match(&name))
+                        .is_some_and(|((name, ..), masks)| masks.may_match_real_values(&name))
             });
         }
         _ => pass.trace_expr(condition, scope, sum),

@@ -195,7 +195,7 @@ impl<'a> LineagePass<'a> {
         let Some(node) = node else { return };
         let mut sum = LineageAccumulator::new();
         match (place, self.masks) {
-            (IndirectUse::Filter, Some(masks)) if masks.may_match_any() => {
+            (IndirectUse::Filter, Some(masks)) if masks.may_match_any_column() => {
                 masked::trace_filter(self, node, scope, &mut sum)
             }
             _ => self.trace_expr(node, scope, &mut sum),

@@ -25,7 +25,9 @@ pub(crate) fn for_relation(
 ) -> BTreeMap<String, ColumnMask> {
     let mut found = BTreeMap::new();
     for member in inheritance_family(catalog, relation, only) {
-        for (column, mask) in masks.relation(&member.schema, &member.name).into_iter().flatten() {
+        for (column, mask) in
+            masks.masks_of_relation(&member.schema, &member.name).into_iter().flatten()
+        {
             if relation.column(column).is_none() {
                 continue;
             }
@@ -45,7 +47,7 @@ pub(crate) fn reads_masked_column(
     facts: &StatementFacts,
 ) -> bool {
     facts.reads.iter().any(|read| {
-        let Some(masked) = masks.relation(&read.schema, &read.name) else { return false };
+        let Some(masked) = masks.masks_of_relation(&read.schema, &read.name) else { return false };
         let known = catalog.relation(&read.schema, &read.name).is_some();
         // A masked column that the snapshot does not have may have another name now.
         masked.keys().any(|c| read.columns.contains(c) || (!known && read.columns.contains("*")))
@@ -60,11 +62,11 @@ pub(crate) fn names_masked_relation(
 ) -> bool {
     let is_inlined = |used: &RelationUse| {
         let is_view = |r: &Relation| r.definition.is_some() && !r.is_system();
-        masks.is_restricted() && catalog.relation_by_oid(used.oid).is_some_and(is_view)
+        masks.is_for_limited_role() && catalog.relation_by_oid(used.oid).is_some_and(is_view)
     };
     let mut used = facts.reads.iter().chain(&facts.writes);
-    used.any(|used| masks.relation(&used.schema, &used.name).is_some() || is_inlined(used))
-        || (masks.is_restricted() && facts.kinds.contains(&writ_model::StatementKind::Lock))
+    used.any(|used| masks.masks_of_relation(&used.schema, &used.name).is_some() || is_inlined(used))
+        || (masks.is_for_limited_role() && facts.kinds.contains(&writ_model::StatementKind::Lock))
 }
 
 /// Returns true if a row of the relation, as quoted in an error, may contain a masked value. A

@@ -128,7 +128,7 @@ impl MaskRewriter<'_> {
         mut take: impl FnMut(EqualityFilter) -> bool,
         resolver: &NameResolver<'_>,
     ) {
-        if !self.masks.is_some_and(writ_model::ColumnMasks::may_match_any) {
+        if !self.masks.is_some_and(writ_model::ColumnMasks::may_match_any_column) {
             return;
         }
         let Some(whole) = condition.take() else { return };
@@ -226,14 +226,14 @@ impl MaskRewriter<'_> {
         let Some(masks) = self.masks else { return false };
         let sanctioned = |member: &&Relation| {
             let masked = masks
-                .relation(&member.schema, &member.name)
+                .masks_of_relation(&member.schema, &member.name)
                 .is_some_and(|columns| columns.contains_key(column));
             let reference = ColumnRef {
                 schema: member.schema.clone(),
                 relation: member.name.clone(),
                 column: column.to_owned(),
             };
-            !masked || masks.may_match(&reference)
+            !masked || masks.may_match_real_values(&reference)
         };
         relation.definition.is_none()
             && mask::for_relation(resolver.catalog, masks, relation, only).contains_key(column)

@@ -158,7 +158,7 @@ pub(crate) fn find_leaks(
             told.columns.iter().any(|column| masked.contains_key(column))
         }
         // Any relation, or one that the snapshot does not have.
-        None => masks.hides_data(),
+        None => masks.masks_non_system_column(),
     };
     let named = |told: &RelationUse| match told.oid {
         0 => OpaqueReason::Comparison("all tables".to_owned()),
@@ -180,7 +180,7 @@ pub(crate) fn update_suppress_triggers(
     }
     let answers = |write: &&RelationUse| {
         let Some(relation) = catalog.relation_by_oid(write.oid) else { return false };
-        let suppresses = catalog.hooks(write.oid).any(|hook| {
+        let suppresses = catalog.relation_hooks(write.oid).any(|hook| {
             let function = catalog.function_by_oid(hook.function);
             hook.event == HookEvent::Trigger
                 && function.is_some_and(|f| f.name == SUPPRESS_UPDATES_TRIGGER)

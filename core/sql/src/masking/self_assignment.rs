@@ -91,7 +91,7 @@ impl DmlAnalyzer<'_, '_> {
             }
         });
         let Some(relation) = relation else { return };
-        if self.walk.rewriter.masks.is_some_and(ColumnMasks::is_restricted) {
+        if self.walk.rewriter.masks.is_some_and(ColumnMasks::is_for_limited_role) {
             return omission::omit_mask_assignments(self.walk, targets, (relation, entry), with);
         }
         let masked = self.masks_of_target(relation);
@@ -103,7 +103,7 @@ impl DmlAnalyzer<'_, '_> {
     pub(crate) fn is_safe_null_test(&mut self, test: &pb::NullTest) -> bool {
         let Analyzer { resolver, rewriter, .. } = self.walk;
         // A constant mask does not show NULL.
-        let masks = rewriter.masks.filter(|masks| !masks.is_restricted());
+        let masks = rewriter.masks.filter(|masks| !masks.is_for_limited_role());
         let (Some(_), Some(tested)) = (masks, test.arg.as_deref()) else { return false };
         let entries = resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
         let Some(target) = entries.iter().find(|entry| entry.target) else { return false };

@@ -103,12 +103,12 @@ impl<'a> CatalogOverlay<'a> {
 
     /// Returns the children of a relation in the snapshot. Changes to inheritance are not tracked.
     pub(crate) fn children(self, oid: u32) -> &'a [u32] {
-        self.base.children(oid)
+        self.base.child_relation_oids(oid)
     }
 
     /// Returns true if a relation has no parents and no children.
     pub(crate) fn has_no_inheritance(self, relation: &Relation) -> bool {
-        relation.parents.is_empty() && self.base.children(relation.oid).is_empty()
+        relation.parents.is_empty() && self.base.child_relation_oids(relation.oid).is_empty()
     }
 
     pub(crate) fn column_names(self, relation: &Relation) -> Arc<[String]> {
@@ -121,7 +121,7 @@ impl<'a> CatalogOverlay<'a> {
 
     /// Returns true if the snapshot includes implicit code.
     pub(crate) fn has_implicit_code(self) -> bool {
-        self.base.knows_implicit_code()
+        self.base.is_implicit_code_loaded()
     }
 
     /// Returns the snapshot without the changes.
@@ -140,7 +140,7 @@ impl<'a> CatalogOverlay<'a> {
         self,
         relation: u32,
     ) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationHook> {
-        self.base.hooks(relation)
+        self.base.relation_hooks(relation)
     }
 
     pub(crate) fn keys(

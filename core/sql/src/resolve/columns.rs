@@ -323,7 +323,7 @@ impl NameResolver<'_> {
             return None;
         }
         let mask = mask::for_relation(self.catalog, masks, relation, *only).remove(column)?;
-        match masks.is_restricted() {
+        match masks.is_for_limited_role() {
             true => mask::constant_mask_node(relation, relation.column(column)?, &mask),
             false => mask::masked_column_node(written, relation.column(column)?, &mask),
         }

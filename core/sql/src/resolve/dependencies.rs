@@ -61,7 +61,8 @@ pub fn find_dependencies<'c>(
     }
     if !facts.defines.is_empty() {
         // Event triggers: only a superuser makes them, and what they call is not followed.
-        let fired = catalog.hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
+        let fired =
+            catalog.relation_hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
         search.found.functions.extend(fired.map(|function| (function.oid, function)));
     }
     search.run_to_fixpoint();
@@ -210,8 +211,8 @@ impl<'c> DependencySearch<'c> {
             // The server's own types are printed without a schema.
             let types = relation.columns.iter().map(|column| column.type_name.as_str());
             types.filter(|name| name.contains('.')).for_each(|name| self.collect_words(name));
-            catalog.hooks(oid).for_each(|hook| self.add_function(hook.function));
-            next.extend(catalog.children(oid));
+            catalog.relation_hooks(oid).for_each(|hook| self.add_function(hook.function));
+            next.extend(catalog.child_relation_oids(oid));
             next.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
             let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
             next.extend(acting.map(|key| key.relation));

@@ -100,7 +100,7 @@ fn can_qualify(
 /// Returns true if a name that cannot be qualified may resolve in any schema, because stored code may have
 /// changed the search path.
 pub(crate) fn path_may_have_changed(resolver: &NameResolver<'_>) -> bool {
-    resolver.catalog.base().may_set_path_unseen() && !resolver.names.hints.has_own_path
+    resolver.catalog.base().may_set_search_path_unnoticed() && !resolver.names.hints.has_own_path
 }
 
 /// Records that the name at `location` is in `schema`, unless that is empty.

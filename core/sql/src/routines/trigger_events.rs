@@ -36,7 +36,7 @@ impl WriteEvents {
         // A view or a rule can turn one write into another.
         let is_table = |oid| {
             catalog.relation_by_oid(oid).is_some_and(|it| it.definition.is_none())
-                && catalog.hooks(oid).all(|it| it.event != HookEvent::Rule)
+                && catalog.relation_hooks(oid).all(|it| it.event != HookEvent::Rule)
         };
         if !facts.writes.iter().all(|it| is_table(it.oid)) {
             return Self::ANY;

@@ -38,7 +38,7 @@ pub fn trigger_writes(
         false => written,
     };
     let events = |oid| WriteEvents::from_facts(facts, catalog).for_table(oid, catalog, &written);
-    let hooked = written.iter().filter(|oid| catalog.hooks(**oid).next().is_some());
+    let hooked = written.iter().filter(|oid| catalog.relation_hooks(**oid).next().is_some());
     let triggers: Vec<_> =
         hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect();
     if triggers.is_empty() || !fires.iter().any(|kind| facts.kinds.contains(kind)) {
@@ -88,7 +88,7 @@ fn fired_triggers(
     events: WriteEvents,
 ) -> impl Iterator<Item = TriggerCall<'_>> {
     let triggers = catalog
-        .hooks(oid)
+        .relation_hooks(oid)
         .filter(move |hook| hook.event == HookEvent::Trigger && events.can_fire(hook, catalog));
     triggers.filter_map(move |hook| {
         let function = catalog.function_by_oid(hook.function)?;

@@ -397,7 +397,7 @@ impl Analyzer<'_> {
         // A limited role cannot read every view, so it reads through their definitions.
         let reaches = found.definition.is_some()
             && !found.is_system()
-            && ((masks.is_restricted() && found.kind == RelationKind::View)
+            && ((masks.is_for_limited_role() && found.kind == RelationKind::View)
                 || resolver.view_exposes_masked(found, masks, code));
         if masked.is_empty() && !reaches {
             return None;
@@ -435,7 +435,7 @@ impl Analyzer<'_> {
         };
         let Self { resolver, rewriter, .. } = self;
         let places = resolver.needed_system_columns(found, rewriter);
-        let has_no_privilege = masks.is_restricted() && !found.is_system();
+        let has_no_privilege = masks.is_for_limited_role() && !found.is_system();
         let is_read = |column: &&String| {
             let mut reads = rewriter.known_reads.into_iter().flatten();
             reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
@@ -518,7 +518,7 @@ impl NameResolver<'_> {
 
 impl MaskRewriter<'_> {
     fn refuse_masked_system(&mut self, schema: &str, name: &str) {
-        if self.masks.is_some_and(|m| m.relation(schema, name).is_some()) {
+        if self.masks.is_some_and(|m| m.masks_of_relation(schema, name).is_some()) {
             self.refuse_rewrite(format!(
                 "{schema}.{name}: its columns are missing from the catalog snapshot"
             ));

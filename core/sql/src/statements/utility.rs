@@ -198,7 +198,7 @@ impl Analyzer<'_> {
                 if self
                     .rewriter
                     .masks
-                    .is_some_and(|m| m.relation(schema, &relation.relname).is_some())
+                    .is_some_and(|m| m.masks_of_relation(schema, &relation.relname).is_some())
                 {
                     self.rewriter.refuse_rewrite(format!("COPY {schema}.{}", relation.relname));
                 }
@@ -538,7 +538,7 @@ fn adapt_lock_for_writer(
     const ACCESS_SHARE: i32 = 1;
     const ROW_EXCLUSIVE: i32 = 3;
     if lock.mode == ACCESS_SHARE
-        && rewriter.masks.is_some_and(writ_model::ColumnMasks::is_restricted)
+        && rewriter.masks.is_some_and(writ_model::ColumnMasks::is_for_limited_role)
         && resolver.catalog.base().server_version_num < 160_000
     {
         lock.mode = ROW_EXCLUSIVE;

@@ -79,7 +79,7 @@ fn writes_that_select_few_rows_by_key_are_bounded() {
         "BEGIN",
     ] {
         let facts = facts(text);
-        assert!(facts.is_bounded(), "{text}: {facts:?}");
+        assert!(facts.are_writes_bounded(), "{text}: {facts:?}");
     }
 }
 
@@ -159,7 +159,7 @@ fn a_user_defined_equality_operator_makes_a_write_unbounded() {
         };
         let behind =
             ImplicitCode { operators: vec![operator], functions: vec![body], ..shop_keys() };
-        facts_in(&shop::catalog().with_implicit_code(behind), text).is_bounded()
+        facts_in(&shop::catalog().with_implicit_code(behind), text).are_writes_bounded()
     };
     assert!(!with(None));
     assert!(with(Some("citext")), "an extension's is for its own types");
@@ -178,7 +178,7 @@ fn writes_without_a_row_count_before_commit_are_not_countable() {
         ("EXECUTE p", true),
         ("WITH d AS (DELETE FROM orders WHERE id > 0 RETURNING id) SELECT id FROM d", false),
     ] {
-        assert_eq!(facts(text).is_countable(), countable, "{text}");
+        assert_eq!(facts(text).can_count_rows_before_commit(), countable, "{text}");
     }
 }
 
@@ -199,7 +199,7 @@ fn foreign_key_cascades_count_toward_the_write_extent() {
     };
     let delete = "DELETE FROM orders WHERE id = 1";
     let few = facts_with(delete, vec![to_orders(20_004, 1, 5)]);
-    assert!(few.is_bounded() && few.along == 5, "{few:?}");
+    assert!(few.are_writes_bounded() && few.along == 5, "{few:?}");
     for (text, keys, along) in [
         (delete, vec![to_orders(20_004, 1, 4_000)], 4_000),
         (delete, vec![to_orders(20_004, 1, 20), below(20)], 420),
@@ -222,7 +222,7 @@ fn foreign_key_cascades_count_toward_the_write_extent() {
     // What is referenced stays as it is.
     let note =
         facts_with("UPDATE orders SET note = 'x' WHERE id = 1", vec![to_orders(20_004, 1, 4_000)]);
-    assert!(note.is_bounded() && note.along == 0);
+    assert!(note.are_writes_bounded() && note.along == 0);
     // A table that references itself is not gone through for ever.
     let itself = RelationConstraint { relation: 20_001, ..to_orders(20_001, 2, 7) };
     assert_eq!(facts_with(delete, vec![itself]).along, 7);

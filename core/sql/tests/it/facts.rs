@@ -22,7 +22,7 @@ fn format_facts(text: &str) -> String {
     };
     let mut out =
         format!("{}; r {}; w {}", kinds.join("+"), uses(&facts.reads), uses(&facts.writes));
-    if !facts.has_predicate() {
+    if !facts.all_writes_have_predicate() {
         out.push_str("; all rows");
     }
     for function in &facts.functions {
@@ -214,7 +214,9 @@ fn common_statements_have_the_expected_facts() {
 #[test]
 fn a_tautology_does_not_count_as_a_predicate() {
     let leaves_out = |condition: &str| {
-        analysis(&format!("DELETE FROM orders WHERE {condition}")).facts().has_predicate()
+        analysis(&format!("DELETE FROM orders WHERE {condition}"))
+            .facts()
+            .all_writes_have_predicate()
     };
     for condition in [
         "true",

@@ -371,6 +371,6 @@ fn truncating_only_temporary_tables_is_not_destructive() {
         let analysis = analyze(text, &catalog(), &names);
         let facts = analysis.facts();
         assert_eq!(facts.kinds.contains(&StatementKind::Truncate), destroys, "{text}");
-        assert!(destroys || facts.is_bounded(), "{text}");
+        assert!(destroys || facts.are_writes_bounded(), "{text}");
     }
 }

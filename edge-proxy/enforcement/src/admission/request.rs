@@ -179,11 +179,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
                 // The real run may differ from a dry run for good, as under another time zone.
                 if let Some(counts) = approved.measured_excess(digest) {
-                    tables.raise_to(counts);
+                    tables.raise_to_at_least(counts);
                 }
                 let margin = request.terms.row_margin.unwrap_or_default();
-                limit =
-                    Some(margin.limit_for(tables, &mark_own_changes(&self.decision.facts, tables)));
+                limit = Some(margin.row_limits_with_margin(
+                    tables,
+                    &mark_own_changes(&self.decision.facts, tables),
+                ));
                 held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
             approved.forget_excess();

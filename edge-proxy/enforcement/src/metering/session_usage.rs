@@ -92,7 +92,7 @@ impl<S: Default> SessionUsage<S> {
     /// its counts, because the edge does not track whether that succeeds.
     #[inline]
     pub fn open_cursor(&mut self, name: &[u8], limits: &Limits, hold: bool) {
-        if !limits.counts_rows() {
+        if !limits.needs_output_counting() {
             return;
         }
         let cursor = self.cursors.entry(name.into()).or_default();
@@ -152,7 +152,7 @@ impl<S: Default> SessionUsage<S> {
         limits: &Limits,
         portal: Option<&[u8]>,
     ) -> bool {
-        (limits.counts_rows() && returns_rows(facts))
+        (limits.needs_output_counting() && returns_rows(facts))
             || (limits.rows_affected_max.is_some() && changes_rows(facts))
             || (!self.cursors.is_empty() && self.cursors_used_by(facts, portal).next().is_some())
     }

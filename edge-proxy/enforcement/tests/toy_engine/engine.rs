@@ -66,7 +66,7 @@ impl<J: Journal> ToySession<'_, J> {
     fn decide(&self, verb: &str, text: &str) -> ToyDecision {
         let (schema, name, columns) = ("toy".into(), "items".into(), ["value".into()].into());
         let table = RelationUse { oid: 20_000, schema, name, columns, through_view: false };
-        let mut facts = StatementFacts::select(table);
+        let mut facts = StatementFacts::for_plain_select(table);
         if verb != "get" {
             (facts.kinds, facts.writes) = ([StatementKind::Update].into(), facts.reads.clone());
         }

@@ -452,7 +452,7 @@ mod tests {
         assert!(people.has_triggers && people.row_security && people.row_estimate < 0.0);
         let mail = people.column("mail").expect("there");
         assert_eq!((mail.number, mail.type_category, mail.generated), (3, 'S', true));
-        assert_eq!(catalog.children(16_390), [16_400]);
+        assert_eq!(catalog.child_relation_oids(16_390), [16_400]);
         let view = catalog.relation("public", "mails").expect("there");
         assert_eq!(view.definition.as_deref(), Some(" SELECT 1;"));
         let function = catalog.functions_named("f").next().expect("there");

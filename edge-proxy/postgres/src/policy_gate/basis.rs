@@ -291,7 +291,9 @@ fn visit_dependencies(
         if !defaults.is_empty() {
             tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
         }
-        catalog.hooks(*oid).for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
+        catalog
+            .relation_hooks(*oid)
+            .for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
         let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.acts);
         for key in own {
             // Exclude the row count, which comes from statistics.

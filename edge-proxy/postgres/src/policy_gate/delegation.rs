@@ -44,7 +44,7 @@ impl PolicyGate {
         let subject =
             self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor());
         let may_read = |columns: &[Column]| {
-            let facts = StatementFacts::select(RelationUse {
+            let facts = StatementFacts::for_plain_select(RelationUse {
                 columns: columns.iter().map(|it| it.name.clone()).collect(),
                 ..table.clone()
             });

@@ -106,7 +106,7 @@ impl StatementEvaluator {
         let text = std::str::from_utf8(&decision.text).ok()?;
         let sent = decision.changed_sql().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
-        let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.may_match_any());
+        let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.may_match_any_column());
         if (matches && decision.reads_masks()) || secrets::may_contain_secret(&decision.text) {
             return None;
         }
@@ -235,7 +235,7 @@ impl StatementEvaluator {
             decided.sqlstate = sqlstate::UNAVAILABLE;
         }
         // This build exists to test the second barrier on its own.
-        if cfg!(feature = "test-pass-through") && question.masks.is_restricted() {
+        if cfg!(feature = "test-pass-through") && question.masks.is_for_limited_role() {
             decided.decision.verdict = Verdict::Allow;
             (decided.rewritten, decided.qualified) = (None, None);
         }
@@ -348,7 +348,7 @@ fn matches_cached_decision(
             == *masking
         && mask_write_backs.is_empty()
         && known.guesses_per_row
-            == masks.guesses_per_row(facts).max(u32::from(*may_leak_via_constraint))
+            == masks.leaked_bits_per_changed_row(facts).max(u32::from(*may_leak_via_constraint))
         && (known.sqlstate, known.values_tested, known.leaks_after_commit)
             == (*sqlstate, *guess_count, *frees_keys)
 }

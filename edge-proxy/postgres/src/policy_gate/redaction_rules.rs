@@ -14,7 +14,7 @@ impl StatementEvaluator {
             // C5: if the masks cannot be evaluated, redact everything.
             return Some(Arc::new(RedactionRules::redact_all()));
         };
-        if !masks.hides_data() {
+        if !masks.masks_non_system_column() {
             return None;
         }
         let tags = match self.detector.as_deref() {

@@ -56,7 +56,7 @@ impl PolicyGate {
         let stale = self.staleness(now);
         let as_before = cache_period(&self.evaluator.state, now) == self.evaluator.period
             && stale == self.evaluator.stale
-            && !self.evaluator.authorization.actor().has_lost_access(now);
+            && !self.evaluator.authorization.actor().has_expired_membership(now);
         if as_before && self.source.is_newest(&self.evaluator.state) {
             return Ok(());
         }

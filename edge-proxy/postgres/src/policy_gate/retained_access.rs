@@ -50,7 +50,7 @@ impl StatementEvaluator {
     /// evaluated.
     #[must_use]
     pub(super) fn has_masked_data(&self) -> bool {
-        self.scope.masks.as_ref().map_or(true, |masks| masks.hides_data())
+        self.scope.masks.as_ref().map_or(true, |masks| masks.masks_non_system_column())
     }
 }
 

@@ -62,7 +62,9 @@ pub(super) fn build_decision(
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
     merge_writes(&mut profile.writes, recorded_relations(by_triggers, masks, sensitive));
     PostgresDecision {
-        guesses_per_row: masks.guesses_per_row(&facts).max(u32::from(may_leak_via_constraint)),
+        guesses_per_row: masks
+            .leaked_bits_per_changed_row(&facts)
+            .max(u32::from(may_leak_via_constraint)),
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),
@@ -206,7 +208,7 @@ fn recorded_relations<'a>(
     relations
         .into_iter()
         .map(|relation| {
-            let masked = masks.relation(&relation.schema, &relation.name);
+            let masked = masks.masks_of_relation(&relation.schema, &relation.name);
             let columns = relation
                 .columns
                 .iter()

@@ -70,7 +70,7 @@ async fn catalog_query_describes_created_relations_and_functions() {
 
     assert_eq!(shop("orders").kind, RelationKind::PartitionedTable);
     assert_eq!(shop("orders_1").parents, [shop("orders").oid]);
-    assert_eq!(catalog.children(shop("orders").oid), [shop("orders_1").oid]);
+    assert_eq!(catalog.child_relation_oids(shop("orders").oid), [shop("orders_1").oid]);
     assert!(shop("orders_1").has_triggers && !shop("orders").has_triggers);
     let view = shop("mails");
     assert!(!view.has_triggers && view.kind == RelationKind::View);

@@ -225,7 +225,7 @@ impl UsedCredentials {
             CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure) => {
                 usize::from(self.rejected.len() == 1)
             }
-            other if other.is_managed() => ROTATION_PAUSES_MS.len(),
+            other if other.is_rotated_automatically() => ROTATION_PAUSES_MS.len(),
             _ => 1,
         };
         for pause in ROTATION_PAUSES_MS.into_iter().take(reads) {

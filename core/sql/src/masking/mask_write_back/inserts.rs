@@ -42,7 +42,7 @@ impl DmlAnalyzer<'_, '_> {
         else {
             return;
         };
-        let is_readable = self.walk.rewriter.masks.is_none_or(|masks| !masks.is_restricted());
+        let is_readable = self.walk.rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) =
                 build_row_check(relation, (&masked, is_readable), &columns, &keys, cells)?;

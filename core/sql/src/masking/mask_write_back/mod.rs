@@ -215,7 +215,7 @@ pub(crate) fn writes_masked_columns(
     let writes = [K::Insert, K::Update, K::Merge].iter().any(|kind| facts.kinds.contains(kind));
     writes
         && facts.writes.iter().any(|write| {
-            let masked = masks.relation(&write.schema, &write.name);
+            let masked = masks.masks_of_relation(&write.schema, &write.name);
             masked
                 .is_some_and(|columns| columns.keys().any(|column| write.columns.contains(column)))
         })
@@ -235,7 +235,7 @@ impl DmlAnalyzer<'_, '_> {
         if masked.is_empty() {
             return;
         }
-        let is_readable = rewriter.masks.is_none_or(|masks| !masks.is_restricted());
+        let is_readable = rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
         let backs = masked_assignments(targets, relation, masked, is_readable);
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();

@@ -237,7 +237,7 @@ pub(crate) fn inline_excluded_values(
     (columns, query): (&[String], Option<&Node>),
 ) {
     let (Some(relation), true) =
-        (relation, walk.rewriter.masks.is_some_and(ColumnMasks::is_restricted))
+        (relation, walk.rewriter.masks.is_some_and(ColumnMasks::is_for_limited_role))
     else {
         return;
     };
@@ -272,7 +272,7 @@ pub(crate) fn inline_excluded_values(
 fn trigger_may_change(resolver: &NameResolver<'_>, relation: &Relation, column: &str) -> bool {
     let catalog = resolver.catalog.base();
     let triggers = catalog
-        .hooks(relation.oid)
+        .relation_hooks(relation.oid)
         .filter(|it| it.event == writ_model::implicit_code::HookEvent::Trigger);
     triggers.into_iter().any(|hook| {
         let body = catalog.function_body(hook.function).and_then(|it| it.body.as_deref());

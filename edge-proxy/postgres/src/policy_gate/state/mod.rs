@@ -198,7 +198,7 @@ impl DatabaseState {
             catalog,
         )?;
         if login != LoginKind::Main {
-            masks.restrict();
+            masks.restrict_to_limited_role();
         }
         Ok(masks)
     }

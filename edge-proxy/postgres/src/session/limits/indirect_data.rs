@@ -20,7 +20,7 @@ pub(crate) fn shortened_error(
     meter: Option<&StatementMeter<MeteredReply>>,
     body: &[u8],
 ) -> Option<Vec<u8>> {
-    meter.filter(|it| it.limits.counts_rows() && body.len() > FIELD_BYTES_MAX)?;
+    meter.filter(|it| it.limits.needs_output_counting() && body.len() > FIELD_BYTES_MAX)?;
     let (mut rest, mut out) = (body, Vec::new());
     while let Some([code]) = frame::take_array(&mut rest) {
         let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };

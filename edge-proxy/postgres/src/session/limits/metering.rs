@@ -340,7 +340,7 @@ pub(crate) fn why_unenforceable(
     facts: &StatementFacts,
     limits: &Limits,
 ) -> Option<(&'static str, &'static str)> {
-    let limited = limits.rows_affected_max.is_some() || limits.counts_rows();
+    let limited = limits.rows_affected_max.is_some() || limits.needs_output_counting();
     let is_delegated = || limits.budgets.iter().any(|it| it.span == BudgetWindow::Delegation);
     if !limited || !(changes_rows(facts) || may_create_table_as(facts) && is_delegated()) {
         return None;

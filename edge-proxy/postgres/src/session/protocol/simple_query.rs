@@ -205,7 +205,7 @@ impl ReplyTracker {
         }
         // Another session's statement with the same name cannot be closed while a statement is
         // metered.
-        (facts.changes_prepared_names() && !lease.is_dedicated()).then_some((
+        (facts.changes_prepared_statements() && !lease.is_dedicated()).then_some((
             "limits cannot be enforced for PREPARE and DEALLOCATE on pooled connections",
             "use the driver's prepared statements instead",
         ))

@@ -131,7 +131,7 @@ fn inheritance_family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
         up.extend(parents.iter().filter(|p| found.insert(**p)));
     }
     while let Some(next) = down.pop() {
-        down.extend(catalog.children(next).iter().filter(|c| found.insert(**c)));
+        down.extend(catalog.child_relation_oids(next).iter().filter(|c| found.insert(**c)));
     }
     found
 }

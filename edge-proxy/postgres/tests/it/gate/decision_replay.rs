@@ -112,7 +112,7 @@ fn replay_decision(
 
 fn reads_masked(facts: &StatementFacts, masks: &ColumnMasks) -> bool {
     facts.reads.iter().any(|read| {
-        let masked = masks.relation(&read.schema, &read.name);
+        let masked = masks.masks_of_relation(&read.schema, &read.name);
         masked.is_some_and(|masked| read.columns.iter().any(|column| masked.contains_key(column)))
     })
 }

@@ -63,7 +63,7 @@ impl World {
         let server = PostgresServer::start()?;
         assert_eq!(server.run_script(SCHEMA), "");
         let mut masks = ordinary_masks();
-        masks.restrict();
+        masks.restrict_to_limited_role();
         let world = Self { server, masks };
         // The role may write too, so that its read privileges also judge statements that write. It also gets what is not masked
         // and the script leaves out: a view's other columns, and the remaining system columns.

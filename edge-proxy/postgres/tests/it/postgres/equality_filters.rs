@@ -51,7 +51,7 @@ fn masks(matched: &[ColumnRef]) -> ColumnMasks {
         let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.x".parse().expect("a tag") };
         masks.insert("public", relation, column, mask);
     }
-    matched.iter().for_each(|column| masks.set_may_match(column.clone(), true));
+    matched.iter().for_each(|column| masks.set_may_match_real_values(column.clone(), true));
     masks
 }
 

@@ -256,5 +256,5 @@ fn policy_sets_the_budget() {
         gate.budgets().bits_left(&decision.policy.limits, NOW).map(|bits| bits.max),
         Some(50_000)
     );
-    assert!(!decision.policy.limits.counts_rows(), "rows pass uncounted");
+    assert!(!decision.policy.limits.needs_output_counting(), "rows pass uncounted");
 }
