@@ -278,6 +278,6 @@ fn check_withheld_groups(
         writ_policy::Policies::compile(&writ_policy::with_default_pack(&state.policies)).ok()
     });
     state.check_no_withheld_restriction(id, |group| {
-        policies.as_ref().is_none_or(|it| it.may_restrict(group))
+        policies.as_ref().is_none_or(|it| it.may_joining_group_restrict(group))
     })
 }

@@ -14,7 +14,7 @@ use writ_model::{
     Verdict,
 };
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_using};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, strings_in_rules_with_attributes};
 
 use crate::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE};
 use crate::simulation::{SimulatedDatabase, SimulatedSession};
@@ -161,8 +161,9 @@ impl UnrecordedInputs {
     /// Derives the values from the strings in the rules of all policy sets that take part.
     #[must_use]
     pub fn new(files: &[PolicyFile]) -> Self {
-        let distinct =
-            |attributes| strings_in_rules_using(files, attributes).map(BTreeSet::from_iter);
+        let distinct = |attributes| {
+            strings_in_rules_with_attributes(files, attributes).map(BTreeSet::from_iter)
+        };
         let logins = distinct(&["amr", "acr", "auth_time"]).into_iter().flat_map(|amr| {
             let levels = distinct(&["acr"]).into_iter().flatten().chain([String::new()]);
             levels.map(move |acr| AuthenticationFacts { auth_time: 0, acr, amr: amr.clone() })

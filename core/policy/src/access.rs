@@ -8,11 +8,11 @@ use writ_model::{
 
 use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
-    BuildError, ExtraEntities, PolicySubject, access_context, build_entities, database_uid,
-    principal_entity, principal_uid, uid,
+    BuildError, ExtraEntities, PolicySubject, build_entities, build_temporary_access_context,
+    database_uid, entity_uid, principal_entity, principal_uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{build_error_denial, evaluation_error_denial, forbid_denial};
+use crate::explain::{denial_from_build_error, denial_from_forbid_rules, evaluation_error_denial};
 use crate::holds;
 
 pub(crate) const SCHEMA: &str = include_str!("../pack/temporary.cedarschema");
@@ -25,7 +25,7 @@ pub(crate) const DEPLOYMENT_ACTION: &str = "RequestDeployment";
 const DURATION_DEFAULT: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// Returns the action of a rule that is written as `action == …`.
-pub(crate) fn single_action(policy: &Policy) -> Option<&'static str> {
+pub(crate) fn approval_action_of_rule(policy: &Policy) -> Option<&'static str> {
     let ActionConstraint::Eq(action) = policy.action_constraint() else { return None };
     ["WithoutApproval", REQUEST_ACCESS_ACTION, BREAK_GLASS_ACTION, DEPLOYMENT_ACTION]
         .into_iter()
@@ -78,11 +78,15 @@ impl Policies {
                 policies: self,
                 set: &self.access,
                 entities: entities.map_err(BuildError::from_error)?,
-                context: access_context(now, amr)?,
+                context: build_temporary_access_context(now, amr)?,
                 authorizer: Authorizer::new(),
             };
             let action = if *emergency { BREAK_GLASS_ACTION } else { REQUEST_ACCESS_ACTION };
-            Ok(asker.authorize(&principal_uid(user)?, action, &uid("Group", group.as_str())?))
+            Ok(asker.authorize(
+                &principal_uid(user)?,
+                action,
+                &entity_uid("Group", group.as_str())?,
+            ))
         };
         let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
         let rules = permitting_rules(ask(), user, (&what, "group"), *duration)?;
@@ -105,7 +109,7 @@ impl Policies {
                 policies: self,
                 set: &self.access,
                 entities: build_entities(subject, &[].into(), &[], &ExtraEntities::default())?,
-                context: access_context(now, amr)?,
+                context: build_temporary_access_context(now, amr)?,
                 authorizer: Authorizer::new(),
             };
             Ok(asker.authorize(
@@ -143,7 +147,7 @@ fn permitting_rules<'p>(
     (what, resource): (&str, &str),
     duration: DurationMs,
 ) -> Result<Vec<&'p CompiledRule>, Denial> {
-    let mut rules = match answer.map_err(|error| build_error_denial(&error).1)? {
+    let mut rules = match answer.map_err(|error| denial_from_build_error(&error).1)? {
         AuthorizationResult::Yes(rules) => rules,
         AuthorizationResult::No(rules) if rules.is_empty() => {
             return Err(Denial {
@@ -153,7 +157,7 @@ fn permitting_rules<'p>(
                 ),
             });
         }
-        AuthorizationResult::No(rules) => return Err(forbid_denial(&rules).1),
+        AuthorizationResult::No(rules) => return Err(denial_from_forbid_rules(&rules).1),
         AuthorizationResult::Broken(rule, error) => {
             return Err(evaluation_error_denial(rule, &error).1);
         }

@@ -11,7 +11,9 @@ use writ_model::{OpaqueReason, PrincipalId, StatementFacts};
 use crate::decide::{DecisionBuilder, record_matched_rules};
 use crate::entities::{CalledFunction, PolicySubject, function_uid};
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{PolicyDenial, build_error_denial, evaluation_error_denial, forbid_denial};
+use crate::explain::{
+    PolicyDenial, denial_from_build_error, denial_from_forbid_rules, evaluation_error_denial,
+};
 
 /// Returns the functions to authorize. If `all` is true, harmless functions are included.
 pub(crate) fn functions_to_authorize(facts: &StatementFacts, all: bool) -> Vec<CalledFunction> {
@@ -81,14 +83,14 @@ fn is_call_permitted(
     function: &CalledFunction,
     tally: &mut DecisionBuilder,
 ) -> Result<bool, PolicyDenial> {
-    let resource = function_uid(s, function).map_err(|e| build_error_denial(&e))?;
+    let resource = function_uid(s, function).map_err(|e| denial_from_build_error(&e))?;
     let mut all = true;
     for (id, principal) in principals {
         tally.current_principal = Some(id.clone());
         match asker.authorize(principal, "Call", &resource) {
             AuthorizationResult::Yes(rules) => record_matched_rules(&rules, tally),
             AuthorizationResult::No(rules) if rules.is_empty() => all = false,
-            AuthorizationResult::No(rules) => return Err(forbid_denial(&rules)),
+            AuthorizationResult::No(rules) => return Err(denial_from_forbid_rules(&rules)),
             AuthorizationResult::Broken(rule, error) => {
                 return Err(evaluation_error_denial(rule, &error));
             }

@@ -56,7 +56,7 @@ impl Policies {
             tags.entry(column).or_default().insert(tag);
         }
         let mut rounds: Vec<ColumnRequests> = Vec::new();
-        for (table, actions) in self.column_actions(facts) {
+        for (table, actions) in self.actions_with_column_rules(facts) {
             for name in &table.columns {
                 let column = ColumnRef {
                     schema: table.schema.clone(),
@@ -88,7 +88,7 @@ impl Policies {
     }
 
     /// Returns each use of a relation with its actions, if a column rule applies to one of them.
-    pub(crate) fn column_actions<'f>(
+    pub(crate) fn actions_with_column_rules<'f>(
         &self,
         facts: &'f StatementFacts,
     ) -> Vec<(&'f RelationUse, Vec<&'static str>)> {

@@ -14,7 +14,8 @@ use writ_model::{DurationMs, MaskKind, RuleId};
 use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::holds::RuleHold;
 use crate::limits::{
-    LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, applies_to_any_action, byte_budget_warning,
+    LIMIT_ANNOTATIONS, RuleLimits, applies_to_action, applies_to_any_action,
+    missing_byte_budget_warning,
 };
 use crate::{access, columns, holds, session_terms, tokens};
 
@@ -232,7 +233,7 @@ impl Policies {
         }
         policies.masks_by_tag = policies.set.policies().all(depends_only_on_tags);
         policies.detect_used_features();
-        policies.check_exemptions(files, &mut problems);
+        policies.report_invalid_exemptions(files, &mut problems);
         // The validator reports an error once per action of a rule. Keep one per location.
         problems.sort_by(|a, b| a.location().cmp(&b.location()).then(a.message.cmp(&b.message)));
         problems.dedup_by(|a, b| a.location() == b.location());
@@ -242,19 +243,19 @@ impl Policies {
     /// Returns true if a rule uses `context.rows_expected`, so that the planner's estimate must be
     /// fetched.
     #[must_use]
-    pub fn wants_estimates(&self) -> bool {
+    pub fn needs_row_estimates(&self) -> bool {
         self.wants_estimates
     }
 
     /// Returns true if a rule reads or limits principals' usage over time.
     #[must_use]
-    pub fn counts_usage(&self) -> bool {
+    pub fn needs_usage_counters(&self) -> bool {
         self.counts_usage
     }
 
     /// Returns true if columns with the same tag always get the same result.
     #[must_use]
-    pub fn masks_by_tag(&self) -> bool {
+    pub fn masks_depend_only_on_tags(&self) -> bool {
         self.masks_by_tag
     }
 
@@ -284,7 +285,7 @@ impl Policies {
     }
 
     /// Reports each `@exempt_from` that names no rule which holds statements.
-    fn check_exemptions(&self, files: &[PolicyFile], problems: &mut Vec<PolicyProblem>) {
+    fn report_invalid_exemptions(&self, files: &[PolicyFile], problems: &mut Vec<PolicyProblem>) {
         let holds = |id: &&RuleId| self.rules.values().any(|it| it.id == **id && it.hold.is_some());
         for rule in self.rules.values() {
             let Some(id) = rule.exempts.iter().find(|id| !holds(id)) else { continue };
@@ -373,7 +374,7 @@ impl Policies {
         for policy in parsed.policies() {
             let source = policy.to_string();
             let offset = file.text.find(source.trim()).unwrap_or(0);
-            if let Some(warning) = byte_budget_warning(policy) {
+            if let Some(warning) = missing_byte_budget_warning(policy) {
                 self.warnings.push(problem_at_offset(file, offset, &warning));
             }
             match self.add_policy(file, policy) {
@@ -418,13 +419,14 @@ fn validate_against_schema(
     let checked = validator.validate(parsed, ValidationMode::default());
     let sound = checked.validation_passed();
     for error in checked.validation_errors() {
-        let message = with_rule_id(parsed, error.policy_id(), error.to_string());
+        let message = replace_generated_policy_id(parsed, error.policy_id(), error.to_string());
         problems.push(problem_from_diagnostic(file, error, message));
     }
     for warning in checked.validation_warnings() {
         // A `forbid` that can never apply would silently protect nothing.
         if sound && matches!(warning, ValidationWarning::ImpossiblePolicy(_)) {
-            let message = with_rule_id(parsed, warning.policy_id(), warning.to_string());
+            let message =
+                replace_generated_policy_id(parsed, warning.policy_id(), warning.to_string());
             problems.push(problem_from_diagnostic(file, warning, message));
         }
     }
@@ -498,7 +500,11 @@ fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
 }
 
 /// Replaces Cedar's generated policy name (`policy0`) in `message` with the rule's `@id`, if any.
-fn with_rule_id(parsed: &PolicySet, generated: &PolicyId, message: String) -> String {
+fn replace_generated_policy_id(
+    parsed: &PolicySet,
+    generated: &PolicyId,
+    message: String,
+) -> String {
     match parsed.policy(generated).and_then(|policy| policy.annotation("id")) {
         Some(id) => message.replacen(&format!("`{generated}`"), &format!("`{id}`"), 1),
         None => message,

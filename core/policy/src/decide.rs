@@ -16,7 +16,8 @@ use crate::entities::{
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::explain::{
-    PolicyDenial, build_error_denial, default_denial, evaluation_error_denial, forbid_denial,
+    PolicyDenial, denial_from_build_error, denial_from_forbid_rules, evaluation_error_denial,
+    no_permit_denial,
 };
 use crate::holds::{self, RuleHold};
 use crate::limits::RuleLimits;
@@ -42,10 +43,10 @@ impl Policies {
     #[must_use]
     pub fn decide_connect(&self, s: &PolicySubject<'_>, c: &RequestContext) -> Decision {
         let facts = empty_facts();
-        self.build_decision(s, c, &facts, &[], |asker, principals, tally| {
+        self.evaluate_and_build_decision(s, c, &facts, &[], |asker, principals, tally| {
             let question = RequiredPermission::new(
                 "Connect",
-                database_uid(s).map_err(|e| build_error_denial(&e))?,
+                database_uid(s).map_err(|e| denial_from_build_error(&e))?,
             );
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
@@ -64,18 +65,20 @@ impl Policies {
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
     ) -> Decision {
-        self.build_decision(s, c, facts, sensitive, |asker, principals, tally| {
+        self.evaluate_and_build_decision(s, c, facts, sensitive, |asker, principals, tally| {
             // Functions that policy permits by name no longer make the statement opaque.
             let facts = &calls::authorize_calls(asker, principals, s, facts, tally)?;
-            let questions = required_permissions(s, facts).map_err(|e| build_error_denial(&e))?;
-            let held = without_approval_requests(s, facts).map_err(|e| build_error_denial(&e))?;
+            let questions =
+                required_permissions(s, facts).map_err(|e| denial_from_build_error(&e))?;
+            let held =
+                permissions_to_skip_approval(s, facts).map_err(|e| denial_from_build_error(&e))?;
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
                 for question in &questions {
                     require_permission(asker, principal, question, facts, tally)?;
                 }
             }
-            self.check_columns(asker, (s, c), (facts, sensitive), tally)?;
+            self.evaluate_column_rules(asker, (s, c), (facts, sensitive), tally)?;
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
                 for question in &held {
@@ -87,14 +90,14 @@ impl Policies {
     }
 
     /// Evaluates the column rules. `tables` is the evaluator of the statement's other requests.
-    fn check_columns(
+    fn evaluate_column_rules(
         &self,
         tables: &PolicyEvaluator<'_>,
         (s, c): (&PolicySubject<'_>, &RequestContext),
         (facts, sensitive): (&StatementFacts, &[ColumnSensitivity]),
         tally: &mut DecisionBuilder,
     ) -> CheckResult {
-        if self.column_actions(facts).is_empty() {
+        if self.actions_with_column_rules(facts).is_empty() {
             return Ok(());
         }
         // Masks are evaluated independently of any statement.
@@ -104,7 +107,7 @@ impl Policies {
             &of_session,
             if self.reads_masked_flag { sensitive } else { &[] },
         )?;
-        let principals = principal_chain_uids(s).map_err(|e| build_error_denial(&e))?;
+        let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         for round in self.column_requests(facts, sensitive, &masks) {
             let columns: Vec<_> = round.values().map(|(resource, _)| resource.clone()).collect();
             let parents =
@@ -113,12 +116,12 @@ impl Policies {
                 policies: self,
                 set: &self.columns,
                 entities: build_entities(s, &parents, &columns, &ExtraEntities::default())
-                    .map_err(|e| build_error_denial(&e))?,
+                    .map_err(|e| denial_from_build_error(&e))?,
                 context: tables.context.clone(),
                 authorizer: Authorizer::new(),
             };
             for (column, (_, actions)) in &round {
-                let resource = column_uid(s, column).map_err(|e| build_error_denial(&e))?;
+                let resource = column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
                 for (action, (id, principal)) in
                     actions.iter().flat_map(|it| principals.iter().map(move |who| (*it, who)))
                 {
@@ -145,7 +148,7 @@ impl Policies {
         Ok(())
     }
 
-    fn build_decision(
+    fn evaluate_and_build_decision(
         &self,
         s: &PolicySubject<'_>,
         c: &RequestContext,
@@ -164,9 +167,10 @@ impl Policies {
         };
         let outcome = self
             .build_evaluator(s, c, facts, sensitive)
-            .map_err(|e| build_error_denial(&e))
+            .map_err(|e| denial_from_build_error(&e))
             .and_then(|asker| {
-                let principals = principal_chain_uids(s).map_err(|e| build_error_denial(&e))?;
+                let principals =
+                    principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
                 ask(&asker, &principals, &mut tally)
             });
         let DecisionBuilder { rules, holds, strict, limits, .. } = tally;
@@ -308,7 +312,7 @@ fn required_permissions(
 
 /// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the
 /// database if it uses no table or defines objects.
-fn without_approval_requests(
+fn permissions_to_skip_approval(
     s: &PolicySubject<'_>,
     facts: &StatementFacts,
 ) -> Result<Vec<RequiredPermission>, BuildError> {
@@ -344,11 +348,11 @@ fn require_permission(
         }
         AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
         AuthorizationResult::No(rules) if rules.is_empty() => {
-            Err(default_denial(action, resource.id().unescaped(), facts))
+            Err(no_permit_denial(action, resource.id().unescaped(), facts))
         }
         AuthorizationResult::No(rules) => {
             record_matched_rules(&rules, tally);
-            Err(forbid_denial(&rules))
+            Err(denial_from_forbid_rules(&rules))
         }
         AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
     }
@@ -369,27 +373,30 @@ fn check_approval_needed(
         }
         AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
         AuthorizationResult::No(rules) if rules.is_empty() => {
-            Err(default_denial(action, resource.id().unescaped(), facts))
+            Err(no_permit_denial(action, resource.id().unescaped(), facts))
         }
         AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => {
-            Err(forbid_denial(&rules))
+            Err(denial_from_forbid_rules(&rules))
         }
         AuthorizationResult::No(mut rules) => {
-            let exemptions =
-                match asker.authorize_with(&asker.policies.exemptions, principal, action, resource)
-                {
-                    AuthorizationResult::Yes(exemptions) => exemptions,
-                    AuthorizationResult::No(_) => Vec::new(),
-                    AuthorizationResult::Broken(rule, error) => {
-                        return Err(evaluation_error_denial(rule, &error));
-                    }
-                };
+            let exemptions = match asker.authorize_with_policy_set(
+                &asker.policies.exemptions,
+                principal,
+                action,
+                resource,
+            ) {
+                AuthorizationResult::Yes(exemptions) => exemptions,
+                AuthorizationResult::No(_) => Vec::new(),
+                AuthorizationResult::Broken(rule, error) => {
+                    return Err(evaluation_error_denial(rule, &error));
+                }
+            };
             rules.retain(|rule| !exemptions.iter().any(|it| it.exempts.contains(&rule.id)));
             if rules.is_empty() {
                 record_matched_rules(&exemptions, tally);
             }
             if rules.is_empty() || tally.is_observed {
-                add_permit_limits(asker, principal, question, tally)?;
+                add_overridden_permit_limits(asker, principal, question, tally)?;
             }
             record_matched_rules(&rules, tally);
             for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
@@ -405,7 +412,7 @@ fn check_approval_needed(
 
 /// Adds the limits of the `permit` rules that a hold overrides. Nobody approves a statement whose
 /// hold is lifted, so those limits still apply to it.
-fn add_permit_limits(
+fn add_overridden_permit_limits(
     asker: &PolicyEvaluator<'_>,
     principal: &EntityUid,
     RequiredPermission { action, resource, .. }: &RequiredPermission,
@@ -413,8 +420,8 @@ fn add_permit_limits(
 ) -> CheckResult {
     let permits = asker.set.policies().filter(|it| it.effect() == Effect::Permit).cloned();
     let permits = PolicySet::from_policies(permits)
-        .map_err(|e| build_error_denial(&BuildError::from_error(e)))?;
-    match asker.authorize_with(&permits, principal, action, resource) {
+        .map_err(|e| denial_from_build_error(&BuildError::from_error(e)))?;
+    match asker.authorize_with_policy_set(&permits, principal, action, resource) {
         AuthorizationResult::Yes(mut rules) => {
             rules.retain(|rule| rule.limits != RuleLimits::default());
             record_matched_rules(&rules, tally);

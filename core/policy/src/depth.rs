@@ -62,12 +62,12 @@ impl BracketDepth {
         self.earlier_max.max(self.joins + self.term_depth())
     }
 
-    fn on_join_operator(&mut self) {
+    fn start_next_boolean_term(&mut self) {
         let (joins, terms, earlier_max) = (self.joins + 1, self.term_depth(), self.earlier_max);
         *self = Self { joins, terms, earlier_max, ..Self::default() };
     }
 
-    fn on_separator(&mut self) {
+    fn start_next_list_item(&mut self) {
         *self = Self { earlier_max: self.depth(), ..Self::default() };
     }
 }
@@ -86,8 +86,8 @@ fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
                 group = outer.pop().unwrap_or_default();
                 group.brackets = group.brackets.max(inner);
             }
-            Sign("," | ";") => group.on_separator(),
-            Sign("&&" | "||") | Word("if" | "when" | "unless") => group.on_join_operator(),
+            Sign("," | ";") => group.start_next_list_item(),
+            Sign("&&" | "||") | Word("if" | "when" | "unless") => group.start_next_boolean_term(),
             Sign("+" | "-" | "*" | "." | "!" | "<" | ">" | "==" | "!=" | "<=" | ">=")
             | Word("in" | "is" | "has" | "like") => group.operators += 1,
             Sign(_) | Word(_) | Text(_) => {}

@@ -107,7 +107,7 @@ impl BuildError {
     }
 }
 
-pub(crate) fn uid(kind: &str, id: &str) -> Result<EntityUid, BuildError> {
+pub(crate) fn entity_uid(kind: &str, id: &str) -> Result<EntityUid, BuildError> {
     let kind = EntityTypeName::from_str(kind).map_err(BuildError::from_error)?;
     Ok(EntityUid::from_type_name_and_id(kind, EntityId::new(id)))
 }
@@ -135,11 +135,11 @@ pub(crate) fn principal_uid(principal: &Principal) -> Result<EntityUid, BuildErr
         PrincipalKind::Service => "Service",
         PrincipalKind::Agent => "Agent",
     };
-    uid(kind, principal.id.name())
+    entity_uid(kind, principal.id.name())
 }
 
 pub(crate) fn database_uid(s: &PolicySubject<'_>) -> Result<EntityUid, BuildError> {
-    uid("Database", s.database.name.as_str())
+    entity_uid("Database", s.database.name.as_str())
 }
 
 pub(crate) fn table_uid(
@@ -147,22 +147,22 @@ pub(crate) fn table_uid(
     schema: &str,
     name: &str,
 ) -> Result<EntityUid, BuildError> {
-    uid("Table", &entity_id(&[s.database.name.as_str(), schema, name]))
+    entity_uid("Table", &entity_id(&[s.database.name.as_str(), schema, name]))
 }
 
 pub(crate) fn column_uid(s: &PolicySubject<'_>, c: &ColumnRef) -> Result<EntityUid, BuildError> {
-    uid("Column", &entity_id(&[s.database.name.as_str(), &c.schema, &c.relation, &c.column]))
+    entity_uid("Column", &entity_id(&[s.database.name.as_str(), &c.schema, &c.relation, &c.column]))
 }
 
 pub(crate) fn schema_uid(s: &PolicySubject<'_>, schema: &str) -> Result<EntityUid, BuildError> {
-    uid("Schema", &entity_id(&[s.database.name.as_str(), schema]))
+    entity_uid("Schema", &entity_id(&[s.database.name.as_str(), schema]))
 }
 
 pub(crate) fn function_uid(
     s: &PolicySubject<'_>,
     f: &CalledFunction,
 ) -> Result<EntityUid, BuildError> {
-    uid("Function", &entity_id(&[s.database.name.as_str(), &f.schema, &f.name]))
+    entity_uid("Function", &entity_id(&[s.database.name.as_str(), &f.schema, &f.name]))
 }
 
 /// A function that a statement calls.
@@ -186,7 +186,7 @@ pub(crate) fn principal_entity(principal: &Principal) -> Result<Entity, BuildErr
     let parents = principal
         .groups
         .iter()
-        .map(|group| uid("Group", group.as_str()))
+        .map(|group| entity_uid("Group", group.as_str()))
         .collect::<Result<HashSet<_>, _>>()?;
     let mut attributes = vec![
         ("groups", string_set(principal.groups.iter().map(|g| g.as_str()))),
@@ -224,7 +224,7 @@ pub(crate) fn build_entities(
             all.push(principal_entity(principal)?);
         }
     }
-    let environment = uid("Environment", database.environment.as_str())?;
+    let environment = entity_uid("Environment", database.environment.as_str())?;
     let attributes: HashMap<String, RestrictedExpression> = [
         ("name".to_owned(), cedar_string(database.name.as_str())),
         ("environment".to_owned(), cedar_string(database.environment.as_str())),
@@ -318,8 +318,8 @@ pub(crate) fn build_context(
         ("now", RestrictedExpression::new_long(c.now.seconds())),
         ("hour", RestrictedExpression::new_long(utc_hour(c.now))),
         ("weekday", RestrictedExpression::new_long(utc_weekday(c.now))),
-        ("rows_last_hour", saturating_long(c.usage.rows)),
-        ("bytes_last_hour", saturating_long(c.usage.bytes)),
+        ("rows_last_hour", saturating_cedar_long(c.usage.rows)),
+        ("bytes_last_hour", saturating_cedar_long(c.usage.bytes)),
         ("environment", cedar_string(s.database.environment.as_str())),
         ("protected", RestrictedExpression::new_bool(s.is_protected)),
         ("database", cedar_string(s.database.name.as_str())),
@@ -351,17 +351,20 @@ pub(crate) fn build_context(
         pairs.push(("client", RestrictedExpression::new_ip(address.to_string())));
     }
     if let Some(rows) = c.rows_expected {
-        pairs.push(("rows_expected", saturating_long(rows)));
+        pairs.push(("rows_expected", saturating_cedar_long(rows)));
     }
     if let Some(rows) = c.rows_undone {
-        pairs.push(("rows_undone", saturating_long(rows)));
+        pairs.push(("rows_undone", saturating_cedar_long(rows)));
     }
     Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v)))
         .map_err(BuildError::from_error)
 }
 
 /// Builds the Cedar context of a request for temporary access.
-pub(crate) fn access_context(now: Timestamp, amr: &[String]) -> Result<Context, BuildError> {
+pub(crate) fn build_temporary_access_context(
+    now: Timestamp,
+    amr: &[String],
+) -> Result<Context, BuildError> {
     let pairs = [
         ("hour", RestrictedExpression::new_long(utc_hour(now))),
         ("weekday", RestrictedExpression::new_long(utc_weekday(now))),
@@ -381,7 +384,7 @@ fn delegation_context(
     let fields = [
         ("isAgent", RestrictedExpression::new_bool(is_agent)),
         ("chain", string_set(actor.chain_ids().map(ToString::to_string))),
-        ("depth", saturating_long(actor.chain.len() as u64)),
+        ("depth", saturating_cedar_long(actor.chain.len() as u64)),
         ("id", cedar_string(terms.map_or("", |it| it.id.as_str()))),
         ("purpose", cedar_string(terms.map_or("", |it| &it.purpose))),
     ];
@@ -390,7 +393,7 @@ fn delegation_context(
 }
 
 /// Converts a count to a Cedar `Long`, saturating at its maximum.
-fn saturating_long(value: u64) -> RestrictedExpression {
+fn saturating_cedar_long(value: u64) -> RestrictedExpression {
     RestrictedExpression::new_long(i64::try_from(value).unwrap_or(i64::MAX))
 }
 

@@ -7,7 +7,7 @@ use writ_model::RuleId;
 
 use crate::compile::{CompiledRule, Policies};
 use crate::depth;
-use crate::entities::{BuildError, uid};
+use crate::entities::{BuildError, entity_uid};
 
 /// The result of one authorization request.
 #[derive(Debug)]
@@ -37,11 +37,11 @@ impl<'p> PolicyEvaluator<'p> {
         action: &str,
         resource: &EntityUid,
     ) -> AuthorizationResult<'p> {
-        self.authorize_with(self.set, principal, action, resource)
+        self.authorize_with_policy_set(self.set, principal, action, resource)
     }
 
     /// Like [`Self::authorize`], with other rules.
-    pub(crate) fn authorize_with(
+    pub(crate) fn authorize_with_policy_set(
         &self,
         set: &PolicySet,
         principal: &EntityUid,
@@ -61,7 +61,7 @@ impl<'p> PolicyEvaluator<'p> {
         action: &str,
         resource: &EntityUid,
     ) -> Result<AuthorizationResult<'p>, BuildError> {
-        let action = uid("Action", action)?;
+        let action = entity_uid("Action", action)?;
         let request =
             Request::new(principal.clone(), action, resource.clone(), self.context.clone(), None)
                 .map_err(|e| BuildError(e.to_string()))?;

@@ -11,7 +11,7 @@ use crate::entities::BuildError;
 /// The denying rules and the message for the client.
 pub(crate) type PolicyDenial = (BTreeSet<RuleId>, Denial);
 
-pub(crate) fn forbid_denial(rules: &[&CompiledRule]) -> PolicyDenial {
+pub(crate) fn denial_from_forbid_rules(rules: &[&CompiledRule]) -> PolicyDenial {
     let ids: BTreeSet<RuleId> = rules.iter().map(|r| r.id.clone()).collect();
     let first =
         |pick: fn(&CompiledRule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
@@ -30,9 +30,13 @@ fn builtin_denial(rule: &str, reason: String, next_step: &str) -> PolicyDenial {
 
 /// Explains a default denial, in which no rule permits `action`. `resource` is the ID of the
 /// resource, such as `shop/public/orders`.
-pub(crate) fn default_denial(action: &str, resource: &str, facts: &StatementFacts) -> PolicyDenial {
+pub(crate) fn no_permit_denial(
+    action: &str,
+    resource: &str,
+    facts: &StatementFacts,
+) -> PolicyDenial {
     match action {
-        "RunOpaque" => opaque_denial(facts),
+        "RunOpaque" => opaque_statement_denial(facts),
         "Administer" => {
             let kinds: Vec<&str> =
                 facts.kinds.iter().filter(|k| is_administrative(**k)).map(|k| k.as_str()).collect();
@@ -61,7 +65,7 @@ pub(crate) fn default_denial(action: &str, resource: &str, facts: &StatementFact
     }
 }
 
-fn opaque_denial(facts: &StatementFacts) -> PolicyDenial {
+fn opaque_statement_denial(facts: &StatementFacts) -> PolicyDenial {
     // The default pack only holds stored code, so any other reason explains a denial better.
     let is_other = |why: &&OpaqueReason| !matches!(why, OpaqueReason::StoredCode(_));
     let Some(why) = facts.opaque.iter().find(is_other).or(facts.opaque.first()) else {
@@ -166,6 +170,6 @@ pub(crate) fn evaluation_error_denial(rule: Option<RuleId>, error: &str) -> Poli
     (rules, denial)
 }
 
-pub(crate) fn build_error_denial(error: &BuildError) -> PolicyDenial {
+pub(crate) fn denial_from_build_error(error: &BuildError) -> PolicyDenial {
     evaluation_error_denial(None, &error.0)
 }

@@ -95,7 +95,7 @@ impl MembershipEffect {
 impl Policies {
     /// Returns false only if joining `group` can add no refusal, mask, hold or limit.
     #[must_use]
-    pub fn may_restrict(&self, group: &GroupName) -> bool {
+    pub fn may_joining_group_restrict(&self, group: &GroupName) -> bool {
         let restricts = |rule: &Policy| {
             let MembershipEffect { may_become_true, may_become_false } =
                 MembershipEffect::for_rule(rule, group.as_str());
@@ -132,7 +132,9 @@ mod tests {
             rule.replace("REST", r#"action == Action::"Read", resource"#)
         );
         let files = with_default_pack(&[PolicyFile { name: "own.cedar".into(), text }]);
-        Policies::compile(&files).expect("valid").may_restrict(&"g".parse().expect("name"))
+        Policies::compile(&files)
+            .expect("valid")
+            .may_joining_group_restrict(&"g".parse().expect("name"))
     }
 
     #[test]

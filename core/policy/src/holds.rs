@@ -40,7 +40,9 @@ impl RuleHold {
         let has = |key: &&str| policy.annotation(key).is_some();
         let is_permit = policy.effect() == Effect::Permit;
         let of_access = is_permit && access::is_temporary_access_rule(policy);
-        if !of_access && (is_permit || access::single_action(policy) != Some("WithoutApproval")) {
+        if !of_access
+            && (is_permit || access::approval_action_of_rule(policy) != Some("WithoutApproval"))
+        {
             return HOLD_ANNOTATIONS.into_iter().find(has).map_or(Ok(None), |key| {
                 Err(format!(
                     "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
@@ -62,23 +64,26 @@ impl RuleHold {
         let hold = Self { terms: parse_hold_terms(id, policy)?, dry_run };
         if of_access
             && hold.has_owner_approver()
-            && access::single_action(policy) != Some(access::DEPLOYMENT_ACTION)
+            && access::approval_action_of_rule(policy) != Some(access::DEPLOYMENT_ACTION)
         {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
         }
         Ok(Some(hold))
     }
 
-    fn starts_with_owner(&self) -> bool {
-        self.terms.steps().first().is_some_and(|step| step.approvers.iter().any(is_owner))
+    fn is_owner_first_approver(&self) -> bool {
+        self.terms
+            .steps()
+            .first()
+            .is_some_and(|step| step.approvers.iter().any(is_owner_placeholder))
     }
 
     fn has_owner_approver(&self) -> bool {
-        self.terms.steps().iter().any(|step| step.approvers.iter().any(is_owner))
+        self.terms.steps().iter().any(|step| step.approvers.iter().any(is_owner_placeholder))
     }
 }
 
-fn is_owner(group: &GroupName) -> bool {
+fn is_owner_placeholder(group: &GroupName) -> bool {
     group.as_str() == OWNER_PLACEHOLDER
 }
 
@@ -174,11 +179,12 @@ pub(crate) fn combine_holds(
     owner: &str,
     facts: &StatementFacts,
 ) -> Result<Option<HoldTerms>, Denial> {
-    holds.sort_by_key(|hold| !hold.starts_with_owner());
+    holds.sort_by_key(|hold| !hold.is_owner_first_approver());
     let mut all: Option<HoldTerms> = None;
     for RuleHold { terms, dry_run: _ } in &mut holds {
         let earlier = terms.earlier_steps.iter_mut().flat_map(|step| &mut step.approvers);
-        for group in earlier.chain(&mut terms.approvers).filter(|group| is_owner(group)) {
+        for group in earlier.chain(&mut terms.approvers).filter(|group| is_owner_placeholder(group))
+        {
             *group = owner.parse().map_err(|_| Denial {
                 reason: "the statement needs its owner's approval, and the database has no owner"
                     .to_owned(),
@@ -205,7 +211,8 @@ pub(crate) fn combine_holds(
 /// Parses `@exempt_from`: the ids of the rules whose holds do not apply where this rule matches.
 pub(crate) fn parse_exemptions(policy: &Policy) -> Result<Vec<RuleId>, String> {
     let Some(list) = policy.annotation("exempt_from") else { return Ok(Vec::new()) };
-    if policy.effect() == Effect::Forbid || access::single_action(policy) != Some("WithoutApproval")
+    if policy.effect() == Effect::Forbid
+        || access::approval_action_of_rule(policy) != Some("WithoutApproval")
     {
         return Err("@exempt_from is only valid on `permit (…, action == Action::\"WithoutApproval\", …)`; \
                     use that form, or remove the annotation"

@@ -28,7 +28,9 @@ pub use compile::{Policies, PolicyError, PolicyProblem, RuleSummary, default_pac
 pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, PolicySubject, RequestContext, entity_id};
 pub use limits::RuleLimits;
-pub use references::{PolicyReference, ReferenceKind, find_references, strings_in_rules_using};
+pub use references::{
+    PolicyReference, ReferenceKind, find_references, strings_in_rules_with_attributes,
+};
 pub use writ_model::config::PolicyFile;
 
 /// Returns the effective policy set: the default pack plus `files`. A file replaces the pack file

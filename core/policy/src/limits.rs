@@ -118,7 +118,7 @@ impl RuleLimits {
 }
 
 /// Returns a warning if a rule has a row budget and no byte budget.
-pub(crate) fn byte_budget_warning(policy: &Policy) -> Option<String> {
+pub(crate) fn missing_byte_budget_warning(policy: &Policy) -> Option<String> {
     let has =
         |unit: &str, window: &str| policy.annotation(format!("{unit}_per_{window}")).is_some();
     let window = ["hour", "day"].into_iter().find(|window| has("rows", window))?;

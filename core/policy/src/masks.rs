@@ -13,7 +13,7 @@ use crate::entities::{
     build_entities, column_uid,
 };
 use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
-use crate::explain::{PolicyDenial, build_error_denial, evaluation_error_denial};
+use crate::explain::{PolicyDenial, denial_from_build_error, evaluation_error_denial};
 
 impl Policies {
     /// Returns the actor's masks. A column is masked unless every principal in the chain may see it
@@ -37,22 +37,22 @@ impl Policies {
         if c.deployment().is_some() {
             return Ok(masks);
         }
-        let principals = principal_chain_uids(s).map_err(|e| build_error_denial(&e))?;
+        let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
-        for found in unique_column_batches(sensitive) {
+        for found in split_into_unique_column_batches(sensitive) {
             let asked = self.columns_to_evaluate(&found);
             let tables = asked
                 .iter()
                 .map(|f| (f.column.schema.as_str(), f.column.relation.as_str()))
                 .collect();
             let entities = build_entities(s, &tables, &asked, &ExtraEntities::default())
-                .map_err(|e| build_error_denial(&e))?;
+                .map_err(|e| denial_from_build_error(&e))?;
             let asker = PolicyEvaluator {
                 policies: self,
                 set: &self.set,
                 entities,
                 context: build_context(s, c, &empty_facts(), &[])
-                    .map_err(|e| build_error_denial(&e))?,
+                    .map_err(|e| denial_from_build_error(&e))?,
                 authorizer: Authorizer::new(),
             };
             for ColumnSensitivity { column, tag } in found {
@@ -60,7 +60,8 @@ impl Policies {
                 let hidden = match known {
                     Some(hidden) => hidden.clone(),
                     None => {
-                        let column = column_uid(s, column).map_err(|e| build_error_denial(&e))?;
+                        let column =
+                            column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
                         let hidden = decide_column_mask(&asker, &principals, &column)?;
                         by_tag.insert(tag, hidden.clone());
                         hidden
@@ -90,7 +91,9 @@ impl Policies {
 
 /// Splits the entries into rounds that contain each column at most once, in order. A column with
 /// several tags would otherwise be several Cedar entities with the same ID.
-fn unique_column_batches(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
+fn split_into_unique_column_batches(
+    sensitive: &[ColumnSensitivity],
+) -> Vec<Vec<&ColumnSensitivity>> {
     let mut rounds: Vec<Vec<&ColumnSensitivity>> = Vec::new();
     let mut seen: BTreeMap<&ColumnRef, usize> = BTreeMap::new();
     for found in sensitive {

@@ -140,7 +140,10 @@ fn infer_reference_kind(
 /// Returns the strings in the rules that read one of these context attributes, without annotations and
 /// entity names. Returns `None` if no rule reads one.
 #[must_use]
-pub fn strings_in_rules_using(files: &[PolicyFile], attributes: &[&str]) -> Option<Vec<String>> {
+pub fn strings_in_rules_with_attributes(
+    files: &[PolicyFile],
+    attributes: &[&str],
+) -> Option<Vec<String>> {
     let mut found: Option<Vec<String>> = None;
     for file in files {
         let all: Vec<CedarToken<'_>> =

@@ -11,7 +11,7 @@ use writ_decision::simulation::{DatabaseProfile, SimulatedDatabase, default_agen
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::config::{PolicyFile, policy_digest};
 use writ_model::{Actor, DurationMs, Principal, SessionChannel, Timestamp};
-use writ_policy::{Policies, RequestContext, strings_in_rules_using, with_default_pack};
+use writ_policy::{Policies, RequestContext, strings_in_rules_with_attributes, with_default_pack};
 use writ_proto::v1;
 
 use super::history::PolicyHistory;
@@ -257,7 +257,7 @@ async fn replay_traffic(
         .collect();
     let keys = CONTEXT_ATTRIBUTE_COLUMNS
         .into_iter()
-        .filter(|(attributes, _)| strings_in_rules_using(&all, attributes).is_some());
+        .filter(|(attributes, _)| strings_in_rules_with_attributes(&all, attributes).is_some());
     let keys: Vec<&str> = keys.map(|(_, column)| column).collect();
     let traffic = RecordedTraffic::load((settings, lake), period, None, &keys).await?;
     if traffic.groups.is_empty() {

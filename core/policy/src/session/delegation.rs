@@ -25,7 +25,7 @@ pub(crate) fn add_budget(
 /// Returns the rule ID and denial if an MCP tool does not accept this kind of statement.
 ///
 /// A call is one statement, and it leaves no state behind. Calls can therefore share a session.
-pub(crate) fn tool_refusal(
+pub(crate) fn mcp_tool_denial(
     channel: SessionChannel,
     facts: &StatementFacts,
 ) -> Option<(&'static str, Denial)> {
@@ -63,7 +63,7 @@ pub(crate) fn tool_refusal(
 }
 
 /// Turns a hold into a denial in the tool `query`, which returns no handle to wait on.
-pub(crate) fn refuse_held_query(channel: SessionChannel, decision: &mut Decision) {
+pub(crate) fn deny_hold_in_mcp_query_tool(channel: SessionChannel, decision: &mut Decision) {
     if let (SessionChannel::Query, Verdict::Hold(terms)) = (channel, &decision.verdict) {
         decision.verdict = Verdict::Deny(Denial {
             reason: format!("this query needs approval: {}", terms.reason),

@@ -65,13 +65,13 @@ impl PolicyContext<'_> {
             })
         };
         let is_denied = matches!(decision.verdict, Verdict::Deny(_));
-        let refusal = delegation::tool_refusal(channel, facts)
+        let refusal = delegation::mcp_tool_denial(channel, facts)
             .or_else(|| if is_denied { None } else { of_session() });
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);
         }
-        delegation::refuse_held_query(channel, &mut decision);
+        delegation::deny_hold_in_mcp_query_tool(channel, &mut decision);
         decision
     }
 }

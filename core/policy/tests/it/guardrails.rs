@@ -62,7 +62,7 @@ fn limits_of_without_approval_rules_do_not_apply_to_held_statements() {
     let held = ask(Some(5_000));
     assert_eq!(held.verdict.as_str(), "hold");
     assert_eq!(held.limits.rows_max, None);
-    assert!(p.wants_estimates() && !default_policies().wants_estimates());
+    assert!(p.needs_row_estimates() && !default_policies().needs_row_estimates());
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn budgets_belong_to_the_principal_that_the_rule_permits() {
         @id("site.people") @rows_per_day("9000") @bytes_per_day("1MB") @bytes_per_hour("1kB")
         permit (principal is User, action == Action::"Read", resource);"#,
     );
-    assert!(p.counts_usage() && !default_policies().counts_usage());
+    assert!(p.needs_usage_counters() && !default_policies().needs_usage_counters());
     let found: Vec<_> = limits(&p, &danas_agent())
         .budgets
         .into_iter()
@@ -94,7 +94,7 @@ fn a_rule_can_deny_by_rows_and_bytes_used_in_the_last_hour() {
         r#"@id("site.budget") forbid (principal, action == Action::"Read", resource)
         when { context.rows_last_hour > 1000 || context.bytes_last_hour > 65536 };"#,
     );
-    assert!(p.counts_usage());
+    assert!(p.needs_usage_counters());
     for (rows, bytes, verdict) in
         [(0, 0, "allow"), (1_000, 65_536, "allow"), (1_001, 0, "deny"), (0, u64::MAX, "deny")]
     {

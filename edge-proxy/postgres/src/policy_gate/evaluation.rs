@@ -50,7 +50,7 @@ impl StatementEvaluator {
         });
         // Different SQL with the same facts may have a different row estimate.
         let shares = expected.is_none()
-            && !self.state.policies.wants_estimates()
+            && !self.state.policies.needs_row_estimates()
             && question.names.hints == StatementHints::default();
         if shares
             && let Some(known) =

@@ -70,8 +70,9 @@ const DECISION_CACHE_TTL_US: i64 = 10_000_000;
 fn cache_period(state: &DatabaseState, now: Timestamp) -> i64 {
     let policies = &state.policies;
     // Row estimates change with the data.
-    let passes =
-        policies.depends_on_time() || policies.counts_usage() || policies.wants_estimates();
+    let passes = policies.depends_on_time()
+        || policies.needs_usage_counters()
+        || policies.needs_row_estimates();
     if passes { now.0.div_euclid(DECISION_CACHE_TTL_US) } else { 0 }
 }
 
@@ -248,7 +249,7 @@ impl PolicyGate {
         // cached by shape.
         if has_shape
             && decision.facts.opaque.is_empty()
-            && !self.evaluator.state.policies.wants_estimates()
+            && !self.evaluator.state.policies.needs_row_estimates()
         {
             self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
                 self.evaluator.shape_template(&decision, now)
@@ -473,7 +474,7 @@ impl Gate for PolicyGate {
 
     fn needs_estimate(&self, decision: &PostgresDecision) -> bool {
         decision.row_estimate.is_none()
-            && self.evaluator.state.policies.wants_estimates()
+            && self.evaluator.state.policies.needs_row_estimates()
             && !matches!(decision.policy.verdict, Verdict::Deny(_))
             && can_estimate(&decision.facts)
     }
@@ -526,7 +527,7 @@ impl Gate for PolicyGate {
     }
 
     fn counts_usage(&self) -> bool {
-        self.evaluator.state.policies.counts_usage()
+        self.evaluator.state.policies.needs_usage_counters()
             || self.evaluator.authorization.client().person().is_some()
     }
 

@@ -25,7 +25,7 @@ pub(super) fn encode_inputs(
         // Facts are shared by statements with different values, so they must contain none.
         part.detail = redact_quoted_values(&part.detail, facts);
     }
-    let usage = policies.counts_usage().then_some(context.usage);
+    let usage = policies.needs_usage_counters().then_some(context.usage);
     Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {
         facts,
         at: policies.depends_on_time().then_some(context.now),

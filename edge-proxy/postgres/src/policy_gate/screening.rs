@@ -73,7 +73,7 @@ impl StatementEvaluator {
             let tags = detect.tags().iter().enumerate();
             tags.filter(|(_, tag)| masked(tag)).map(|(at, _)| at).collect()
         };
-        if self.state.policies.masks_by_tag() {
+        if self.state.policies.masks_depend_only_on_tags() {
             self.scope.masked_tags.get_or_init(ask).clone()
         } else {
             ask()
