@@ -37,7 +37,7 @@ impl DecisionRequest<'_> {
         if rewritten.is_some() || !needs_only_label_rewrite(analysis.facts()) {
             return Err(refused("it cannot be set in a query that also reads rows".into()));
         }
-        let text = analysis.labelled_sql(self.catalog, self.names, label);
+        let text = analysis.sql_with_labelled_app_name(self.catalog, self.names, label);
         text.map_err(|why| refused(why.detail().to_owned()))
     }
 }

@@ -8,7 +8,7 @@ use writ_model::{
     Verdict,
 };
 use writ_policy::session::{PolicyContext, builtin_denial};
-use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, with_escape_strings};
+use writ_sql::{Analysis, MaskWriteBack, NameContext, Rewrite, convert_to_escape_strings};
 
 use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::{deployment, labels, mask_computations, observe, undefined_objects, unverified_calls};
@@ -157,8 +157,8 @@ impl DecisionRequest<'_> {
     ) -> DecisionOutcome {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
-        facts.opaque.extend(analysis.stored_code());
-        facts.opaque.extend(analysis.mask_oracles(catalog, masks));
+        facts.opaque.extend(analysis.stored_code_reasons());
+        facts.opaque.extend(analysis.mask_oracle_reasons(catalog, masks));
         facts.opaque.extend(self.unmasking_rename_reason(&facts));
         unverified_calls::make_opaque_reasons_approvable(self, text, &mut facts);
         let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
@@ -224,8 +224,9 @@ impl DecisionRequest<'_> {
         rewritten: Option<String>,
     ) -> (Option<String>, Option<String>) {
         // With the setting off, a statement with a backslash is opaque and was not read.
-        let escaped =
-            |sql: &str| with_escape_strings(sql).filter(|_| self.names.standard_conforming_strings);
+        let escaped = |sql: &str| {
+            convert_to_escape_strings(sql).filter(|_| self.names.standard_conforming_strings)
+        };
         let rewritten = rewritten.map(|sql| escaped(&sql).unwrap_or(sql));
         let qualified = rewritten.is_none().then(|| {
             let qualified = analysis.qualified_sql(text);

@@ -61,7 +61,7 @@ const ARGUMENT_EXPOSING_FUNCTIONS: &[&str] =
     &["pg_notify", "set_config", "setval", "pg_sleep", "pg_sleep_for", "pg_sleep_until"];
 
 /// Returns true if other sessions can observe the arguments of this built-in function.
-pub(crate) fn exposes_arguments(name: &str) -> bool {
+pub(crate) fn exposes_args_to_other_sessions(name: &str) -> bool {
     ARGUMENT_EXPOSING_FUNCTIONS.contains(&name) || name.contains("advisory")
 }
 
@@ -198,22 +198,22 @@ pub(crate) fn is_comment(line: &str) -> bool {
 }
 
 /// The words of a list, without its comments.
-pub(crate) fn list_entries(list: &'static str) -> impl Iterator<Item = &'static str> {
+pub(crate) fn parse_list_file(list: &'static str) -> impl Iterator<Item = &'static str> {
     list.lines().filter(|line| !is_comment(line)).flat_map(str::split_whitespace)
 }
 
 /// The lists are long, and a bulk INSERT may call something in every row.
 static HARMLESS_NAMES: LazyLock<BTreeSet<&str>> =
-    LazyLock::new(|| list_entries(HARMLESS_LIST).collect());
+    LazyLock::new(|| parse_list_file(HARMLESS_LIST).collect());
 static SERVER_ACTIVITY_NAMES: LazyLock<BTreeSet<&str>> =
-    LazyLock::new(|| list_entries(SERVER_ACTIVITY_LIST).collect());
+    LazyLock::new(|| parse_list_file(SERVER_ACTIVITY_LIST).collect());
 static SERVER_ACTIVITY_PREFIXES: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    list_entries(SERVER_ACTIVITY_LIST).filter_map(|name| name.strip_suffix('*')).collect()
+    parse_list_file(SERVER_ACTIVITY_LIST).filter_map(|name| name.strip_suffix('*')).collect()
 });
 
 /// Returns true if a stored expression may call the built-in functions of this name without an approval.
-pub(crate) fn is_storable(name: &str) -> bool {
-    list_entries(STORED_EXPRESSION_ALLOWLIST).any(|word| word == name)
+pub(crate) fn is_allowed_in_stored_expression(name: &str) -> bool {
+    parse_list_file(STORED_EXPRESSION_ALLOWLIST).any(|word| word == name)
 }
 
 fn is_harmless(name: &str) -> bool {

@@ -47,7 +47,7 @@ pub(crate) fn is_pure_computation(function: &Function, body: &FunctionBody) -> b
 
 /// Returns the extension functions that run a string as SQL, as `schema.name`, and that function
 /// `oid` of the same extension is known to call only with its own fixed strings.
-pub(crate) fn trusted_dynamic_callees(catalog: CatalogOverlay<'_>, oid: u32) -> Vec<String> {
+pub(crate) fn trusted_dynamic_sql_callees(catalog: CatalogOverlay<'_>, oid: u32) -> Vec<String> {
     let extension =
         |oid: u32| catalog.function_body(oid).and_then(|body| body.extension.as_deref());
     let Some(function) = catalog.function_by_oid(oid) else { return Vec::new() };

@@ -37,14 +37,14 @@ pub enum ParameterValues {
 
 /// Returns a bind value in lower case, if it names the same setting in every encoding and as every string type.
 #[must_use]
-pub fn setting_name(value: &[u8]) -> Option<String> {
+pub fn setting_name_from_bind_value(value: &[u8]) -> Option<String> {
     let text =
         std::str::from_utf8(value).ok().filter(|it| it.is_ascii() && it.len() <= NAME_BYTES_MAX)?;
-    crate::hints::is_valid_name(text).then(|| text.to_ascii_lowercase())
+    crate::hints::is_valid_setting_name(text).then(|| text.to_ascii_lowercase())
 }
 
 /// Returns true if `name` is a valid setting name: identifiers separated by dots.
-pub(crate) fn is_valid_name(name: &str) -> bool {
+pub(crate) fn is_valid_setting_name(name: &str) -> bool {
     let is_word = |part: &str| {
         !part.is_empty()
             && !part.starts_with(|c: char| c.is_ascii_digit())

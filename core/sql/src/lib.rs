@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use analyzer::Analyzer;
 pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
-pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name};
+pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name_from_bind_value};
 pub use impact::{
     DryRunObstacle, DryRunScope, ImpactContext, assess_impact, dry_run_scope, is_undone_by_rollback,
 };
@@ -47,25 +47,26 @@ pub use masking::mask_write_back::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR};
 pub use names::search_path::{DefaultSearchPath, NameContext, parse_search_path};
 use pg_query::protobuf as pb;
 pub use resolve::dependencies::{CatalogDependencies, find_dependencies, named_relations};
-pub use resolve::qualify::position_before_qualifying;
+pub use resolve::qualify::original_error_position;
 pub use routines::deferred_calls::are_functions_still_safe;
 pub use routines::derived_columns::{DerivedColumn, derived_columns};
-pub use routines::fast_path::function_call_text;
+pub use routines::fast_path::function_call_as_select;
 pub use routines::trigger_writes::trigger_writes;
 pub use side_channels::{
     SERVER_ACTIVITY_COLUMN, SERVER_ACTIVITY_TAG, mask_server_activity, unclassified_builtins,
 };
 pub use sql_text::ascii::to_ascii_sql;
-pub use sql_text::escape_strings::with_escape_strings;
-pub use sql_text::given_values::{GivenValue, given_values};
-pub use sql_text::literal_settings::{literal_settings, may_depend_on_date_order};
+pub use sql_text::escape_strings::convert_to_escape_strings;
+pub use sql_text::given_values::{GivenValue, find_literals_and_parameters};
+pub use sql_text::literal_settings::{may_depend_on_date_order, parse_constant_settings};
 pub use sql_text::normalize::{NormalizedStatement, may_return_rows, normalize_statements};
 pub use sql_text::redact::{LITERAL_PLACEHOLDER, redact_literals};
 pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, ShapeTemplate, StatementShape};
 pub use sql_text::template::{
-    check_template, fill_template, matches_template, may_use_time, suggest_template, template_key,
+    check_template, fill_template, matches_template, may_use_date_or_time, suggest_template,
+    template_key,
 };
-pub use sql_text::transaction_history::{RecordedQuery, uncommitted_queries};
+pub use sql_text::transaction_history::{RecordedQuery, annotate_uncommitted_queries};
 pub use statements::settings::is_startup_setting_allowed;
 pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use system_catalogs::{SystemColumn, sensitive_system_columns};
@@ -133,18 +134,23 @@ pub struct RewriteOutcome {
 
 /// Returns true if an error that quotes a row of this relation would reveal a masked value.
 #[must_use]
-pub fn rows_are_masked(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
-    mask_sql::mask::rows_are_masked(catalog, masks, schema, name)
+pub fn row_may_hold_masked_value(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    schema: &str,
+    name: &str,
+) -> bool {
+    mask_sql::mask::row_may_hold_masked_value(catalog, masks, schema, name)
 }
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
 #[must_use]
-pub fn masks_of(
+pub fn relation_masks(
     catalog: &Catalog,
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> BTreeMap<String, ColumnMask> {
-    mask_sql::mask::for_relation(catalog.into(), masks, relation, false)
+    mask_sql::mask::effective_column_masks(catalog.into(), masks, relation, false)
 }
 
 /// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
@@ -166,7 +172,7 @@ pub fn readable_columns(
     {
         return Vec::new();
     }
-    let masked = masks_of(catalog, masks, relation);
+    let masked = relation_masks(catalog, masks, relation);
     let open =
         relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
     // These count the changes of a row, which may have been to a masked value.
@@ -183,7 +189,7 @@ pub fn readable_columns(
 #[must_use]
 pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
     if names.standard_conforming_strings
-        && let Some(short) = sql_text::bulk_values::remove_similar_rows(text)
+        && let Some(short) = sql_text::bulk_values::dedup_values_rows_by_shape(text)
     {
         return Analysis { is_shortened: true, ..analyze(&short, catalog, names) };
     }
@@ -257,8 +263,8 @@ fn collect_facts(
         &walk.resolver,
         &mut walk.collector,
     );
-    ddl::temporary_relations::correct_schemas(&walk.script, &mut walk.collector);
-    let rebound = routines::named_relations::code_naming_relations(
+    ddl::temporary_relations::reconcile_temp_schema_facts(&walk.script, &mut walk.collector);
+    let rebound = routines::named_relations::find_code_referencing_relations(
         catalog,
         &walk.script.created.changed_names,
     );
@@ -266,7 +272,7 @@ fn collect_facts(
     let qualifiers = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
     let qualifiers =
         qualifiers.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
-    routines::skipped_calls::refuse_if_any(&walk.code, tree, &mut walk.collector);
+    routines::skipped_calls::mark_opaque_if_call_skipped(&walk.code, tree, &mut walk.collector);
     let more = AnalysisExtras {
         has_own_definitions: walk.script.has_earlier_ddl(&walk.resolver),
         reads_bound_setting: walk.collector.reads_bound_setting,
@@ -285,7 +291,7 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
-        let keeps_code = statement.node.as_ref().is_some_and(Analyzer::preserves_code);
+        let keeps_code = statement.node.as_ref().is_some_and(Analyzer::changes_no_routines);
         let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::drops_no_relations);
         let (is_on_new, before) = (
             ddl::new_relations::targets_only_temporary(&walk.script, statement, &walk.resolver),
@@ -360,7 +366,7 @@ impl Analysis {
     /// Returns true if the facts show a read of a masked column. Anything unknown is in `opaque`,
     /// for policy to decide.
     #[must_use]
-    pub fn touches_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+    pub fn reads_masked_columns(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
         !masks.is_empty() && mask_sql::mask::reads_masked_column(catalog.into(), masks, &self.facts)
     }
 
@@ -375,7 +381,7 @@ impl Analysis {
         }
         self.facts.defined.moves.iter().find_map(|moved| {
             let relation = catalog.relation_by_oid(moved.oid)?;
-            let masked = mask_sql::mask::for_relation(catalog.into(), masks, relation, false);
+            let masked = mask_sql::mask::effective_column_masks(catalog.into(), masks, relation, false);
             // One column alone, or all with their relation.
             let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
             let loses = masked.keys().any(goes);
@@ -390,7 +396,7 @@ impl Analysis {
 
     /// Returns true if the query string reads a materialized view and involves user-defined
     /// functions. They may have read more at the last refresh than they would now.
-    fn reads_matview_with_code(&self, catalog: &Catalog) -> bool {
+    fn uses_matview_and_user_functions(&self, catalog: &Catalog) -> bool {
         let stores = |read: &RelationUse| {
             let relation = catalog.relation_by_oid(read.oid);
             relation.is_some_and(|relation| relation.kind == RelationKind::MaterializedView)
@@ -401,7 +407,7 @@ impl Analysis {
 
     /// Returns true if the query string explains a prepared statement, whose SQL is not available
     /// here.
-    fn explains_prepared(&self, masks: &ColumnMasks) -> bool {
+    fn explains_prepared_statement(&self, masks: &ColumnMasks) -> bool {
         let explains = self.facts.kinds.contains(&StatementKind::Explain);
         explains && !self.facts.executes.is_empty() && !masks.is_empty()
     }
@@ -423,7 +429,11 @@ impl Analysis {
 
     /// Returns a reason for each function that reads masked columns. Policy may permit such a
     /// function by name.
-    fn masked_reads_by_code(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
+    fn masked_reads_by_functions(
+        &self,
+        catalog: &Catalog,
+        masks: &ColumnMasks,
+    ) -> Vec<OpaqueReason> {
         let shows = |(_, facts): &&(String, StatementFacts)| {
             mask_sql::mask::reads_masked_column(catalog.into(), masks, facts)
         };
@@ -443,12 +453,16 @@ impl Analysis {
     /// earlier insertion was itself a probe.
     #[must_use]
     pub fn leaks_masked_keys(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        self.proposed.do_nothing_leaks_masked(catalog, masks)
-            || masking::constraint_oracles::frees_masked_keys(catalog, masks, &self.facts)
+        self.proposed.can_do_nothing_leak_masked_value(catalog, masks)
+            || masking::constraint_oracles::removes_masked_unique_values(
+                catalog,
+                masks,
+                &self.facts,
+            )
     }
 
     /// Returns the code that the query string stores (E9), as reasons for policy to decide.
-    pub fn stored_code(&self) -> impl Iterator<Item = OpaqueReason> {
+    pub fn stored_code_reasons(&self) -> impl Iterator<Item = OpaqueReason> {
         self.facts.defined.code.iter().cloned().map(OpaqueReason::StoredCode)
     }
 
@@ -456,13 +470,13 @@ impl Analysis {
     /// policy to decide. No rewrite can stop a unique constraint from revealing that a value
     /// exists.
     #[must_use]
-    pub fn mask_oracles(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
+    pub fn mask_oracle_reasons(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
         // Errors are counted like the writes that they undo, and so is each row that ON CONFLICT
         // skips.
         let counted = self.probed_value_count(catalog, masks).is_some();
         let mut found = self.probed_constraints(catalog, masks);
         found.retain(|_| !counted);
-        found.extend(masking::ordering_leaks::update_suppress_triggers(
+        found.extend(masking::ordering_leaks::find_noop_update_trigger_leaks(
             catalog,
             masks,
             &self.facts,
@@ -473,8 +487,8 @@ impl Analysis {
         found
             .chain(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts))
             .chain(replaced.cloned().map(OpaqueReason::Replacement))
-            .chain(side_channels::activity_call_reasons(catalog, masks, &self.facts))
-            .chain(self.masked_reads_by_code(catalog, masks))
+            .chain(side_channels::server_activity_call_reasons(catalog, masks, &self.facts))
+            .chain(self.masked_reads_by_functions(catalog, masks))
             .collect()
     }
 
@@ -503,14 +517,15 @@ impl Analysis {
         names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<RewriteOutcome, OpaqueReason> {
-        let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
+        let expects =
+            self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
         let tells = side_channels::options_may_leak(catalog, masks, &self.facts);
         if let Some(moved) = self.masked_rename_refusal(catalog, masks) {
             return Err(moved);
         }
-        let filled = !masks.is_empty() && self.reads_matview_with_code(catalog);
+        let filled = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
-        let names_masked = mask_sql::mask::names_masked_relation(catalog, masks, &self.facts);
+        let names_masked = mask_sql::mask::references_masked_relation(catalog, masks, &self.facts);
         if !names_masked && !expects && !tells && !filled && !self.reads_bound_setting {
             return Ok(RewriteOutcome::default());
         }
@@ -523,7 +538,7 @@ impl Analysis {
         parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
             let mut tree = parse::parse(&text)?;
             let mask_computations = match expects {
-                true => lineage::masked_in_computations(&tree, catalog, names, masks),
+                true => lineage::find_computations_on_masks(&tree, catalog, names, masks),
                 false => Vec::new(),
             };
             let changes = RelationChangeList::default();

@@ -31,7 +31,7 @@ const SAFE_EXPLAIN_OPTIONS: [&str; 8] =
     ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
 
 /// Returns the allowed columns of a system relation, or `None` if all are allowed.
-fn allowed_columns(relation: &str) -> Option<BTreeSet<&'static str>> {
+fn allowed_system_columns(relation: &str) -> Option<BTreeSet<&'static str>> {
     for line in SYSTEM_RELATION_ALLOWLIST.lines().filter(|line| !line.starts_with('#')) {
         match line.split_once(':') {
             Some((name, columns)) if name == relation => {
@@ -76,7 +76,7 @@ pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
     let Ok(tag) = SERVER_ACTIVITY_TAG.parse::<Tag>() else { return };
     let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
     for relation in catalog.relations().iter().filter(of_server) {
-        let Some(shown) = allowed_columns(&relation.name) else { continue };
+        let Some(shown) = allowed_system_columns(&relation.name) else { continue };
         for column in relation.columns.iter().filter(|c| !shown.contains(c.name.as_str())) {
             let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
             masks.insert(&relation.schema, &relation.name, &column.name, mask);
@@ -85,7 +85,7 @@ pub fn mask_server_activity(catalog: &Catalog, masks: &mut ColumnMasks) {
 }
 
 /// Returns a reason for each function in `facts` that reports server activity.
-pub(crate) fn activity_call_reasons(
+pub(crate) fn server_activity_call_reasons(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -114,7 +114,9 @@ pub(crate) fn options_may_leak(
     }
     let hidden = |oid: u32| {
         let relation = catalog.relation_by_oid(oid);
-        relation.is_some_and(|r| !mask::for_relation(catalog.into(), masks, r, false).is_empty())
+        relation.is_some_and(|r| {
+            !mask::effective_column_masks(catalog.into(), masks, r, false).is_empty()
+        })
     };
     let mut used = facts.reads.iter().chain(&facts.writes);
     if facts.kinds.contains(&StatementKind::Maintenance) {
@@ -137,14 +139,14 @@ pub(crate) fn strip_leaking_options(tree: &mut pb::ParseResult, work: bool, cost
                         .options
                         .retain(|option| SAFE_EXPLAIN_OPTIONS.contains(&option_name(option)));
                     // Since PostgreSQL 18, ANALYZE implies BUFFERS.
-                    explain.options.push(disabled_option("buffers"));
+                    explain.options.push(build_disabled_option("buffers"));
                 }
                 if costs {
                     let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_option_off(it));
                     lost_costs = is_alone && !explain.options.iter().any(is_costs_off);
                     // How many rows and bytes the planner expects comes from statistics of the values behind the masks.
                     explain.options.retain(|option| option_name(option) != "costs");
-                    explain.options.push(disabled_option("costs"));
+                    explain.options.push(build_disabled_option("costs"));
                 }
             }
             Some(NodeEnum::VacuumStmt(vacuum)) if work => remove_verbose(&mut vacuum.options),
@@ -167,7 +169,7 @@ fn option_name(option: &Node) -> &str {
     }
 }
 
-fn disabled_option(option: &str) -> Node {
+fn build_disabled_option(option: &str) -> Node {
     let value = NodeEnum::String(pb::String { sval: "off".to_owned() });
     let option = pb::DefElem {
         defname: option.to_owned(),

@@ -113,7 +113,7 @@ const STATISTICS_SORT_KEYS: &[(&str, &[&str])] = &[
 
 /// Returns the columns to sort a relation by if its physical row order reveals data. Empty for
 /// other relations.
-pub(crate) fn sort_keys(schema: &str, relation: &str) -> &'static [&'static str] {
+pub(crate) fn order_hiding_sort_keys(schema: &str, relation: &str) -> &'static [&'static str] {
     let found =
         STATISTICS_SORT_KEYS.iter().find(|(name, _)| schema == PG_CATALOG && *name == relation);
     found.map(|(_, keys)| *keys).unwrap_or_default()

@@ -68,7 +68,7 @@ async fn fetch_statement_list(
         Ok(Err(failure)) => return format!("unknown: {failure}"),
         Err(_) => return "unknown: the lake did not answer in time".to_owned(),
     };
-    let remarks = writ_sql::uncommitted_queries(rows.iter().map(|row| {
+    let remarks = writ_sql::annotate_uncommitted_queries(rows.iter().map(|row| {
         let [session, text, command_tag, sqlstate] =
             ["session_id", "statement_text", "command_tag", "sqlstate"]
                 .map(|it| row.get(it).unwrap_or_default());

@@ -78,7 +78,7 @@ fn compute_readable_columns(
         RelationKind::View | RelationKind::Sequence => names().collect(),
         _ => writ_sql::readable_columns(catalog, masks, relation).into_iter().collect(),
     };
-    let own = writ_sql::masks_of(catalog, masks, relation);
+    let own = writ_sql::relation_masks(catalog, masks, relation);
     ReadableRelation {
         oid: relation.oid,
         schema: relation.schema.clone(),

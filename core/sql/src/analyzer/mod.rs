@@ -19,11 +19,11 @@ use writ_model::{ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFact
 use crate::analyzer::state::{ColumnsByRelation, PendingQualifiers};
 use crate::names::overlay::CatalogOverlay;
 use crate::names::scope::{
-    RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, inheritance_family,
+    RangeEntry, RangeSource, SYSTEM_COLUMNS, all_columns, relatives_sharing_rows,
 };
 use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 use crate::system_catalogs;
 
 /// The maximum depth of nested views that is followed.
@@ -123,7 +123,7 @@ impl<'a> Analyzer<'a> {
             reads,
             writes: uses(collector.writes),
             extent: collector.extents.extent(),
-            along: collector.extents.cascade_rows(),
+            along: collector.extents.max_cascaded_rows(),
             ..collector.facts
         }
     }
@@ -137,9 +137,9 @@ impl<'a> Analyzer<'a> {
                 "{}.{} is a system relation and cannot be written directly; use SET, ALTER or GRANT",
                 relation.schema, relation.name
             )));
-            collector.invalidate_names(script);
+            collector.invalidate_name_resolution(script);
         }
-        for member in inheritance_family(resolver.catalog, relation, only) {
+        for member in relatives_sharing_rows(resolver.catalog, relation, only) {
             if !clause.is_plan_only {
                 add_column_uses(&mut collector.writes, member, columns);
             }
@@ -165,7 +165,7 @@ impl<'a> Analyzer<'a> {
     }
 
     /// Records a possible write to everything that a view reads.
-    pub(crate) fn record_all_base_writes(&mut self, view: &Relation) {
+    pub(crate) fn record_all_view_base_writes(&mut self, view: &Relation) {
         self.clause.writing_view = true;
         self.resolver.views_seen.remove(&view.oid);
         self.record_view_reads(view);
@@ -194,8 +194,10 @@ impl<'a> Analyzer<'a> {
         };
         collector.record_read(relation, &wanted, *only, resolver, clause);
         let is_view = relation.kind == writ_model::RelationKind::View;
-        if entry.target && !(is_view && self.dml().view_write_may_read(relation, &wanted)) {
-            let why = match self.clause.retention.is_definition() {
+        if entry.target
+            && !(is_view && self.dml().may_read_columns_in_view_write(relation, &wanted))
+        {
+            let why = match self.clause.retention.is_inside_definition() {
                 true => "a definition reads masked columns",
                 false => "the statement reads masked columns of the table that it modifies",
             };
@@ -242,20 +244,20 @@ impl FactCollector {
     }
 
     /// Records an effect on the session state, which the edge has to refresh afterwards.
-    pub(crate) fn add_effect(&mut self, effect: SessionEffect) {
+    pub(crate) fn add_session_effect(&mut self, effect: SessionEffect) {
         self.facts.session.insert(effect);
     }
 
     /// Records that names resolve differently after this statement, including in the rest of this
     /// query string.
-    pub(crate) fn invalidate_names(&mut self, script: &mut ScriptEffects) {
-        self.add_effect(SessionEffect::Names);
+    pub(crate) fn invalidate_name_resolution(&mut self, script: &mut ScriptEffects) {
+        self.add_session_effect(SessionEffect::Names);
         script.names_changing = true;
     }
 
     /// Resolves a relation name at this point of the query string. Marks the statement as opaque if
     /// the result is uncertain.
-    pub(crate) fn resolve<'a>(
+    pub(crate) fn resolve_relation<'a>(
         &mut self,
         relation: &pb::RangeVar,
         resolver: &mut NameResolver<'a>,
@@ -263,13 +265,13 @@ impl FactCollector {
         clause: &ClauseContext,
     ) -> ResolvedRelation<'a> {
         let (schema, name) = (&relation.schemaname, &relation.relname);
-        let mut found = resolver.names.resolve(resolver.catalog, schema, name);
-        if resolver.in_view() && found == ResolvedRelation::Unknown && schema.is_empty() {
-            found = resolver.resolve_unique_name(name);
+        let mut found = resolver.names.resolve_relation_name(resolver.catalog, schema, name);
+        if resolver.is_inside_view() && found == ResolvedRelation::Unknown && schema.is_empty() {
+            found = resolver.resolve_if_unique_in_any_schema(name);
         }
         let moved = script.names_changed && (schema.is_empty() || schema.starts_with("pg_temp"));
         resolver.qualify_relation(relation, found, script, self, clause);
-        let made = script.find_created(schema, name, resolver).is_some();
+        let made = script.find_created_relation(schema, name, resolver).is_some();
         let gone = script.temp_maybe_dropped
             && found == ResolvedRelation::Temporary
             && resolver.temp_shadows_relation(name);
@@ -312,11 +314,11 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         if resolver.catalog.has_no_inheritance(relation) && !clause.writing_view {
-            self.record_single_read(relation, columns, resolver);
+            self.record_read_of_one_relation(relation, columns, resolver);
             return;
         }
-        for member in inheritance_family(resolver.catalog, relation, only) {
-            self.record_single_read(member, columns, resolver);
+        for member in relatives_sharing_rows(resolver.catalog, relation, only) {
+            self.record_read_of_one_relation(member, columns, resolver);
             if clause.writing_view && clause.deletes_rows {
                 add_column_uses(&mut self.writes, member, &all_columns(Some(member)));
             } else if clause.writing_view {
@@ -325,13 +327,13 @@ impl FactCollector {
         }
     }
 
-    fn record_single_read(
+    fn record_read_of_one_relation(
         &mut self,
         relation: &Relation,
         columns: &[String],
         resolver: &NameResolver<'_>,
     ) {
-        if resolver.in_view() {
+        if resolver.is_inside_view() {
             let read = self.reads.get(&relation.schema).and_then(|of| of.get(&relation.name));
             if read.is_none() {
                 self.through_views.insert(relation.oid);
@@ -343,17 +345,17 @@ impl FactCollector {
     }
 
     /// Records a write to one relation, without its parents, children or base relations.
-    pub(crate) fn record_single_write(&mut self, relation: &Relation, columns: &[String]) {
+    pub(crate) fn record_write_to_one_relation(&mut self, relation: &Relation, columns: &[String]) {
         add_column_uses(&mut self.writes, relation, columns);
     }
 
     /// Records DDL on a relation and on its partitions, parents and children.
-    pub(crate) fn record_family_altered(
+    pub(crate) fn record_inheritance_tree_ddl(
         &mut self,
         relation: &Relation,
         resolver: &NameResolver<'_>,
     ) {
-        for member in inheritance_family(resolver.catalog, relation, false) {
+        for member in relatives_sharing_rows(resolver.catalog, relation, false) {
             add_column_uses(&mut self.writes, member, &[]);
         }
     }
@@ -377,12 +379,12 @@ impl MaskRewriter<'_> {
 impl<'a> NameResolver<'a> {
     /// Returns true if a temporary relation of this name shadows another relation.
     fn temp_shadows_relation(&self, name: &str) -> bool {
-        self.catalog.base().relations_named(name).next().is_some()
+        self.catalog.base_catalog().relations_named(name).next().is_some()
     }
 
     /// Returns the only relation of that name in any schema. A definition that was printed with a
     /// search path omits schemas, but a unique name is still unambiguous.
-    fn resolve_unique_name(&self, name: &str) -> ResolvedRelation<'a> {
+    fn resolve_if_unique_in_any_schema(&self, name: &str) -> ResolvedRelation<'a> {
         let mut named = self.catalog.relations().filter(|r| r.name == name);
         match (named.next(), named.next()) {
             (Some(found), None) => ResolvedRelation::Relation(found),
@@ -398,28 +400,28 @@ impl<'a> NameResolver<'a> {
 
 impl Analyzer<'_> {
     /// Records the implicit code that an expression node runs, apart from that of its children.
-    fn record_node_code(&mut self, node: &NodeEnum) {
+    fn record_node_implicit_code(&mut self, node: &NodeEnum) {
         match node {
             NodeEnum::AExpr(expression) => self.implicit().record_operator(&expression.name),
             NodeEnum::SubLink(link) => {
                 if link.oper_name.is_empty() && link.testexpr.is_some() {
-                    self.implicit().record_bare_operator("=");
+                    self.implicit().record_unqualified_operator("=");
                 }
                 self.implicit().record_operator(&link.oper_name);
             }
             NodeEnum::SortBy(sort) => self.implicit().record_operator(&sort.use_op),
             NodeEnum::CaseExpr(case) => {
                 if case.arg.is_some() {
-                    self.implicit().record_bare_operator("=");
+                    self.implicit().record_unqualified_operator("=");
                 }
                 self.code.record_coercion();
             }
             NodeEnum::AIndirection(access) => {
                 for name in parse::strings(&access.indirection) {
-                    self.record_attribute_call(&name);
+                    self.record_dot_notation_call(&name);
                 }
             }
-            NodeEnum::SetToDefault(_) => self.code.record_defaults_use(),
+            NodeEnum::SetToDefault(_) => self.code.record_column_defaults_use(),
             NodeEnum::CoalesceExpr(_) | NodeEnum::MinMaxExpr(_) | NodeEnum::AArrayExpr(_) => {
                 self.code.record_coercion();
             }
@@ -472,7 +474,7 @@ impl Visitor for Analyzer<'_> {
                 let number = u32::try_from(parameter.number).unwrap_or_default();
                 self.collector.facts.parameters = self.collector.facts.parameters.max(number);
             }
-            NodeEnum::NullTest(test) if self.dml().is_safe_null_test(test) => {}
+            NodeEnum::NullTest(test) if self.dml().is_null_test_revealed_by_mask(test) => {}
             NodeEnum::FuncCall(call) => self.analyze_call(call),
             // The body of a function, as in `RETURN a + 1`.
             NodeEnum::ReturnStmt(body) => body.returnval.children(self),
@@ -489,9 +491,9 @@ impl Visitor for Analyzer<'_> {
             | NodeEnum::JsonTable(_)
             | NodeEnum::JoinExpr(_) => self.analyze_from_item(node),
             other => {
-                self.record_legacy_call(other);
-                self.record_node_code(other);
-                if let Err(name) = descend(other, self) {
+                self.record_syntax_as_old_server_call(other);
+                self.record_node_implicit_code(other);
+                if let Err(name) = visit_node_children(other, self) {
                     self.collector.mark_opaque(OpaqueReason::UnknownNode(name.to_owned()));
                 }
             }

@@ -176,7 +176,7 @@ pub(crate) struct FunctionBodyCache {
     pub(crate) depth: usize,
     /// The number of bodies analysed so far, under any search path.
     pub(crate) analyzed_count: usize,
-    /// The functions that the current body may call. See [`compiled_functions::trusted_dynamic_callees`].
+    /// The functions that the current body may call. See [`compiled_functions::trusted_dynamic_sql_callees`].
     pub(crate) allowed: Vec<String>,
     /// The session's name resolution state, saved while a definition is analysed under its own.
     pub(crate) session: Option<NameContext>,

@@ -47,7 +47,7 @@ impl WriteExtents {
     }
 
     /// Returns the maximum number of rows that foreign key actions change for each written row.
-    pub(crate) fn cascade_rows(self) -> u32 {
+    pub(crate) fn max_cascaded_rows(self) -> u32 {
         self.cascade_rows
     }
 }
@@ -94,7 +94,11 @@ impl ProposedRows {
 
     /// Returns true if DO NOTHING reveals, without an error, whether a masked column already has a
     /// proposed value.
-    pub(crate) fn do_nothing_leaks_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
+    pub(crate) fn can_do_nothing_leak_masked_value(
+        &self,
+        catalog: &Catalog,
+        masks: &ColumnMasks,
+    ) -> bool {
         self.conflicts.iter().any(|one| !one.updates && one.has_masked_target(catalog, masks))
     }
 }
@@ -113,7 +117,7 @@ impl ConflictClause {
         let Some(relation) = self.relation.and_then(|oid| catalog.relation_by_oid(oid)) else {
             return true;
         };
-        let masked = mask::for_relation(catalog.into(), masks, relation, false);
+        let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
         match &self.columns {
             Some(columns) => columns.iter().any(|column| masked.contains_key(column)),
             None => !masked.is_empty(),

@@ -57,7 +57,7 @@ const UTF8: EncodingSpec = EncodingSpec {
     aliases: &["unicode", "sqlascii"],
 };
 
-const fn supported_spec(
+const fn supported_encoding(
     name: &'static str,
     by: &'static Encoding,
     aliases: &'static [&'static str],
@@ -65,56 +65,56 @@ const fn supported_spec(
     EncodingSpec { name, decoder: EncodingDecoder::Of(by), aliases }
 }
 
-const fn unsupported_spec(name: &'static str) -> EncodingSpec {
+const fn unsupported_encoding(name: &'static str) -> EncodingSpec {
     EncodingSpec { name, decoder: EncodingDecoder::Unknown, aliases: &[] }
 }
 
 static ENCODINGS: &[EncodingSpec] = &[
     UTF8,
-    supported_spec("LATIN1", rs::WINDOWS_1252, &["iso88591"]),
-    supported_spec("LATIN2", rs::ISO_8859_2, &["iso88592"]),
-    supported_spec("LATIN3", rs::ISO_8859_3, &["iso88593"]),
-    supported_spec("LATIN4", rs::ISO_8859_4, &["iso88594"]),
-    supported_spec("LATIN5", rs::WINDOWS_1254, &["iso88599"]),
-    supported_spec("LATIN6", rs::ISO_8859_10, &["iso885910"]),
-    supported_spec("LATIN7", rs::ISO_8859_13, &["iso885913"]),
-    supported_spec("LATIN8", rs::ISO_8859_14, &["iso885914"]),
-    supported_spec("LATIN9", rs::ISO_8859_15, &["iso885915"]),
-    supported_spec("LATIN10", rs::ISO_8859_16, &["iso885916"]),
-    supported_spec("ISO_8859_5", rs::ISO_8859_5, &[]),
-    supported_spec("ISO_8859_6", rs::ISO_8859_6, &[]),
-    supported_spec("ISO_8859_7", rs::ISO_8859_7, &[]),
-    supported_spec("ISO_8859_8", rs::ISO_8859_8, &[]),
-    supported_spec("WIN866", rs::IBM866, &["alt", "windows866"]),
-    supported_spec("WIN874", rs::WINDOWS_874, &["windows874"]),
-    supported_spec("WIN1250", rs::WINDOWS_1250, &["windows1250"]),
-    supported_spec("WIN1251", rs::WINDOWS_1251, &["windows1251", "win"]),
-    supported_spec("WIN1252", rs::WINDOWS_1252, &["windows1252"]),
-    supported_spec("WIN1253", rs::WINDOWS_1253, &["windows1253"]),
-    supported_spec("WIN1254", rs::WINDOWS_1254, &["windows1254"]),
-    supported_spec("WIN1255", rs::WINDOWS_1255, &["windows1255"]),
-    supported_spec("WIN1256", rs::WINDOWS_1256, &["windows1256"]),
-    supported_spec("WIN1257", rs::WINDOWS_1257, &["windows1257"]),
-    supported_spec(
+    supported_encoding("LATIN1", rs::WINDOWS_1252, &["iso88591"]),
+    supported_encoding("LATIN2", rs::ISO_8859_2, &["iso88592"]),
+    supported_encoding("LATIN3", rs::ISO_8859_3, &["iso88593"]),
+    supported_encoding("LATIN4", rs::ISO_8859_4, &["iso88594"]),
+    supported_encoding("LATIN5", rs::WINDOWS_1254, &["iso88599"]),
+    supported_encoding("LATIN6", rs::ISO_8859_10, &["iso885910"]),
+    supported_encoding("LATIN7", rs::ISO_8859_13, &["iso885913"]),
+    supported_encoding("LATIN8", rs::ISO_8859_14, &["iso885914"]),
+    supported_encoding("LATIN9", rs::ISO_8859_15, &["iso885915"]),
+    supported_encoding("LATIN10", rs::ISO_8859_16, &["iso885916"]),
+    supported_encoding("ISO_8859_5", rs::ISO_8859_5, &[]),
+    supported_encoding("ISO_8859_6", rs::ISO_8859_6, &[]),
+    supported_encoding("ISO_8859_7", rs::ISO_8859_7, &[]),
+    supported_encoding("ISO_8859_8", rs::ISO_8859_8, &[]),
+    supported_encoding("WIN866", rs::IBM866, &["alt", "windows866"]),
+    supported_encoding("WIN874", rs::WINDOWS_874, &["windows874"]),
+    supported_encoding("WIN1250", rs::WINDOWS_1250, &["windows1250"]),
+    supported_encoding("WIN1251", rs::WINDOWS_1251, &["windows1251", "win"]),
+    supported_encoding("WIN1252", rs::WINDOWS_1252, &["windows1252"]),
+    supported_encoding("WIN1253", rs::WINDOWS_1253, &["windows1253"]),
+    supported_encoding("WIN1254", rs::WINDOWS_1254, &["windows1254"]),
+    supported_encoding("WIN1255", rs::WINDOWS_1255, &["windows1255"]),
+    supported_encoding("WIN1256", rs::WINDOWS_1256, &["windows1256"]),
+    supported_encoding("WIN1257", rs::WINDOWS_1257, &["windows1257"]),
+    supported_encoding(
         "WIN1258",
         rs::WINDOWS_1258,
         &["windows1258", "abc", "tcvn", "tcvn5712", "vscii"],
     ),
-    supported_spec("KOI8R", rs::KOI8_R, &["koi8"]),
-    supported_spec("KOI8U", rs::KOI8_U, &[]),
-    supported_spec("SJIS", rs::SHIFT_JIS, &["shiftjis", "mskanji", "win932", "windows932"]),
-    supported_spec("EUC_JP", rs::EUC_JP, &[]),
-    supported_spec("EUC_KR", rs::EUC_KR, &[]),
-    supported_spec("EUC_CN", rs::GBK, &[]),
-    supported_spec("UHC", rs::EUC_KR, &["win949", "windows949"]),
-    supported_spec("GBK", rs::GBK, &["win936", "windows936"]),
-    supported_spec("GB18030", rs::GB18030, &[]),
-    supported_spec("BIG5", rs::BIG5, &["win950", "windows950"]),
-    unsupported_spec("EUC_JIS_2004"),
-    unsupported_spec("EUC_TW"),
-    unsupported_spec("JOHAB"),
-    unsupported_spec("MULE_INTERNAL"),
-    unsupported_spec("SHIFT_JIS_2004"),
+    supported_encoding("KOI8R", rs::KOI8_R, &["koi8"]),
+    supported_encoding("KOI8U", rs::KOI8_U, &[]),
+    supported_encoding("SJIS", rs::SHIFT_JIS, &["shiftjis", "mskanji", "win932", "windows932"]),
+    supported_encoding("EUC_JP", rs::EUC_JP, &[]),
+    supported_encoding("EUC_KR", rs::EUC_KR, &[]),
+    supported_encoding("EUC_CN", rs::GBK, &[]),
+    supported_encoding("UHC", rs::EUC_KR, &["win949", "windows949"]),
+    supported_encoding("GBK", rs::GBK, &["win936", "windows936"]),
+    supported_encoding("GB18030", rs::GB18030, &[]),
+    supported_encoding("BIG5", rs::BIG5, &["win950", "windows950"]),
+    unsupported_encoding("EUC_JIS_2004"),
+    unsupported_encoding("EUC_TW"),
+    unsupported_encoding("JOHAB"),
+    unsupported_encoding("MULE_INTERNAL"),
+    unsupported_encoding("SHIFT_JIS_2004"),
 ];
 
 /// The first byte above ASCII that single-byte encodings use for characters and not for controls.
@@ -152,7 +152,7 @@ impl Charset {
     /// UTF-8.
     pub const UTF8: Self = Self(&UTF8);
     /// An encoding that the server reports but this crate does not know.
-    pub const NOT_KNOWN: Self = Self(&unsupported_spec("of an unknown name"));
+    pub const NOT_KNOWN: Self = Self(&unsupported_encoding("of an unknown name"));
 
     /// Returns the encoding of that name, or `None` if PostgreSQL has none either.
     #[must_use]

@@ -56,7 +56,12 @@ impl DdlAnalyzer<'_, '_> {
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         collector.add_kind(Kind::Alter, clause);
-        if script.record_if_index(alter.objtype(), alter.relation.as_ref(), resolver, collector) {
+        if script.record_name_if_alter_index(
+            alter.objtype(),
+            alter.relation.as_ref(),
+            resolver,
+            collector,
+        ) {
             return collector.record_additive_ddl(clause);
         }
         if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(has_cascade) {
@@ -64,7 +69,7 @@ impl DdlAnalyzer<'_, '_> {
             collector.mark_opaque(OpaqueReason::DynamicSql(why.to_owned()));
         }
         let relation = alter.relation.clone();
-        let found = self.record_altered(relation.as_ref(), false);
+        let found = self.record_altered_relation(relation.as_ref(), false);
         // A constraint may name columns that the same or an earlier subcommand adds.
         let mut added: Vec<String> = Vec::new();
         for command in &mut alter.cmds {
@@ -100,15 +105,17 @@ impl DdlAnalyzer<'_, '_> {
             if command.subtype() == T::AtAttachPartition {
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 script.record_inherited_code(found.as_ref(), resolver, collector, clause);
-                self.record_attach_reads(found.as_ref(), command);
+                self.record_attach_partition_reads(found.as_ref(), command);
             }
             if command.subtype() == T::AtDetachPartition {
-                self.record_detach_reads(found.as_ref());
+                self.record_detach_partition_reads(found.as_ref());
             }
             if let Some(relation) = &relation {
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 command.def.iter().for_each(|element| {
-                    script.record_key_names(relation, element, resolver, collector, clause)
+                    script.record_key_and_sequence_names(
+                        relation, element, resolver, collector, clause,
+                    )
                 });
                 if command.subtype() == T::AtAddIdentity {
                     super::implicit_alter::record_sequence_names(
@@ -138,7 +145,11 @@ impl DdlAnalyzer<'_, '_> {
 
     /// Records the reads of ATTACH PARTITION. The parent's indexes, keys and bounds are built and
     /// checked over the rows of the new partition.
-    fn record_attach_reads(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
+    fn record_attach_partition_reads(
+        &mut self,
+        parent: Option<&Relation>,
+        command: &pb::AlterTableCmd,
+    ) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
             Some(NodeEnum::PartitionCmd(part)) => part
@@ -148,15 +159,16 @@ impl DdlAnalyzer<'_, '_> {
             _ => None,
         };
         self.walk.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));
-        self.record_partition_reads(parent);
+        self.record_default_partition_scan(parent);
     }
 
     /// Records the reads of DETACH PARTITION. A foreign key that references one of its rows makes
     /// the command fail, and the error quotes the key.
-    fn record_detach_reads(&mut self, parent: Option<&Relation>) {
+    fn record_detach_partition_reads(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
         let catalog = self.walk.resolver.catalog;
-        let referred = catalog.keys(parent.oid).filter(|key| key.referenced == parent.oid);
+        let referred =
+            catalog.relation_constraints(parent.oid).filter(|key| key.referenced == parent.oid);
         let numbers: BTreeSet<i16> =
             referred.flat_map(|key| key.referenced_columns.clone()).collect();
         let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));
@@ -176,7 +188,12 @@ impl DdlAnalyzer<'_, '_> {
         let is_type = command.subtype() == T::AtAlterColumnType;
         let column = found.and_then(|f| Some((f, f.column(&command.name)?))).filter(|_| is_type);
         if column.is_some_and(|(of, c)| {
-            self.walk.script.only_widens(of, c, command.def.as_deref(), &self.walk.resolver)
+            self.walk.script.is_widening_type_change(
+                of,
+                c,
+                command.def.as_deref(),
+                &self.walk.resolver,
+            )
         }) {
             // The USING expression is only the column itself, so it does not count as a read.
             if let Some(NodeEnum::ColumnDef(to)) =

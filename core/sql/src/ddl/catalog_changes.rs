@@ -16,10 +16,10 @@ use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 use super::definitions::multirange_name;
 use crate::analyzer::{ClauseContext, FactCollector, MaskRewriter, NameResolver, ScriptEffects};
 use crate::names::overlay::{CreatedRelation, RowOrigin, creation_schema};
-use crate::names::scope::{all_columns, inheritance_family};
+use crate::names::scope::{all_columns, relatives_sharing_rows};
 use crate::names::search_path::{NameContext, ResolvedRelation};
 use crate::resolve::qualify;
-use crate::syntax_tree::nodes::is_relation;
+use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
 impl ScriptEffects {
@@ -39,9 +39,9 @@ impl ScriptEffects {
         if clause.is_plan_only {
             return;
         }
-        collector.add_effect(SessionEffect::Definitions);
+        collector.add_session_effect(SessionEffect::Definitions);
         let temporary = relation.relpersistence == "t";
-        qualify::refuse_numbered_temporary(collector, &relation.schemaname);
+        qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
         let sure = !self.names_changed && !self.creates_schema && !self.definitions_changed;
         let schema = creation_schema(&resolver.names, &relation.schemaname, temporary, sure);
         self.created.changes_permanent |= schema != "pg_temp";
@@ -50,7 +50,7 @@ impl ScriptEffects {
         }
         if schema == "pg_temp" || schema.is_empty() {
             // Names that the relation may shadow become unknown: see `resolve`.
-            collector.add_effect(SessionEffect::Names);
+            collector.add_session_effect(SessionEffect::Names);
         }
         // The contents of the session's temporary schema are known exactly, because no other
         // session writes there.
@@ -77,11 +77,11 @@ impl ScriptEffects {
             &relation.relname,
             CreatedRelation { content, has_write_hooks },
         );
-        collector.record_shadowing(&schema, &relation.relname, resolver, clause);
+        collector.record_relation_shadowing(&schema, &relation.relname, resolver, clause);
     }
 
     /// Returns the relation created by this query string that a name may refer to.
-    pub(crate) fn find_created(
+    pub(crate) fn find_created_relation(
         &self,
         schema: &str,
         name: &str,
@@ -96,7 +96,7 @@ impl ScriptEffects {
 
     /// Returns the schema of the relation created by this query string that an unqualified name
     /// refers to.
-    pub(crate) fn schema_of_created(
+    pub(crate) fn created_relation_schema(
         &self,
         name: &str,
         resolver: &NameResolver<'_>,
@@ -109,26 +109,26 @@ impl ScriptEffects {
     }
 
     /// Records a read of a relation that this query string created.
-    pub(crate) fn record_created_read(
+    pub(crate) fn record_created_relation_read(
         &self,
         relation: &pb::RangeVar,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
-        let made = self.find_created(&relation.schemaname, &relation.relname, resolver);
+        let made = self.find_created_relation(&relation.schemaname, &relation.relname, resolver);
         if made.is_some_and(|m| m.content == RowOrigin::Unsure) {
             collector.mark_opaque(OpaqueReason::UnknownRelation(relation.relname.clone()));
         }
     }
 
     /// Records a write to a relation that this query string created.
-    pub(crate) fn record_created_write(
+    pub(crate) fn record_created_relation_write(
         &self,
         relation: &pb::RangeVar,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
-        let made = self.find_created(&relation.schemaname, &relation.relname, resolver);
+        let made = self.find_created_relation(&relation.schemaname, &relation.relname, resolver);
         if made.is_some_and(|m| m.has_write_hooks) {
             let name = format!("view definition or triggers of {}", relation.relname);
             collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
@@ -137,7 +137,7 @@ impl ScriptEffects {
 
     /// Returns true if an earlier statement of the query string changed name resolution or any
     /// definition.
-    pub(crate) fn has_stale_resolution(&self, resolver: &NameResolver<'_>) -> bool {
+    pub(crate) fn is_name_resolution_stale(&self, resolver: &NameResolver<'_>) -> bool {
         self.names_changed || self.has_earlier_ddl(resolver)
     }
 
@@ -159,13 +159,13 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) {
         if !clause.is_plan_only {
-            collector.add_effect(SessionEffect::Definitions);
+            collector.add_session_effect(SessionEffect::Definitions);
             self.definitions_changed = true;
         }
     }
 
     /// Records that a new relation is modelled on `from`, and returns `from` if it is known.
-    pub(crate) fn record_template_table(
+    pub(crate) fn record_definition_copied_from(
         &mut self,
         from: &pb::RangeVar,
         resolver: &mut NameResolver<'_>,
@@ -272,7 +272,7 @@ impl ScriptEffects {
         let listed = drop.objects.iter().enumerate();
         let schemas: Vec<_> = listed
             .map(|(at, it)| {
-                qualify::qualify_listed_object(
+                qualify::qualify_drop_or_comment_target(
                     resolver,
                     at,
                     kind,
@@ -285,7 +285,7 @@ impl ScriptEffects {
             .collect();
         for (object, schema) in drop.objects.iter().zip(schemas) {
             collector.record_object_name(Some(object));
-            if let (true, Some(NodeEnum::List(list))) = (is_relation(kind), &object.node) {
+            if let (true, Some(NodeEnum::List(list))) = (is_relation_kind(kind), &object.node) {
                 let name = parse::strings(&list.items);
                 match name.as_slice() {
                     [name] => self.track_relation_drop(
@@ -312,7 +312,7 @@ impl ScriptEffects {
         }
         let followed = Self::can_track_drop(kind);
         self.dropped |= !clause.is_plan_only;
-        collector.add_effect(SessionEffect::Names);
+        collector.add_session_effect(SessionEffect::Names);
         if followed {
             collector.record_additive_ddl(clause)
         } else {
@@ -322,7 +322,7 @@ impl ScriptEffects {
 
     fn can_track_drop(kind: pb::ObjectType) -> bool {
         use pb::ObjectType as O;
-        is_relation(kind)
+        is_relation_kind(kind)
             || matches!(
                 kind,
                 O::ObjectIndex
@@ -346,20 +346,20 @@ impl ScriptEffects {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        qualify::refuse_numbered_temporary(collector, schema);
-        let found = resolver.names.resolve(resolver.catalog, schema, name);
+        qualify::refuse_numbered_temp_schema(collector, schema);
+        let found = resolver.names.resolve_relation_name(resolver.catalog, schema, name);
         let moved = self.names_changed && schema.is_empty();
         if clause.is_plan_only {
             return;
         }
-        let made = self.find_created(schema, name, resolver).is_some();
+        let made = self.find_created_relation(schema, name, resolver).is_some();
         if moved || self.definitions_changed || (made && found != ResolvedRelation::Unknown) {
             collector.record_stale_name(name);
         }
         match found {
             ResolvedRelation::Relation(found) => {
                 // Dropping a view does not write its base relation.
-                collector.record_single_write(found, &all_columns(Some(found)));
+                collector.record_write_to_one_relation(found, &all_columns(Some(found)));
                 // Stored code may find another relation of this name from now on.
                 self.created.changed_names.insert(found.name.clone());
                 if cascade || !resolver.catalog.children(found.oid).is_empty() {
@@ -372,7 +372,7 @@ impl ScriptEffects {
                 resolver.names.to_mut().temp_relations.retain(|t| t != name)
             }
             ResolvedRelation::Unknown if made => {
-                if cascade || forget_created(self, schema, name, resolver).is_none() {
+                if cascade || remove_created_relation(self, schema, name, resolver).is_none() {
                     self.invalidate_catalog(collector, clause);
                 }
             }
@@ -400,7 +400,7 @@ impl ScriptEffects {
     }
 
     /// Records that all relations of a schema move when the schema is renamed.
-    pub(crate) fn record_schema_move(
+    pub(crate) fn record_schema_rename(
         &mut self,
         from: &str,
         to: &str,
@@ -427,9 +427,10 @@ impl ScriptEffects {
             Some(NodeEnum::PartitionCmd(part)) => part.name.as_ref(),
             _ => None,
         });
-        let made = child.and_then(|c| self.find_created(&c.schemaname, &c.relname, resolver));
+        let made =
+            child.and_then(|c| self.find_created_relation(&c.schemaname, &c.relname, resolver));
         let unknown = child.is_some_and(|c| {
-            resolver.names.resolve(resolver.catalog, &c.schemaname, &c.relname)
+            resolver.names.resolve_relation_name(resolver.catalog, &c.schemaname, &c.relname)
                 == ResolvedRelation::Unknown
         });
         match made {
@@ -451,12 +452,15 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) {
         self.created.mark_write_hook(&relation.schemaname, &relation.relname);
-        let found =
-            resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
+        let found = resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &relation.schemaname,
+            &relation.relname,
+        );
         if let ResolvedRelation::Relation(found) = found {
             // The new trigger is not analysed, so any later use of the relation is unknown.
             let hidden = CreatedRelation { content: RowOrigin::Unsure, has_write_hooks: true };
-            for member in inheritance_family(resolver.catalog, found, false) {
+            for member in relatives_sharing_rows(resolver.catalog, found, false) {
                 self.created.insert(&member.schema, &member.name, hidden);
             }
         }
@@ -468,7 +472,7 @@ impl FactCollector {
     /// Records a catalog change that does not affect the names in this query string.
     pub(crate) fn record_additive_ddl(&mut self, clause: &ClauseContext) {
         if !clause.is_plan_only {
-            self.add_effect(SessionEffect::Definitions);
+            self.add_session_effect(SessionEffect::Definitions);
         }
     }
 
@@ -492,7 +496,7 @@ impl FactCollector {
     }
 
     /// Records that a column is renamed.
-    pub(crate) fn record_column_move(&mut self, relation: &Relation, from: &str, to: &str) {
+    pub(crate) fn record_column_rename(&mut self, relation: &Relation, from: &str, to: &str) {
         self.facts.defined.moves.insert(RenamedRelation {
             oid: relation.oid,
             schema: relation.schema.clone(),
@@ -512,7 +516,7 @@ impl NameResolver<'_> {
         rewriter: &mut MaskRewriter<'_>,
     ) {
         let Some(masks) = rewriter.masks else { return };
-        let members = inheritance_family(self.catalog, relation, false);
+        let members = relatives_sharing_rows(self.catalog, relation, false);
         let masked = |r: &&Relation| {
             masks.masks_of_relation(&r.schema, &r.name).is_some_and(|m| m.contains_key(column))
         };
@@ -530,7 +534,7 @@ fn known_search_path(names: &NameContext, has_changed: bool) -> Option<Vec<&str>
 }
 
 /// Removes the created relation that a name refers to, and returns it with its schema.
-pub(crate) fn forget_created(
+pub(crate) fn remove_created_relation(
     script: &mut ScriptEffects,
     schema: &str,
     name: &str,

@@ -9,7 +9,7 @@ use writ_model::{OpaqueReason, Relation, RelationKind};
 
 use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector};
-use crate::ddl::implicit_alter::is_infallible;
+use crate::ddl::implicit_alter::is_infallible_expression;
 use crate::mask_sql::mask;
 
 impl Analyzer<'_> {
@@ -25,14 +25,16 @@ impl Analyzer<'_> {
     pub(crate) fn refuse_if_masked(&mut self, relation: &Relation, columns: &[String], why: &str) {
         let Self { resolver, collector, code, rewriter, clause, .. } = self;
         let Some(masks) = rewriter.masks else { return };
-        let masked = mask::for_relation(resolver.catalog, masks, relation, false);
+        let masked = mask::effective_column_masks(resolver.catalog, masks, relation, false);
         let view = relation.definition.is_some()
             && resolver.view_exposes_masked(relation, masks, code)
             && (relation.kind == RelationKind::View
                 || resolver.must_refuse_matview(relation, masks, code));
         let columns: Vec<String> =
             columns.iter().filter(|c| masked.contains_key(*c)).cloned().collect();
-        if (view || !columns.is_empty()) && !collector.record_masked_definition(relation, clause) {
+        if (view || !columns.is_empty())
+            && !collector.record_ddl_over_masked_columns(relation, clause)
+        {
             rewriter.refuse_rewrite(format!("{}.{}: {why}", relation.schema, relation.name));
         }
     }
@@ -52,7 +54,7 @@ impl Analyzer<'_> {
 impl FactCollector {
     /// Records that a definition reads masked columns of a relation. Returns true if that can be
     /// approved.
-    pub(crate) fn record_masked_definition(
+    pub(crate) fn record_ddl_over_masked_columns(
         &mut self,
         relation: &Relation,
         clause: &ClauseContext,
@@ -70,7 +72,7 @@ impl DataRetention {
     /// Classifies expressions that PostgreSQL evaluates at once for every row. If one can fail, the
     /// error would quote the value.
     pub(crate) fn for_expressions<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
-        if expressions.all(is_infallible) { Self::Code } else { Self::Rows }
+        if expressions.all(is_infallible_expression) { Self::Code } else { Self::Rows }
     }
 
     /// Classifies a column or constraint that is added to a table.
@@ -89,7 +91,7 @@ impl DataRetention {
     }
 
     /// Returns true inside a definition, where masks cannot be applied.
-    pub(crate) fn is_definition(&self) -> bool {
+    pub(crate) fn is_inside_definition(&self) -> bool {
         *self != Self::Nothing
     }
 }

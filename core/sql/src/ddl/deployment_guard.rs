@@ -23,7 +23,7 @@ pub struct DestroyedData(pub BTreeMap<(u32, i16), String>);
 impl DestroyedData {
     /// Returns a query whose only value is true if any of them holds data, or may. It does not fail if one is gone.
     #[must_use]
-    pub fn has_data_query(&self) -> String {
+    pub fn data_exists_sql(&self) -> String {
         let rows: Vec<String> =
             self.0.keys().map(|(oid, column)| format!("({oid}, {column})")).collect();
         format!(
@@ -57,9 +57,11 @@ pub fn guarded_effects(
     names: &NameContext,
     allowance: &DeploymentAllowance,
 ) -> Result<GuardedEffects, OpaqueReason> {
-    let shortened = limits::check(text).is_err().then(|| limits::without_inserts(text));
+    let shortened = limits::check_and_estimate_depth(text)
+        .is_err()
+        .then(|| limits::strip_insert_statements(text));
     let text = shortened.as_deref().unwrap_or(text);
-    if shortened.is_some() && !may_be_guarded(text) {
+    if shortened.is_some() && !may_have_guarded_statement(text) {
         return Ok(GuardedEffects::default());
     }
     parse::with_enough_stack(text, 0, || {
@@ -83,7 +85,7 @@ pub fn guarded_effects(
 }
 
 /// Returns true if a guarded statement may start somewhere in `text`, which is too large to parse.
-fn may_be_guarded(text: &str) -> bool {
+fn may_have_guarded_statement(text: &str) -> bool {
     const FIRST_WORDS: [&str; 8] =
         ["alter", "copy", "create", "drop", "grant", "reassign", "revoke", "truncate"];
     // A statement follows a semicolon or a comment.
@@ -181,7 +183,7 @@ impl<'c> GuardScan<'c> {
         renamed.filter_map(|it| it.2).chain(table.column(name)).next()
     }
 
-    fn record_destroyed(&mut self, table: &Relation, column: Option<&Column>) {
+    fn record_destroyed_data(&mut self, table: &Relation, column: Option<&Column>) {
         // The request may use the old name or a new one.
         let names = |own: &'_ str, number: Option<i16>| -> Vec<String> {
             let new = self
@@ -207,7 +209,7 @@ impl<'c> GuardScan<'c> {
                 .relations()
                 .iter()
                 .filter(|it| it.parents.contains(&table.oid))
-                .for_each(|it| self.record_destroyed(it, None));
+                .for_each(|it| self.record_destroyed_data(it, None));
         }
     }
 
@@ -225,18 +227,18 @@ impl<'c> GuardScan<'c> {
             ObjectType::ObjectTable => {
                 self.candidate_tables(schema, name)
                     .into_iter()
-                    .for_each(|table| self.record_destroyed(table, None));
+                    .for_each(|table| self.record_destroyed_data(table, None));
                 self.temporary.remove(name);
             }
             ObjectType::ObjectSchema if cascades => {
                 let tables =
                     self.catalog.relations().iter().filter(is_table).filter(|it| it.schema == name);
-                tables.for_each(|table| self.record_destroyed(table, None));
-                self.drop_typed_columns(|schema, _| schema == name);
+                tables.for_each(|table| self.record_destroyed_data(table, None));
+                self.record_columns_of_dropped_type(|schema, _| schema == name);
                 self.found.is_unbounded |= !self.renamed.is_empty();
             }
             ObjectType::ObjectType | ObjectType::ObjectDomain if cascades => {
-                self.drop_typed_columns(|own, typed| {
+                self.record_columns_of_dropped_type(|own, typed| {
                     typed == name && (schema.is_empty() || own == schema)
                 });
                 // The catalog does not say which tables and domains are built on these.
@@ -255,12 +257,12 @@ impl<'c> GuardScan<'c> {
     }
 
     /// Records the columns whose type is dropped. `is_dropped` gets the schema and the name of a type.
-    fn drop_typed_columns(&mut self, is_dropped: impl Fn(&str, &str) -> bool) {
+    fn record_columns_of_dropped_type(&mut self, is_dropped: impl Fn(&str, &str) -> bool) {
         for table in self.catalog.relations().iter().filter(is_table) {
             for column in &table.columns {
                 let plain = column.type_name.trim_end_matches("[]").replace('"', "");
                 if plain.split_once('.').is_some_and(|(schema, name)| is_dropped(schema, name)) {
-                    self.record_destroyed(table, Some(column));
+                    self.record_destroyed_data(table, Some(column));
                 }
             }
         }
@@ -274,7 +276,7 @@ impl<'c> GuardScan<'c> {
         let (mut open, mut seen): (Vec<_>, _) =
             (truncate.relations.iter().flat_map(named).collect(), BTreeSet::new());
         while let Some(table) = open.pop() {
-            self.record_destroyed(table, None);
+            self.record_destroyed_data(table, None);
             if truncate.behavior() == pb::DropBehavior::DropCascade && seen.insert(table.oid) {
                 let keys =
                     self.catalog.constraints(table.oid).filter(|key| key.referenced == table.oid);
@@ -291,7 +293,7 @@ impl<'c> GuardScan<'c> {
                 self.found.is_unbounded |= alter.objtype() == ObjectType::ObjectType;
                 for table in self.range_var_tables(alter.relation.as_ref()) {
                     if let Some(column) = self.find_column(table, &command.name) {
-                        self.record_destroyed(table, Some(column));
+                        self.record_destroyed_data(table, Some(column));
                     }
                 }
             }

@@ -7,21 +7,21 @@
 use pg_query::{NodeEnum, protobuf as pb};
 
 use crate::analyzer::Analyzer;
-use crate::sql_text::escape_strings::with_escape_strings;
-use crate::syntax_tree::nodes::block_body;
+use crate::sql_text::escape_strings::convert_to_escape_strings;
+use crate::syntax_tree::nodes::plpgsql_do_block_body;
 use crate::syntax_tree::{limits, parse};
 
 impl Analyzer<'_> {
     /// Analyses the statements of a DO block. Returns false if the block may contain anything but
     /// simple DDL.
     pub(crate) fn analyze_do_block(&mut self, block: &pb::DoStmt) -> bool {
-        let Some((location, body)) = block_body(block) else { return false };
-        let Some((offset, inner)) = block_statements(body) else { return false };
+        let Some((location, body)) = plpgsql_do_block_body(block) else { return false };
+        let Some((offset, inner)) = extract_do_block_statements(body) else { return false };
         // The server reads the body with the session's value of `standard_conforming_strings`.
-        if with_escape_strings(body).is_some() {
+        if convert_to_escape_strings(body).is_some() {
             return false;
         }
-        let Ok(levels) = limits::check(inner) else { return false };
+        let Ok(levels) = limits::check_and_estimate_depth(inner) else { return false };
         if !parse::fits_on_stack(levels) {
             self.resolver.too_deep = true;
             return true;
@@ -61,7 +61,7 @@ fn is_simple_ddl(statement: &NodeEnum) -> bool {
 ///
 /// PL/pgSQL uses PostgreSQL's own scanner. It treats a statement that does not start with a
 /// PL/pgSQL keyword as SQL, up to the semicolon.
-fn block_statements(body: &str) -> Option<(usize, &str)> {
+fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
     let scanned = pg_query::scan(body).ok()?;
     let mut words = Vec::new();
     for token in &scanned.tokens {

@@ -10,7 +10,7 @@ use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver};
-use crate::names::scope::inheritance_family;
+use crate::names::scope::relatives_sharing_rows;
 use crate::names::search_path::ResolvedRelation;
 
 impl FactCollector {
@@ -25,7 +25,8 @@ impl FactCollector {
         let named = match definition {
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
                 let name = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
-                return self.record_foreign_replaced(name.map_or("", |name| &name.relname), clause);
+                return self
+                    .record_foreign_source_change(name.map_or("", |name| &name.relname), clause);
             }
             Some(NodeEnum::AlterTableStmt(alter))
                 if alter.cmds.iter().any(changes_remote_source) =>
@@ -36,10 +37,10 @@ impl FactCollector {
                 if rename.rename_type() == pb::ObjectType::ObjectSchema =>
             {
                 // The remote schema defaults to the local schema's name.
-                let mut relations = resolver.catalog.base().relations().iter();
+                let mut relations = resolver.catalog.base_catalog().relations().iter();
                 if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
                 {
-                    self.record_foreign_replaced(&found.name, clause);
+                    self.record_foreign_source_change(&found.name, clause);
                 }
                 None
             }
@@ -48,17 +49,19 @@ impl FactCollector {
             _ => None,
         };
         let Some(named) = named else { return };
-        if let ResolvedRelation::Relation(found) =
-            resolver.names.resolve(resolver.catalog, &named.schemaname, &named.relname)
-            && let Some(table) = inheritance_family(resolver.catalog, found, false)
-                .into_iter()
-                .find(|r| is_foreign(r))
+        if let ResolvedRelation::Relation(found) = resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &named.schemaname,
+            &named.relname,
+        ) && let Some(table) = relatives_sharing_rows(resolver.catalog, found, false)
+            .into_iter()
+            .find(|r| is_foreign(r))
         {
-            self.record_foreign_replaced(&table.name, clause);
+            self.record_foreign_source_change(&table.name, clause);
         }
     }
 
-    fn record_foreign_replaced(&mut self, table: &str, clause: &ClauseContext) {
+    fn record_foreign_source_change(&mut self, table: &str, clause: &ClauseContext) {
         if !clause.is_plan_only {
             self.facts.defined.replaces.insert(format!("foreign table {table}"));
         }

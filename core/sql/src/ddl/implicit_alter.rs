@@ -25,7 +25,7 @@ impl DdlAnalyzer<'_, '_> {
         let schema = collector.record_new_schema(create, resolver, clause);
         // The elements look for names in the new schema first.
         script.creates_schema = true;
-        create.schema_elts.sort_by_key(creation_order);
+        create.schema_elts.sort_by_key(schema_element_rank);
         for element in &mut create.schema_elts {
             qualify_schema_element(element, &schema);
             self.walk.analyze_statement(element);
@@ -42,8 +42,11 @@ impl FactCollector {
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) -> Option<Relation> {
-        let found =
-            resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
+        let found = resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &relation.schemaname,
+            &relation.relname,
+        );
         let ResolvedRelation::Relation(found) = found else { return None };
         self.add_kind(Kind::Alter, clause);
         Some(found.clone())
@@ -51,7 +54,7 @@ impl FactCollector {
 
     /// Records an ALTER if an expression of extended statistics can fail, because ANALYZE then
     /// fails too.
-    pub(crate) fn record_statistics_alter(
+    pub(crate) fn record_alter_if_stats_can_fail(
         &mut self,
         relation: &pb::RangeVar,
         stats: &pb::CreateStatsStmt,
@@ -62,7 +65,7 @@ impl FactCollector {
             Some(NodeEnum::StatsElem(element)) => element.expr.as_deref(),
             _ => None,
         });
-        if !parts.into_iter().all(is_infallible) {
+        if !parts.into_iter().all(is_infallible_expression) {
             self.record_implicit_alter(relation, resolver, clause);
         }
     }
@@ -90,7 +93,7 @@ impl FactCollector {
 
     /// Records that a new relation shadows another one in the default search path. Other sessions'
     /// writes would go to the new relation.
-    pub(crate) fn record_shadowing(
+    pub(crate) fn record_relation_shadowing(
         &mut self,
         schema: &str,
         name: &str,
@@ -106,7 +109,7 @@ impl FactCollector {
         let is_before = |other: &Relation| {
             place(schema).is_some_and(|own| place(&other.schema).is_none_or(|place| own < place))
         };
-        let others = resolver.catalog.base().relations_named(name);
+        let others = resolver.catalog.base_catalog().relations_named(name);
         let mut others = others.filter(|other| is_before(other) && !other.is_system());
         if !clause.is_plan_only && others.next().is_some() {
             self.facts.defined.replaces.insert(format!("{schema}.{name}"));
@@ -122,7 +125,7 @@ impl FactCollector {
         clause: &ClauseContext,
     ) -> String {
         self.add_kind(Kind::Create, clause);
-        self.add_effect(SessionEffect::Names);
+        self.add_session_effect(SessionEffect::Names);
         let name = match (create.schemaname.as_str(), &create.authrole) {
             ("", Some(role)) => resolver.role_name(role),
             (name, _) => name.to_owned(),
@@ -138,7 +141,7 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Returns the statement kind for CREATE EXTENSION IF NOT EXISTS of an installed extension.
     /// Dumps begin with this statement.
-    pub(crate) fn noop_extension_kind(&self, statement: &NodeEnum) -> Option<Kind> {
+    pub(crate) fn kind_if_extension_installed(&self, statement: &NodeEnum) -> Option<Kind> {
         let NodeEnum::CreateExtensionStmt(asked) = statement else { return None };
         // Every database has it from the start.
         let is_there = asked.extname == "plpgsql"
@@ -164,7 +167,7 @@ impl ScriptEffects {
     ///
     /// Migrations create a table and its unique index together, so UNIQUE does not count while the
     /// table's row estimate is zero.
-    pub(crate) fn record_index_alter(
+    pub(crate) fn record_alter_if_index_can_reject(
         &mut self,
         relation: &pb::RangeVar,
         index: &pb::IndexStmt,
@@ -176,12 +179,15 @@ impl ScriptEffects {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
         });
-        let found =
-            resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname);
+        let found = resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &relation.schemaname,
+            &relation.relname,
+        );
         let has_rows =
             matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
         if index.unique && has_rows
-            || !parts.chain(index.where_clause.as_deref()).all(is_infallible)
+            || !parts.chain(index.where_clause.as_deref()).all(is_infallible_expression)
         {
             collector.record_implicit_alter(relation, resolver, clause);
         }
@@ -201,25 +207,23 @@ impl ScriptEffects {
         if name.is_empty() {
             return;
         }
-        let schema =
-            match resolver.names.resolve(resolver.catalog, &table.schemaname, &table.relname) {
-                ResolvedRelation::Relation(found) => found.schema.clone(),
-                _ => {
-                    let temporary = table.relpersistence == "t";
-                    creation_schema(
-                        &resolver.names,
-                        &table.schemaname,
-                        temporary,
-                        !self.names_changed,
-                    )
-                }
-            };
+        let schema = match resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &table.schemaname,
+            &table.relname,
+        ) {
+            ResolvedRelation::Relation(found) => found.schema.clone(),
+            _ => {
+                let temporary = table.relpersistence == "t";
+                creation_schema(&resolver.names, &table.schemaname, temporary, !self.names_changed)
+            }
+        };
         self.created.changed_names.insert(name.to_owned());
-        collector.record_shadowing(&schema, name, resolver, clause);
+        collector.record_relation_shadowing(&schema, name, resolver, clause);
     }
 
     /// Records the names of the keys and sequences that a table element creates.
-    pub(crate) fn record_key_names(
+    pub(crate) fn record_key_and_sequence_names(
         &mut self,
         table: &pb::RangeVar,
         element: &Node,
@@ -229,11 +233,11 @@ impl ScriptEffects {
     ) {
         match &element.node {
             Some(NodeEnum::ColumnDef(column)) => {
-                if has_sequence(column) {
+                if is_serial_or_identity(column) {
                     record_sequence_names(self, &table.relname, &column.colname, resolver);
                 }
                 column.constraints.iter().for_each(|part| {
-                    self.record_key_names(table, part, resolver, collector, clause)
+                    self.record_key_and_sequence_names(table, part, resolver, collector, clause)
                 });
             }
             Some(NodeEnum::Constraint(constraint)) => {
@@ -277,20 +281,20 @@ pub(super) fn record_sequence_names(
                 && stem.starts_with(start)
                 && stem.ends_with("_seq"))
     };
-    let existing = resolver.catalog.base().relations().iter().map(|it| &it.name);
+    let existing = resolver.catalog.base_catalog().relations().iter().map(|it| &it.name);
     script.created.changed_names.extend(existing.filter(may_be).cloned());
     script.created.changed_names.insert(usual);
 }
 
 /// Returns true for a serial or identity column.
-fn has_sequence(column: &pb::ColumnDef) -> bool {
+fn is_serial_or_identity(column: &pb::ColumnDef) -> bool {
     let is_identity = |part: &Node| matches!(&part.node, Some(NodeEnum::Constraint(it)) if it.contype() == pb::ConstrType::ConstrIdentity);
     let mut type_name = column.type_name.iter().flat_map(|it| parse::strings(&it.names));
     type_name.any(|name| name.contains("serial")) || column.constraints.iter().any(is_identity)
 }
 
 /// Returns the rank of an element of CREATE SCHEMA in the order in which PostgreSQL runs them.
-fn creation_order(element: &Node) -> u8 {
+fn schema_element_rank(element: &Node) -> u8 {
     match &element.node {
         Some(NodeEnum::CreateSeqStmt(_)) => 0,
         Some(NodeEnum::CreateStmt(_)) => 1,
@@ -315,9 +319,9 @@ fn qualify_schema_element(element: &mut Node, schema: &str) {
 }
 
 /// Returns true if an expression cannot fail on any row.
-pub(crate) fn is_infallible(node: &Node) -> bool {
-    let all = |nodes: &[Node]| nodes.iter().all(is_infallible);
-    let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible);
+pub(crate) fn is_infallible_expression(node: &Node) -> bool {
+    let all = |nodes: &[Node]| nodes.iter().all(is_infallible_expression);
+    let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible_expression);
     match &node.node {
         None | Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
         Some(NodeEnum::NullTest(test)) => part(&test.arg),

@@ -27,7 +27,7 @@ use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::state::DataRetention;
 use crate::analyzer::{Analyzer, DdlAnalyzer, FactCollector, NameResolver, ScriptEffects};
-use crate::names::scope::{RangeEntry, all_columns, inheritance_family};
+use crate::names::scope::{RangeEntry, all_columns, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
 use crate::syntax_tree::parse;
@@ -77,8 +77,8 @@ impl DdlAnalyzer<'_, '_> {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         collector.check_remote_source_ddl(node.node.as_ref(), resolver, clause);
         script.created.changes_permanent |=
-            temporary_relations::changes_permanent(script, node, resolver, clause);
-        stored_code::analyze_and_record(self.walk, node, |walk, node| {
+            temporary_relations::may_change_permanent_objects(script, node, resolver, clause);
+        stored_code::analyze_and_record_stored_code(self.walk, node, |walk, node| {
             walk.ddl().analyze_relation_ddl(node)
         });
     }
@@ -110,12 +110,15 @@ impl DdlAnalyzer<'_, '_> {
                 for object in &grant.objects {
                     collector.record_object_name(Some(object));
                     if let Some(NodeEnum::RangeVar(it)) = &object.node {
-                        let found =
-                            resolver.names.resolve(resolver.catalog, &it.schemaname, &it.relname);
+                        let found = resolver.names.resolve_relation_name(
+                            resolver.catalog,
+                            &it.schemaname,
+                            &it.relname,
+                        );
                         resolver.qualify_relation(it, found, script, collector, clause);
                     }
                 }
-                collector.invalidate_names(script);
+                collector.invalidate_name_resolution(script);
             }
             Some(NodeEnum::CreateSeqStmt(create)) => {
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
@@ -133,7 +136,7 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::AlterSeqStmt(alter)) => {
                 self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                self.record_altered(alter.sequence.as_ref(), false);
+                self.record_altered_relation(alter.sequence.as_ref(), false);
             }
             _ => self.analyze_metadata_change(node),
         }
@@ -142,7 +145,7 @@ impl DdlAnalyzer<'_, '_> {
     fn analyze_create_view(&mut self, view: &mut pb::ViewStmt) {
         let Analyzer { resolver, collector, clause, .. } = self.walk;
         collector.add_kind(Kind::Create, clause);
-        collector.add_effect(SessionEffect::Names);
+        collector.add_session_effect(SessionEffect::Names);
         let temporary_before = resolver.qualifiers.temporary_uses;
         self.walk.with_retention(DataRetention::Code, |walk| view.query.children(walk));
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
@@ -169,7 +172,8 @@ impl DdlAnalyzer<'_, '_> {
             Some(NodeEnum::RenameStmt(rename)) => self.analyze_rename(rename),
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
                 self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                let moved = self.record_altered(alter.relation.as_ref(), self.walk.clause.in_body);
+                let moved =
+                    self.record_altered_relation(alter.relation.as_ref(), self.walk.clause.in_body);
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 if let Some(relation) = &moved {
                     script.record_relation_move(
@@ -178,14 +182,19 @@ impl DdlAnalyzer<'_, '_> {
                         &relation.name,
                         collector,
                     );
-                    collector.record_shadowing(&alter.newschema, &relation.name, resolver, clause);
+                    collector.record_relation_shadowing(
+                        &alter.newschema,
+                        &relation.name,
+                        resolver,
+                        clause,
+                    );
                 }
                 collector.record_object_name(alter.object.as_deref());
                 script.invalidate_catalog(collector, clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
                 self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
-                self.record_altered(alter.relation.as_ref(), false);
+                self.record_altered_relation(alter.relation.as_ref(), false);
                 let Analyzer { collector, clause, .. } = self.walk;
                 collector.record_object_name(alter.object.as_deref());
                 collector.record_additive_ddl(clause);
@@ -194,7 +203,7 @@ impl DdlAnalyzer<'_, '_> {
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 collector.add_kind(Kind::Alter, clause);
                 collector.record_object_name(comment.object.as_deref());
-                let _ = qualify::qualify_listed_object(
+                let _ = qualify::qualify_drop_or_comment_target(
                     resolver,
                     0,
                     comment.objtype(),
@@ -218,9 +227,10 @@ impl DdlAnalyzer<'_, '_> {
         for parent in &create.inh_relations {
             if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-                let found = script.record_template_table(parent, resolver, collector, clause);
+                let found =
+                    script.record_definition_copied_from(parent, resolver, collector, clause);
                 if create.partbound.is_some() {
-                    self.record_partition_reads(found.as_ref());
+                    self.record_default_partition_scan(found.as_ref());
                 }
             }
         }
@@ -238,7 +248,8 @@ impl DdlAnalyzer<'_, '_> {
         collector.record_parent_alter(create, resolver, clause);
         if let Some(relation) = &create.relation {
             for element in create.table_elts.iter().chain(&create.constraints) {
-                script.record_key_names(relation, element, resolver, collector, clause);
+                script
+                    .record_key_and_sequence_names(relation, element, resolver, collector, clause);
             }
             script.record_new_relation(
                 relation,
@@ -303,7 +314,8 @@ impl DdlAnalyzer<'_, '_> {
             }
             Some(NodeEnum::TableLikeClause(like)) => {
                 if let Some(relation) = &like.relation {
-                    let _ = script.record_template_table(relation, resolver, collector, clause);
+                    let _ =
+                        script.record_definition_copied_from(relation, resolver, collector, clause);
                 }
             }
             Some(NodeEnum::PartitionCmd(part)) => {
@@ -341,7 +353,7 @@ impl DdlAnalyzer<'_, '_> {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(index.idxname.clone());
-        collector.add_effect(SessionEffect::Definitions);
+        collector.add_session_effect(SessionEffect::Definitions);
         let Some(relation) = index.relation.clone() else { return };
         let found = collector.record_relation_use(&relation, resolver, script, clause);
         if index.unique {
@@ -359,7 +371,7 @@ impl DdlAnalyzer<'_, '_> {
         if let Some(found) = &found {
             collector.record_index_order(found, index, clause);
         }
-        script.record_index_alter(&relation, index, resolver, collector, clause);
+        script.record_alter_if_index_can_reject(&relation, index, resolver, collector, clause);
         let computed = index.index_params.iter().filter_map(|part| match &part.node {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
@@ -373,9 +385,9 @@ impl DdlAnalyzer<'_, '_> {
 
     /// Records the reads caused by a new partition. PostgreSQL checks that no row of the default
     /// partition belongs in it.
-    pub(crate) fn record_partition_reads(&mut self, parent: Option<&Relation>) {
+    pub(crate) fn record_default_partition_scan(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let keys = self.walk.resolver.catalog.keys(parent.oid);
+        let keys = self.walk.resolver.catalog.relation_constraints(parent.oid);
         let asked: BTreeSet<i16> = keys
             .filter(|k| {
                 k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid
@@ -391,23 +403,23 @@ impl DdlAnalyzer<'_, '_> {
 
     /// Records an altered relation. `renames` is true if its columns may have other names
     /// afterwards.
-    pub(crate) fn record_altered(
+    pub(crate) fn record_altered_relation(
         &mut self,
         relation: Option<&pb::RangeVar>,
         renames: bool,
     ) -> Option<Relation> {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let relation = relation?;
-        qualify::refuse_numbered_temporary(collector, &relation.schemaname);
+        qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
         collector.facts.defines.insert(relation.relname.clone());
         script.created.changed_names.insert(relation.relname.clone());
         let found = collector.record_relation_use(relation, resolver, script, clause)?;
         if clause.is_plan_only {
             collector.record_read(&found, &[], false, resolver, clause);
         } else {
-            let members = inheritance_family(resolver.catalog, &found, false);
+            let members = relatives_sharing_rows(resolver.catalog, &found, false);
             script.created.changed_names.extend(members.iter().map(|it| it.name.clone()));
-            collector.record_family_altered(&found, resolver);
+            collector.record_inheritance_tree_ddl(&found, resolver);
         }
         if renames {
             self.walk.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
@@ -451,16 +463,17 @@ impl DdlAnalyzer<'_, '_> {
                 | NodeEnum::AlterPolicyStmt(_)
                 | NodeEnum::CreateTrigStmt(_)
                 | NodeEnum::RuleStmt(_),
-            ) => self.analyze_row_hook_ddl(node),
+            ) => self.analyze_policy_trigger_or_rule(node),
             Some(other) => {
                 let Analyzer { resolver, script, collector, clause, .. } = self.walk;
                 collector.record_ddl_settings(other, clause);
                 if script.analyze_additive_ddl(other, resolver, collector, clause) {
-                } else if let Some(kind) =
-                    resolver.noop_extension_kind(other).or_else(|| rowless_statement_kind(other))
+                } else if let Some(kind) = resolver
+                    .kind_if_extension_installed(other)
+                    .or_else(|| rowless_statement_kind(other))
                 {
                     collector.add_kind(kind, clause);
-                    collector.invalidate_names(script);
+                    collector.invalidate_name_resolution(script);
                     script.invalidate_catalog(collector, clause);
                 } else {
                     collector.add_kind(Kind::Unknown, clause);
@@ -505,12 +518,12 @@ impl DdlAnalyzer<'_, '_> {
             _ => None,
         });
         if let Some(table) = &table {
-            collector.record_statistics_alter(table, stats, resolver, clause);
+            collector.record_alter_if_stats_can_fail(table, stats, resolver, clause);
         }
         self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
             stats.exprs.children(walk)
         });
-        self.walk.collector.add_effect(SessionEffect::Definitions);
+        self.walk.collector.add_session_effect(SessionEffect::Definitions);
     }
 }
 
@@ -519,7 +532,7 @@ impl FactCollector {
     /// schema.
     pub(crate) fn record_creation_schema(&mut self, name: &[Node]) {
         if parse::strings(name).first().is_some_and(|schema| schema.starts_with("pg_temp")) {
-            self.add_effect(SessionEffect::Names);
+            self.add_session_effect(SessionEffect::Names);
         }
     }
 
@@ -543,7 +556,8 @@ impl NameResolver<'_> {
     /// Returns all columns if the key is unknown.
     fn primary_key_columns(&self, relation: Option<&Relation>) -> Vec<String> {
         let Some(relation) = relation else { return Vec::new() };
-        let mut keys = self.catalog.keys(relation.oid).filter(|k| k.relation == relation.oid);
+        let mut keys =
+            self.catalog.relation_constraints(relation.oid).filter(|k| k.relation == relation.oid);
         let Some(key) = keys.find(|k| k.kind == RelationConstraintKind::Primary) else {
             return all_columns(Some(relation));
         };
@@ -555,7 +569,7 @@ impl NameResolver<'_> {
 impl ScriptEffects {
     /// Returns true if a statement alters an index, and records its name. The snapshot does not
     /// include indexes.
-    pub(crate) fn record_if_index(
+    pub(crate) fn record_name_if_alter_index(
         &self,
         kind: pb::ObjectType,
         relation: Option<&pb::RangeVar>,
@@ -569,13 +583,14 @@ impl ScriptEffects {
         // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
         // be that of a relation in any schema.
         let (schema, name) = (&relation.schemaname, &relation.relname);
-        qualify::refuse_numbered_temporary(collector, schema);
+        qualify::refuse_numbered_temp_schema(collector, schema);
         let may_be_another = match schema.as_str() {
-            "" => qualify::is_name_in_use(resolver, name, self),
+            "" => qualify::is_relation_name_in_use(resolver, name, self),
             _ => {
-                resolver.names.resolve(resolver.catalog, schema, name) != ResolvedRelation::Unknown
+                resolver.names.resolve_relation_name(resolver.catalog, schema, name)
+                    != ResolvedRelation::Unknown
             }
         };
-        !may_be_another && self.find_created(schema, name, resolver).is_none()
+        !may_be_another && self.find_created_relation(schema, name, resolver).is_none()
     }
 }

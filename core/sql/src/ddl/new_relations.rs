@@ -8,16 +8,21 @@ use writ_model::StatementKind as Kind;
 use crate::analyzer::{FactCollector, NameResolver, ScriptEffects};
 use crate::names::overlay::RowOrigin;
 use crate::names::search_path::ResolvedRelation;
-use crate::syntax_tree::nodes::is_relation;
+use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
-fn is_new(script: &ScriptEffects, schema: &str, name: &str, resolver: &NameResolver<'_>) -> bool {
+fn is_own_temporary_relation(
+    script: &ScriptEffects,
+    schema: &str,
+    name: &str,
+    resolver: &NameResolver<'_>,
+) -> bool {
     if script.names_changed || script.definitions_changed {
         return false;
     }
     match (
-        script.find_created(schema, name, resolver),
-        resolver.names.resolve(resolver.catalog, schema, name),
+        script.find_created_relation(schema, name, resolver),
+        resolver.names.resolve_relation_name(resolver.catalog, schema, name),
     ) {
         (Some(made), _) => {
             made.content == RowOrigin::Own
@@ -50,12 +55,14 @@ pub(crate) fn targets_only_temporary(
     statement: &Node,
     resolver: &NameResolver<'_>,
 ) -> bool {
-    all_targets_match(statement, |schema, name| is_new(script, schema, name, resolver))
+    all_ddl_targets_match(statement, |schema, name| {
+        is_own_temporary_relation(script, schema, name, resolver)
+    })
 }
 
 /// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
 /// name of each.
-pub(super) fn all_targets_match(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
+pub(super) fn all_ddl_targets_match(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
     let target = |relation: &Option<pb::RangeVar>| {
         relation.as_ref().is_some_and(|it| test(&it.schemaname, &it.relname))
     };
@@ -70,7 +77,7 @@ pub(super) fn all_targets_match(statement: &Node, test: impl Fn(&str, &str) -> b
         let mut parts = parse::strings(&list.items);
         parts.truncate(parts.len().saturating_sub(usize::from(is_part)));
         match parts.as_slice() {
-            _ if !is_part && !is_relation(kind) => false,
+            _ if !is_part && !is_relation_kind(kind) => false,
             [name] => test("", name),
             [schema, name] => test(schema, name),
             _ => false,
@@ -113,9 +120,9 @@ pub(crate) fn finalize_ddl_facts(
     if !script.definitions_changed {
         let is_added = |(schema, name): &&(String, String)| {
             !["", "pg_temp"].contains(&schema.as_str())
-                && resolver.catalog.base().relation(schema, name).is_none()
+                && resolver.catalog.base_catalog().relation(schema, name).is_none()
                 && script
-                    .find_created(schema, name, resolver)
+                    .find_created_relation(schema, name, resolver)
                     .is_some_and(|it| it.content == RowOrigin::Own)
         };
         collector.facts.defined.creates =

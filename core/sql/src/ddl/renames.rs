@@ -5,10 +5,10 @@ use writ_model::facts::SessionEffect;
 use writ_model::{Relation, RelationKind, StatementKind as Kind};
 
 use crate::analyzer::{Analyzer, DdlAnalyzer};
-use crate::ddl::catalog_changes::forget_created;
+use crate::ddl::catalog_changes::remove_created_relation;
 use crate::ddl::definitions::column_from_definition;
 use crate::names::overlay::{CreatedRelation, RowOrigin};
-use crate::names::scope::{all_columns, inheritance_family};
+use crate::names::scope::{all_columns, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
@@ -21,10 +21,10 @@ impl DdlAnalyzer<'_, '_> {
         collector.record_object_name(rename.object.as_deref());
         collector.facts.defines.insert(rename.newname.clone());
         // A schema of the search path, or a temporary relation.
-        collector.add_effect(SessionEffect::Names);
+        collector.add_session_effect(SessionEffect::Names);
         match rename.rename_type() {
             kind @ O::ObjectIndex
-                if self.walk.script.record_if_index(
+                if self.walk.script.record_name_if_alter_index(
                     kind,
                     rename.relation.as_ref(),
                     &self.walk.resolver,
@@ -42,7 +42,7 @@ impl DdlAnalyzer<'_, '_> {
             | O::ObjectSequence => self.track_relation_rename(rename),
             O::ObjectColumn => self.track_column_rename(rename),
             O::ObjectTabconstraint | O::ObjectTrigger | O::ObjectPolicy => {
-                self.record_altered(rename.relation.as_ref(), false);
+                self.record_altered_relation(rename.relation.as_ref(), false);
                 self.walk.collector.record_additive_ddl(&self.walk.clause);
             }
             O::ObjectFunction | O::ObjectProcedure | O::ObjectRoutine | O::ObjectAggregate => {
@@ -56,14 +56,14 @@ impl DdlAnalyzer<'_, '_> {
                     script.created.changed_names.insert(rename.newname.clone());
                 }
                 if kind == O::ObjectSchema {
-                    script.record_schema_move(
+                    script.record_schema_rename(
                         &rename.subname,
                         &rename.newname,
                         resolver,
                         collector,
                     );
                 }
-                self.record_altered(rename.relation.as_ref(), true);
+                self.record_altered_relation(rename.relation.as_ref(), true);
                 self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
             }
         }
@@ -75,28 +75,34 @@ impl DdlAnalyzer<'_, '_> {
             return script.invalidate_catalog(collector, clause);
         };
         // In a function body, later statements would read under the new name.
-        let found = self.record_altered(Some(relation), self.walk.clause.in_body);
+        let found = self.record_altered_relation(Some(relation), self.walk.clause.in_body);
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let schema = relation.schemaname.as_str();
         script.created.changed_names.insert(rename.newname.clone());
         match found {
             Some(found) => {
                 script.record_relation_move(&found, &found.schema, &rename.newname, collector);
-                let alone = inheritance_family(resolver.catalog, &found, false).len() == 1;
+                let alone = relatives_sharing_rows(resolver.catalog, &found, false).len() == 1;
                 if !alone || found.kind != RelationKind::Table {
                     return script.invalidate_catalog(collector, clause);
                 }
                 // Names that the new name may shadow become unknown.
                 let own = CreatedRelation { content: RowOrigin::Unsure, has_write_hooks: true };
-                let taken = resolver.names.resolve(resolver.catalog, schema, &rename.newname);
+                let taken =
+                    resolver.names.resolve_relation_name(resolver.catalog, schema, &rename.newname);
                 if taken != ResolvedRelation::Unknown {
                     script.created.insert(&found.schema, &rename.newname, own);
                 }
-                collector.record_shadowing(&found.schema, &rename.newname, resolver, clause);
+                collector.record_relation_shadowing(
+                    &found.schema,
+                    &rename.newname,
+                    resolver,
+                    clause,
+                );
                 let renamed = Relation { name: rename.newname.clone(), ..found };
                 script.update_overlay(renamed.oid, Some(renamed), resolver, clause);
             }
-            None => match forget_created(script, schema, &relation.relname, resolver) {
+            None => match remove_created_relation(script, schema, &relation.relname, resolver) {
                 Some((schema, made)) => script.created.insert(&schema, &rename.newname, made),
                 None => {
                     return script.invalidate_catalog(collector, clause);
@@ -108,15 +114,17 @@ impl DdlAnalyzer<'_, '_> {
 
     fn track_column_rename(&mut self, rename: &pb::RenameStmt) {
         // In a function body, later statements would read under the new name.
-        let Some(found) = self.record_altered(rename.relation.as_ref(), self.walk.clause.in_body)
+        let Some(found) =
+            self.record_altered_relation(rename.relation.as_ref(), self.walk.clause.in_body)
         else {
             // The columns of a relation that this query string created are not tracked.
             return self.walk.collector.record_additive_ddl(&self.walk.clause);
         };
-        let members: Vec<Relation> = inheritance_family(self.walk.resolver.catalog, &found, false)
-            .into_iter()
-            .cloned()
-            .collect();
+        let members: Vec<Relation> =
+            relatives_sharing_rows(self.walk.resolver.catalog, &found, false)
+                .into_iter()
+                .cloned()
+                .collect();
         let holds_rows =
             |of: &Relation| matches!(of.kind, RelationKind::Table | RelationKind::PartitionedTable);
         if !members.iter().all(holds_rows) {
@@ -130,7 +138,7 @@ impl DdlAnalyzer<'_, '_> {
         resolver.refuse_new_masked_column(&found, &rename.newname, rewriter);
         members
             .iter()
-            .for_each(|m| collector.record_column_move(m, &rename.subname, &rename.newname));
+            .for_each(|m| collector.record_column_rename(m, &rename.subname, &rename.newname));
         if members.len() > 1 {
             return script.invalidate_catalog(collector, clause);
         }
@@ -153,12 +161,14 @@ impl DdlAnalyzer<'_, '_> {
         if command.behavior() == pb::DropBehavior::DropCascade {
             return script.invalidate_catalog(collector, clause);
         }
-        let found =
-            match resolver.names.resolve(resolver.catalog, &relation.schemaname, &relation.relname)
-            {
-                ResolvedRelation::Relation(found) => Some(found.clone()),
-                _ => None,
-            };
+        let found = match resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &relation.schemaname,
+            &relation.relname,
+        ) {
+            ResolvedRelation::Relation(found) => Some(found.clone()),
+            _ => None,
+        };
         match command.subtype() {
             T::AtAddColumn | T::AtDropColumn => match found {
                 Some(found) => self.track_column_change(found, command),

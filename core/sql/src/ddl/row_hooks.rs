@@ -11,7 +11,7 @@ use crate::syntax_tree::visitor::Children;
 impl DdlAnalyzer<'_, '_> {
     /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
     /// relation.
-    pub(crate) fn analyze_row_hook_ddl(&mut self, node: &mut Node) {
+    pub(crate) fn analyze_policy_trigger_or_rule(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreatePolicyStmt(policy)) => {
                 let Analyzer { resolver, collector, clause, .. } = self.walk;
@@ -63,7 +63,7 @@ impl DdlAnalyzer<'_, '_> {
         }
         let Analyzer { collector, clause, .. } = self.walk;
         // A temporary table with triggers or rules runs code.
-        collector.add_effect(SessionEffect::Names);
+        collector.add_session_effect(SessionEffect::Names);
         collector.record_additive_ddl(clause);
     }
 

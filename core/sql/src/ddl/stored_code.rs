@@ -15,10 +15,10 @@ use writ_model::{Catalog, Function, StatementKind};
 use super::definitions::multirange_name;
 use super::statement_kinds::rowless_statement_kind;
 use crate::analyzer::{Analyzer, NameResolver, ScriptEffects};
-use crate::builtin_functions::is_storable;
+use crate::builtin_functions::is_allowed_in_stored_expression;
 use crate::names::search_path::{ResolvedRelation, parse_search_path};
 use crate::routines::implicit_code::bare_type_name;
-use crate::syntax_tree::nodes::is_relation;
+use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
 /// What a DDL statement stores.
@@ -32,7 +32,7 @@ enum StoredContent {
 }
 
 /// Runs `analyse` on a DDL statement, and records the code that the statement stores.
-pub(super) fn analyze_and_record<'a>(
+pub(super) fn analyze_and_record_stored_code<'a>(
     walk: &mut Analyzer<'a>,
     node: &mut Node,
     analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
@@ -43,7 +43,7 @@ pub(super) fn analyze_and_record<'a>(
     else {
         return analyse(walk, node);
     };
-    let relation = match stored_content(walk.resolver.catalog.base(), statement) {
+    let relation = match classify_stored_code(walk.resolver.catalog.base_catalog(), statement) {
         StoredContent::Nothing => return analyse(walk, node),
         StoredContent::Code(code) => {
             walk.collector.facts.defined.code.insert(code);
@@ -51,8 +51,8 @@ pub(super) fn analyze_and_record<'a>(
         }
         StoredContent::Expressions(relation) => relation,
     };
-    remove_own_sequences(&walk.script, statement, &walk.resolver);
-    let copied = copied_functions(&walk.resolver, statement);
+    strip_own_sequence_defaults(&walk.script, statement, &walk.resolver);
+    let copied = functions_copied_to_new_table(&walk.resolver, statement);
     // The analysis reports each function, type and view only once, so it starts without any.
     let before = (
         take(&mut walk.collector.facts.functions),
@@ -63,16 +63,17 @@ pub(super) fn analyze_and_record<'a>(
     let functions = replace(&mut walk.collector.facts.functions, before.0);
     let types = replace(&mut walk.code.implicit_uses.types, before.1);
     walk.resolver.views_seen.extend(before.2);
-    let catalog = walk.resolver.catalog.base();
+    let catalog = walk.resolver.catalog.base_catalog();
     let unlisted =
         functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
-    let unlisted = unlisted.chain(types.iter().filter(|name| type_has_code(catalog, name)));
+    let unlisted =
+        unlisted.chain(types.iter().filter(|name| type_can_run_user_code(catalog, name)));
     walk.collector.facts.defined.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
     walk.collector.facts.functions.extend(functions);
     walk.code.implicit_uses.types.extend(types);
 }
 
-fn stored_content(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
+fn classify_stored_code(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
     use NodeEnum as N;
     let expressions = |relation: Option<&pb::RangeVar>| {
         StoredContent::Expressions(relation.map(|it| it.relname.clone()).unwrap_or_default())
@@ -115,23 +116,25 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
         | N::SecLabelStmt(_)
         | N::GrantStmt(_)
         | N::DropStmt(_) => true,
-        N::CreateEnumStmt(it) => is_new_type_name(catalog, &parse::strings(&it.type_name)),
+        N::CreateEnumStmt(it) => {
+            is_non_shadowing_type_name(catalog, &parse::strings(&it.type_name))
+        }
         N::CreateRangeStmt(it) => {
             let name = parse::strings(&it.type_name);
             // A range type and its multirange type come with functions of their names.
             multirange_name(&it.params).is_some_and(|multirange| {
                 let mut constructors = name.last().into_iter().chain(&multirange);
                 constructors.all(|name| catalog.functions_named(name).next().is_none())
-            }) && is_new_type_name(catalog, &name)
+            }) && is_non_shadowing_type_name(catalog, &name)
         }
         N::DefineStmt(it) => it.kind() == T::ObjectCollation,
         N::RenameStmt(it) => match it.rename_type() {
             T::ObjectSchema => !has_functions(&it.subname),
-            T::ObjectType => is_new_type_name(catalog, std::slice::from_ref(&it.newname)),
-            kind => runs_no_own_code(kind),
+            T::ObjectType => is_non_shadowing_type_name(catalog, std::slice::from_ref(&it.newname)),
+            kind => is_object_kind_without_code(kind),
         },
-        N::AlterObjectSchemaStmt(it) => runs_no_own_code(it.object_type()),
-        N::AlterOwnerStmt(it) => runs_no_own_code(it.object_type()),
+        N::AlterObjectSchemaStmt(it) => is_object_kind_without_code(it.object_type()),
+        N::AlterOwnerStmt(it) => is_object_kind_without_code(it.object_type()),
         // These need the permission to administer the server, which includes running any code.
         _ => rowless_statement_kind(statement).is_some_and(|kind| {
             matches!(kind, StatementKind::Role | StatementKind::Grant | StatementKind::Server)
@@ -140,9 +143,9 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
 }
 
 /// Returns true if objects of this kind run no code under their own name or with their owner's rights.
-fn runs_no_own_code(kind: pb::ObjectType) -> bool {
+fn is_object_kind_without_code(kind: pb::ObjectType) -> bool {
     use pb::ObjectType as T;
-    is_relation(kind)
+    is_relation_kind(kind)
         || matches!(
             kind,
             T::ObjectAttribute
@@ -162,7 +165,7 @@ fn runs_no_own_code(kind: pb::ObjectType) -> bool {
 
 /// Returns false if a type with this name could take the place of one that stored code uses: it is
 /// temporary, or it is named like a built-in type.
-fn is_new_type_name(catalog: &Catalog, name: &[String]) -> bool {
+fn is_non_shadowing_type_name(catalog: &Catalog, name: &[String]) -> bool {
     let has_input = |function: String| {
         catalog.functions_named(&function).any(|function| function.oid < FIRST_USER_OID)
     };
@@ -215,11 +218,12 @@ fn is_allowlisted_function(catalog: &Catalog, function: &str) -> bool {
     let is_overload = |function: &Function| {
         let is_operator =
             || catalog.implicit_code().operators.iter().any(|it| it.function == function.oid);
-        is_extension_function(catalog, function.oid) && (is_storable(name) || is_operator())
+        is_extension_function(catalog, function.oid)
+            && (is_allowed_in_stored_expression(name) || is_operator())
     };
     let mut defined = catalog.functions_named(name).filter(|it| it.schema == schema).peekable();
     match schema {
-        "pg_catalog" => is_storable(name),
+        "pg_catalog" => is_allowed_in_stored_expression(name),
         _ => defined.peek().is_some() && defined.all(is_overload),
     }
 }
@@ -229,7 +233,7 @@ fn is_extension_function(catalog: &Catalog, function: u32) -> bool {
 }
 
 /// Returns true if making a value of a type with this name can call a user-defined function.
-fn type_has_code(catalog: &Catalog, name: &str) -> bool {
+fn type_can_run_user_code(catalog: &Catalog, name: &str) -> bool {
     let code = catalog.implicit_code();
     let mut casts = code.casts.iter().filter(|it| it.target.contains('.'));
     code.domains.iter().any(|it| !it.functions.is_empty() && bare_type_name(&it.name) == name)
@@ -239,7 +243,10 @@ fn type_has_code(catalog: &Catalog, name: &str) -> bool {
 }
 
 /// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new table.
-fn copied_functions(resolver: &NameResolver<'_>, statement: &NodeEnum) -> BTreeSet<String> {
+fn functions_copied_to_new_table(
+    resolver: &NameResolver<'_>,
+    statement: &NodeEnum,
+) -> BTreeSet<String> {
     let NodeEnum::CreateStmt(create) = statement else { return BTreeSet::new() };
     let catalog = resolver.catalog;
     let parents = create.inh_relations.iter().filter(|_| create.partbound.is_none());
@@ -249,7 +256,7 @@ fn copied_functions(resolver: &NameResolver<'_>, statement: &NodeEnum) -> BTreeS
         _ => None,
     });
     let oids = sources.filter_map(|it| {
-        match resolver.names.resolve(catalog, &it.schemaname, &it.relname) {
+        match resolver.names.resolve_relation_name(catalog, &it.schemaname, &it.relname) {
             ResolvedRelation::Relation(found) => Some(found.oid),
             _ => None,
         }
@@ -263,7 +270,7 @@ fn copied_functions(resolver: &NameResolver<'_>, statement: &NodeEnum) -> BTreeS
 
 /// Removes the defaults that only call `nextval` on their column's own sequence, so that the
 /// analysis finds every other call of that function.
-fn remove_own_sequences(
+fn strip_own_sequence_defaults(
     script: &ScriptEffects,
     statement: &mut NodeEnum,
     resolver: &NameResolver<'_>,
@@ -275,7 +282,9 @@ fn remove_own_sequences(
     };
     let Some(table) = table else { return };
     let remove = |column: &str, default: &mut Option<Box<Node>>| {
-        default.take_if(|default| is_own_sequence(script, table, column, default, resolver));
+        default.take_if(|default| {
+            is_nextval_of_own_sequence(script, table, column, default, resolver)
+        });
     };
     for element in elements {
         let definition = match element.node.as_mut() {
@@ -300,14 +309,14 @@ fn remove_own_sequences(
 
 /// Returns true if `default` is `nextval` of a sequence that the session has just created, or of the
 /// one that `serial` would create for this column.
-fn is_own_sequence(
+fn is_nextval_of_own_sequence(
     script: &ScriptEffects,
     table: &pb::RangeVar,
     column: &str,
     default: &Node,
     resolver: &NameResolver<'_>,
 ) -> bool {
-    let Some(written) = nextval_argument(resolver.catalog.base(), default) else {
+    let Some(written) = nextval_argument(resolver.catalog.base_catalog(), default) else {
         return false;
     };
     // A qualified name has the syntax of a search path, with a dot for the comma.
@@ -317,7 +326,8 @@ fn is_own_sequence(
         [schema, name] => (schema.as_str(), name),
         _ => return false,
     };
-    let resolve = |schema, name| resolver.names.resolve(resolver.catalog, schema, name);
+    let resolve =
+        |schema, name| resolver.names.resolve_relation_name(resolver.catalog, schema, name);
     match (resolve(schema, name), resolve(&table.schemaname, &table.relname)) {
         (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
             sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
@@ -330,7 +340,9 @@ fn is_own_sequence(
             false
         }
         (ResolvedRelation::Temporary, _) => true,
-        (ResolvedRelation::Unknown, _) => script.find_created(schema, name, resolver).is_some(),
+        (ResolvedRelation::Unknown, _) => {
+            script.find_created_relation(schema, name, resolver).is_some()
+        }
         (ResolvedRelation::Relation(_) | ResolvedRelation::System(_), _) => false,
     }
 }

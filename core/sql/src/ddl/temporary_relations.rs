@@ -10,7 +10,7 @@ use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects}
 use crate::ddl::new_relations;
 use crate::names::overlay::RowOrigin;
 use crate::names::search_path::ResolvedRelation;
-use crate::syntax_tree::nodes::is_relation;
+use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
 pub(super) fn is_temporary(
@@ -20,10 +20,10 @@ pub(super) fn is_temporary(
     resolver: &NameResolver<'_>,
 ) -> bool {
     let is_made = || match schema {
-        "" => script.schema_of_created(name, resolver).as_deref() == Some("pg_temp"),
+        "" => script.created_relation_schema(name, resolver).as_deref() == Some("pg_temp"),
         schema => schema.starts_with("pg_temp"),
     };
-    match resolver.names.resolve(resolver.catalog, schema, name) {
+    match resolver.names.resolve_relation_name(resolver.catalog, schema, name) {
         _ if script.names_changed || script.definitions_changed => false,
         ResolvedRelation::Temporary => true,
         ResolvedRelation::Unknown => is_made(),
@@ -33,7 +33,7 @@ pub(super) fn is_temporary(
 
 /// Returns true unless a DDL statement is known to leave permanent objects alone. A new relation is
 /// judged when its schema is known, in `Analyzer::define`.
-pub(super) fn changes_permanent(
+pub(super) fn may_change_permanent_objects(
     script: &ScriptEffects,
     statement: &Node,
     resolver: &NameResolver<'_>,
@@ -46,7 +46,7 @@ pub(super) fn changes_permanent(
             false
         }
         Some(N::DropStmt(drop)) if script.drops_only_temporary(drop, resolver) => false,
-        _ => !new_relations::all_targets_match(statement, |schema, name| {
+        _ => !new_relations::all_ddl_targets_match(statement, |schema, name| {
             is_temporary(script, schema, name, resolver)
         }),
     }
@@ -54,7 +54,7 @@ pub(super) fn changes_permanent(
 
 /// Makes the schemas of the defined objects show whether any of those is permanent. The pass that
 /// collects the schemas does not follow a query string's own changes, and does not know all DDL.
-pub(crate) fn correct_schemas(script: &ScriptEffects, collector: &mut FactCollector) {
+pub(crate) fn reconcile_temp_schema_facts(script: &ScriptEffects, collector: &mut FactCollector) {
     let temporary = Some("pg_temp".to_owned());
     let schemas = &mut collector.facts.defined.schemas;
     if script.created.changes_permanent {
@@ -84,14 +84,14 @@ impl ScriptEffects {
                 [schema, name] => (schema.as_str(), name),
                 _ => return false,
             };
-            match resolver.names.resolve(resolver.catalog, schema, name) {
+            match resolver.names.resolve_relation_name(resolver.catalog, schema, name) {
                 ResolvedRelation::Temporary => true,
                 ResolvedRelation::Unknown if is_index => false,
                 ResolvedRelation::Unknown => {
                     let made = self
-                        .find_created(schema, name, resolver)
+                        .find_created_relation(schema, name, resolver)
                         .filter(|made| made.content == RowOrigin::Own);
-                    let place = self.schema_of_created(name, resolver);
+                    let place = self.created_relation_schema(name, resolver);
                     made.is_some() && place.as_deref() == Some("pg_temp")
                 }
                 ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
@@ -99,7 +99,7 @@ impl ScriptEffects {
         };
         !self.names_changed
             && !self.definitions_changed
-            && (is_index || is_relation(drop.remove_type()))
+            && (is_index || is_relation_kind(drop.remove_type()))
             && drop.behavior() != pb::DropBehavior::DropCascade
             && drop.objects.iter().all(own)
     }
@@ -115,8 +115,8 @@ impl ScriptEffects {
             return false;
         }
         match (
-            self.find_created(schema, name, resolver),
-            resolver.names.resolve(resolver.catalog, schema, name),
+            self.find_created_relation(schema, name, resolver),
+            resolver.names.resolve_relation_name(resolver.catalog, schema, name),
         ) {
             (Some(made), ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
                 made.content == RowOrigin::Own
@@ -130,7 +130,7 @@ impl ScriptEffects {
 
     /// Records a TRUNCATE of the session's own relations as a DELETE. Returns false, and records
     /// nothing, if any relation is not the session's own.
-    pub(crate) fn record_temp_truncate(
+    pub(crate) fn record_temp_truncate_as_delete(
         &self,
         relations: &[Node],
         resolver: &NameResolver<'_>,

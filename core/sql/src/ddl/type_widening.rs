@@ -6,8 +6,8 @@ use writ_model::implicit_code::{HookEvent, RelationHook};
 use writ_model::{Column, Relation};
 
 use crate::analyzer::{NameResolver, ScriptEffects};
-use crate::mask_sql::mask_expressions::split_type;
-use crate::names::scope::inheritance_family;
+use crate::mask_sql::mask_expressions::split_type_and_length;
+use crate::names::scope::relatives_sharing_rows;
 use crate::syntax_tree::parse;
 
 /// The integer types from narrow to wide, each with its name in the grammar and its name from
@@ -19,14 +19,14 @@ const VARCHAR_TYPE_NAME: &str = "character varying";
 impl ScriptEffects {
     /// Returns true if `definition` gives `column` a type that holds all of its current values
     /// unchanged.
-    pub(crate) fn only_widens(
+    pub(crate) fn is_widening_type_change(
         &self,
         relation: &Relation,
         column: &Column,
         definition: Option<&Node>,
         resolver: &NameResolver<'_>,
     ) -> bool {
-        if resolver.rewrite_runs_user_code(relation) {
+        if resolver.table_rewrite_runs_user_code(relation) {
             return false;
         }
         let Some(NodeEnum::ColumnDef(to)) = definition.and_then(|d| d.node.as_ref()) else {
@@ -38,7 +38,7 @@ impl ScriptEffects {
             && to
                 .raw_default
                 .as_deref()
-                .is_none_or(|using| is_cast_of(using, &column.name, type_name))
+                .is_none_or(|using| is_column_or_cast_to_type(using, &column.name, type_name))
     }
 
     fn is_lossless_conversion(
@@ -55,14 +55,14 @@ impl ScriptEffects {
             // Only if nothing can shadow the built-in type: no earlier schema in the path, and no
             // new object.
             [name]
-                if !self.has_stale_resolution(resolver)
+                if !self.is_name_resolution_stale(resolver)
                     && !resolver.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
             {
                 name.clone()
             }
             _ => return false,
         };
-        let (base, most) = split_type(from);
+        let (base, most) = split_type_and_length(from);
         let integer = |name: &str| {
             INTEGER_TYPES_BY_WIDTH.iter().position(|(g, printed)| name == *g || name == *printed)
         };
@@ -80,10 +80,10 @@ impl ScriptEffects {
 impl NameResolver<'_> {
     /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
     /// generated columns or indexes.
-    fn rewrite_runs_user_code(&self, relation: &Relation) -> bool {
+    fn table_rewrite_runs_user_code(&self, relation: &Relation) -> bool {
         let looks =
             |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
-        let family = inheritance_family(self.catalog, relation, false);
+        let family = relatives_sharing_rows(self.catalog, relation, false);
         family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
     }
 }
@@ -99,7 +99,7 @@ pub(crate) fn integer_constant(node: &Node) -> Option<usize> {
 }
 
 /// Returns true if `using` is the column itself, or a cast of it to exactly the new type.
-fn is_cast_of(using: &Node, column: &str, type_name: &pb::TypeName) -> bool {
+fn is_column_or_cast_to_type(using: &Node, column: &str, type_name: &pb::TypeName) -> bool {
     match &using.node {
         Some(NodeEnum::ColumnRef(named)) => parse::strings(&named.fields) == [column],
         Some(NodeEnum::TypeCast(cast)) => {
@@ -107,8 +107,11 @@ fn is_cast_of(using: &Node, column: &str, type_name: &pb::TypeName) -> bool {
             let same = cast
                 .type_name
                 .as_ref()
-                .is_some_and(|t| parse::same_expression(&as_type(t), &as_type(type_name)));
-            same && cast.arg.as_deref().is_some_and(|arg| is_cast_of(arg, column, type_name))
+                .is_some_and(|t| parse::are_expressions_equal(&as_type(t), &as_type(type_name)));
+            same && cast
+                .arg
+                .as_deref()
+                .is_some_and(|arg| is_column_or_cast_to_type(arg, column, type_name))
         }
         _ => false,
     }

@@ -14,14 +14,14 @@ use writ_model::{
     StatementFacts, StatementKind as Kind,
 };
 
-use super::{ImpactContext, qualified_name, with_partitions};
+use super::{ImpactContext, qualified_name, relation_and_descendants};
 use crate::mask_sql::mask;
 use crate::masking::constraint_oracles;
 use crate::routines::trigger_events::WriteEvents;
 use crate::routines::trigger_writes::analyze_body;
 use crate::sql_text::template::normalized_words;
 use crate::syntax_tree::{limits, parse};
-use crate::{NameContext, builtin_functions, masks_of};
+use crate::{NameContext, builtin_functions, relation_masks};
 
 /// The most tables and functions that are checked for one statement.
 const CHECKED_OBJECTS_MAX: usize = 10_000;
@@ -57,7 +57,7 @@ pub struct DryRunObstacle {
 impl DryRunScope {
     /// Returns the conditions to check in the database before the dry run.
     #[must_use]
-    pub fn obstacles(&self) -> Vec<DryRunObstacle> {
+    pub fn obstacles_to_check(&self) -> Vec<DryRunObstacle> {
         let any = |oids: &BTreeSet<u32>| {
             format!(
                 "ANY ('{{{}}}')",
@@ -114,7 +114,8 @@ pub fn dry_run_scope(
         let ImpactContext { catalog, names, masks, .. } = context;
         let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
         check.scope.reads.extend(facts.writes.iter().cloned());
-        let targets = facts.writes.iter().flat_map(|it| with_partitions(context.catalog, it.oid));
+        let targets =
+            facts.writes.iter().flat_map(|it| relation_and_descendants(context.catalog, it.oid));
         check.scope.defaulted.extend(targets.filter(|_| uses_defaults));
         let result = check.check_statement(facts, None).map(|()| check.scope);
         Ok((!check.is_too_deep).then_some(result))
@@ -170,7 +171,7 @@ fn function_display_name(function: &Function) -> String {
     display_name(&format!("{}.{}", function.schema, function.name))
 }
 
-fn masked_data_reason(what: &str) -> String {
+fn masked_data_refusal_message(what: &str) -> String {
     format!("{what} uses data that is masked for the requester")
 }
 
@@ -189,7 +190,7 @@ impl<'c> RollbackCheck<'c> {
     ) -> Result<(), String> {
         let catalog = self.context.catalog;
         self.scope.reads.extend(facts.reads.iter().cloned());
-        for oid in facts.reads.iter().flat_map(|read| with_partitions(catalog, read.oid)) {
+        for oid in facts.reads.iter().flat_map(|read| relation_and_descendants(catalog, read.oid)) {
             let on_read =
                 |hook: &RelationHook| matches!(hook.event, HookEvent::Policy | HookEvent::Virtual);
             self.check_hooks(oid, on_read)?;
@@ -214,8 +215,9 @@ impl<'c> RollbackCheck<'c> {
     /// Checks the implicit code of a written table, and the tables that its foreign keys change.
     fn check_written_table(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
         let CodeContext { catalog, masks, .. } = self.context;
-        for table in
-            with_partitions(catalog, oid).into_iter().filter_map(|it| catalog.relation_by_oid(it))
+        for table in relation_and_descendants(catalog, oid)
+            .into_iter()
+            .filter_map(|it| catalog.relation_by_oid(it))
         {
             if !self.writes.insert((table.oid, events.clone())) {
                 continue;
@@ -225,7 +227,7 @@ impl<'c> RollbackCheck<'c> {
                 catalog.relation_hooks(table.oid).filter(|hook| events.can_fire(hook, catalog));
             self.scope.trigger_functions.extend(fired.map(|hook| hook.function));
             self.scope.written.insert(table.oid);
-            if !masks_of(catalog, masks, table).is_empty() {
+            if !relation_masks(catalog, masks, table).is_empty() {
                 self.scope.masked.insert(table.oid);
             }
             let keys = catalog
@@ -241,7 +243,7 @@ impl<'c> RollbackCheck<'c> {
                 if self.has_masked_column(table, &key.referenced_columns)
                     || related.any(|it| self.has_masked_column(child, &it.columns))
                 {
-                    return Err(masked_data_reason(&format!(
+                    return Err(masked_data_refusal_message(&format!(
                         "a foreign key of {}",
                         display_name(&qualified_name(child))
                     )));
@@ -269,7 +271,7 @@ impl<'c> RollbackCheck<'c> {
     }
 
     fn has_masked_column(&self, table: &Relation, numbers: &[i16]) -> bool {
-        let masked = masks_of(self.context.catalog, self.context.masks, table);
+        let masked = relation_masks(self.context.catalog, self.context.masks, table);
         table.columns.iter().any(|it| numbers.contains(&it.number) && masked.contains_key(&it.name))
     }
 
@@ -320,7 +322,8 @@ impl<'c> RollbackCheck<'c> {
         let unknown =
             || format!("Writ cannot analyze the function {}", function_display_name(function));
         let text = body.filter(|_| self.seen.len() < CHECKED_OBJECTS_MAX).ok_or_else(unknown)?;
-        self.is_too_deep |= !parse::fits_on_stack(limits::check(text).map_err(|_| unknown())?);
+        self.is_too_deep |=
+            !parse::fits_on_stack(limits::check_and_estimate_depth(text).map_err(|_| unknown())?);
         let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));
         let facts = analyzed.flatten().ok_or_else(unknown)?;
         // Variables look like unknown columns. Functions are checked one by one below.
@@ -330,21 +333,23 @@ impl<'c> RollbackCheck<'c> {
         };
         if !facts.opaque.iter().all(is_followed)
             || !facts.kinds.iter().all(|it| ROLLBACK_SAFE_KINDS.contains(it))
-            || self.may_declare_checked_domain(text)
+            || self.may_use_domain_with_user_code(text)
         {
             return Err(unknown());
         }
         let masked_table = |used: &RelationUse| {
-            catalog.relation_by_oid(used.oid).filter(|it| !masks_of(catalog, masks, it).is_empty())
+            catalog
+                .relation_by_oid(used.oid)
+                .filter(|it| !relation_masks(catalog, masks, it).is_empty())
         };
         let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
         if mask::reads_masked_column(catalog.into(), masks, &facts)
             || !constraint_oracles::probed_constraints(catalog, masks, &facts).is_empty()
             || masks.leaked_bits_per_changed_row(&facts) > 0
             || used.any(|table| table.row_security)
-            || row.is_some_and(|table| self.reads_masked_row(table, text))
+            || row.is_some_and(|table| self.trigger_may_read_masked_column(table, text))
         {
-            return Err(masked_data_reason(&format!(
+            return Err(masked_data_refusal_message(&format!(
                 "the function {}",
                 function_display_name(function)
             )));
@@ -353,7 +358,7 @@ impl<'c> RollbackCheck<'c> {
     }
 
     /// Returns true if a body may have a variable whose domain runs a user-defined function.
-    fn may_declare_checked_domain(&self, text: &str) -> bool {
+    fn may_use_domain_with_user_code(&self, text: &str) -> bool {
         let (text, domains) = (text.to_lowercase(), &self.context.catalog.implicit_code().domains);
         let mut checked = domains.iter().filter(|domain| !domain.functions.is_empty());
         checked.any(|domain| {
@@ -364,8 +369,8 @@ impl<'c> RollbackCheck<'c> {
 
     /// Returns true if a trigger's body may read a masked column of OLD or NEW. Returning the row is
     /// not a read.
-    fn reads_masked_row(&self, table: &Relation, text: &str) -> bool {
-        let masked = masks_of(self.context.catalog, self.context.masks, table);
+    fn trigger_may_read_masked_column(&self, table: &Relation, text: &str) -> bool {
+        let masked = relation_masks(self.context.catalog, self.context.masks, table);
         if masked.is_empty() {
             return false;
         }
@@ -383,7 +388,7 @@ impl<'c> RollbackCheck<'c> {
                 ["return", row, ";", rest @ ..] if is_row(row) => rest,
                 ["return", "coalesce", "(", "new", ",", "old", ")", ";", rest @ ..] => rest,
                 [row, ".", field, rest @ ..] if is_row(row) && is_open(field) => rest,
-                [word, ..] if is_row(word) || is_indirect_reference(word) => return true,
+                [word, ..] if is_row(word) || is_numbered_or_escaped_name(word) => return true,
                 [_, rest @ ..] => rest,
             };
         }
@@ -391,7 +396,7 @@ impl<'c> RollbackCheck<'c> {
 }
 
 /// Returns true if a word could name a variable in another way: by its number, or with escapes.
-fn is_indirect_reference(word: &str) -> bool {
+fn is_numbered_or_escaped_name(word: &str) -> bool {
     word.get(1..).is_some_and(|rest| {
         rest.starts_with("&\"") || word.starts_with('$') && rest.parse::<u32>().is_ok()
     })

@@ -10,7 +10,7 @@ use writ_model::catalog::Volatility;
 use writ_model::{Relation, StatementFacts, StatementKind as Kind};
 
 use super::{ImpactContext, qualified_name};
-use crate::mask_sql::mask_expressions::split_type;
+use crate::mask_sql::mask_expressions::split_type_and_length;
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
 
@@ -79,7 +79,7 @@ fn has_option(options: &[Node], name: &str) -> bool {
 
 impl<'c> LockFinder<'c, '_> {
     fn resolve(&self, schema: &str, name: &str) -> Option<&'c Relation> {
-        match self.context.names.resolve(self.context.catalog.into(), schema, name) {
+        match self.context.names.resolve_relation_name(self.context.catalog.into(), schema, name) {
             ResolvedRelation::Relation(found) => Some(found),
             _ => None,
         }
@@ -242,7 +242,8 @@ fn column_type(column: &pb::ColumnDef) -> Option<(String, Option<usize>)> {
 
 /// Returns true if a change of type keeps the stored values: a string type that only gets longer.
 fn is_string_widening(from: &str, to: &pb::ColumnDef) -> bool {
-    let (Some((name, length)), (base, before)) = (column_type(to), split_type(from)) else {
+    let (Some((name, length)), (base, before)) = (column_type(to), split_type_and_length(from))
+    else {
         return false;
     };
     to.raw_default.is_none()

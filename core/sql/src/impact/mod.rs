@@ -16,7 +16,7 @@ use writ_model::{
 };
 
 use crate::routines::trigger_events::WriteEvents;
-use crate::routines::trigger_writes::written_by_triggers_of;
+use crate::routines::trigger_writes::relations_written_by_triggers;
 use crate::{NameContext, analyze};
 
 /// The inputs of an impact report other than the statements.
@@ -56,7 +56,7 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
             });
         }
         impact.locks.extend(locks.into_iter().map(|(_, lock)| lock));
-        impact.flows.extend(sensitive_flows(text, facts, context));
+        impact.flows.extend(find_sensitive_data_flows(text, facts, context));
     }
     impact.views = dependent_views(changed, context.catalog);
     impact.truncate();
@@ -89,7 +89,7 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
             let column = table.columns.iter().find(|column| column.number == *number);
             columns.is_none_or(|written| column.is_none_or(|it| written.contains(&it.name)))
         };
-        let family = with_partitions(catalog, table.oid);
+        let family = relation_and_descendants(catalog, table.oid);
         seen.extend(&family);
         for oid in family {
             let keys = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
@@ -100,10 +100,10 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
             let events = if found.iter().any(|it| it.1 == WriteCause::Trigger) {
                 WriteEvents::ANY
             } else {
-                WriteEvents::from_facts(facts, catalog).for_table(oid, catalog, &seen)
+                WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &seen)
             };
             let targets = if fires {
-                written_by_triggers_of(oid, events, catalog, names)
+                relations_written_by_triggers(oid, events, catalog, names)
             } else {
                 Vec::new()
             };
@@ -117,7 +117,7 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
 }
 
 /// Returns a relation and all of its partitions and inheritance children.
-fn with_partitions(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
+fn relation_and_descendants(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     let (mut found, mut next) = (BTreeSet::new(), vec![oid]);
     while let Some(oid) = next.pop() {
         if found.insert(oid) {
@@ -159,7 +159,7 @@ fn dependent_views<'c>(
 
 /// Returns the sensitive columns whose values a statement stores elsewhere. Where the lineage of a
 /// value is not known, every sensitive column that the statement reads counts.
-fn sensitive_flows(
+fn find_sensitive_data_flows(
     text: &str,
     facts: &StatementFacts,
     context: ImpactContext<'_>,
@@ -204,7 +204,8 @@ fn sensitive_flows(
                     column: format!("{}.{}", qualified_name(relation), column.name),
                     tag: tag.clone(),
                     into: into.clone(),
-                    masked: crate::masks_of(catalog, masks, relation).contains_key(&column.name),
+                    masked: crate::relation_masks(catalog, masks, relation)
+                        .contains_key(&column.name),
                 });
             }
         }

@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::lineage::{AssignedColumn, ColumnAssignment};
 
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 
 /// The most nodes that are visited in one statement. Subqueries are visited several times.
 const NODE_VISITS_MAX: usize = 100_000;
@@ -54,16 +54,16 @@ impl NameCollector {
     }
 
     /// Records that the rows of `query` are stored in `columns`, or by position if there is no such list.
-    fn record_stored_query(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
+    fn record_query_assignments(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
         self.collect_sources(query);
         [&mut query.larg, &mut query.rarg]
             .into_iter()
             .flatten()
-            .for_each(|it| self.record_stored_query(it, columns));
+            .for_each(|it| self.record_query_assignments(it, columns));
         if let ([value], [from]) = (&mut query.target_list[..], &query.from_clause[..])
             && self.collect_sources(value).contains("*")
         {
-            return self.record_stored_from_item(from, columns);
+            return self.record_from_item_assignments(from, columns);
         }
         // A loop inserts one row at a time. Longer lists are constants.
         let rows = query.values_lists.iter_mut().filter_map(|it| {
@@ -83,27 +83,29 @@ impl NameCollector {
         }
     }
 
-    /// Like [`Self::record_stored_query`], for all columns of one FROM item.
-    fn record_stored_from_item(&mut self, from: &Node, columns: &[Node]) {
+    /// Like [`Self::record_query_assignments`], for all columns of one FROM item.
+    fn record_from_item_assignments(&mut self, from: &Node, columns: &[Node]) {
         match &from.node {
             Some(NodeEnum::RangeSubselect(it)) => {
-                self.record_stored_query(&mut into_select(it.subquery.clone()), columns)
+                self.record_query_assignments(&mut into_select(it.subquery.clone()), columns)
             }
             Some(NodeEnum::RangeVar(table)) => {
                 // Each query is followed once, because it may be recursive.
                 let named: Vec<_> =
                     self.named_queries.extract_if(.., |it| it.0 == table.relname).collect();
                 match named.into_iter().next() {
-                    Some((_, inner)) => self.record_stored_query(&mut into_select(inner), columns),
-                    None if columns.is_empty() => self.assign_all(AssignedColumn::All),
-                    None => self.assign_all(AssignedColumn::AllByName),
+                    Some((_, inner)) => {
+                        self.record_query_assignments(&mut into_select(inner), columns)
+                    }
+                    None if columns.is_empty() => self.record_star_assignment(AssignedColumn::All),
+                    None => self.record_star_assignment(AssignedColumn::AllByName),
                 }
             }
             _ => {}
         }
     }
 
-    fn assign_all(&mut self, columns: AssignedColumn) {
+    fn record_star_assignment(&mut self, columns: AssignedColumn) {
         self.assigned.push((columns, ["*".to_owned()].into()));
     }
 
@@ -122,12 +124,12 @@ impl NameCollector {
 
     /// Records that a new table is made from `query`.
     fn record_create_as(&mut self, query: &mut pb::SelectStmt) {
-        self.record_stored_query(query, &[]);
+        self.record_query_assignments(query, &[]);
         self.record_set_list(&mut query.target_list);
         if self.collect_sources(query).contains("*") {
             self.assigned
                 .extend(self.aliases.iter().cloned().map(|it| (AssignedColumn::Named(it.0), it.1)));
-            self.assign_all(AssignedColumn::AllByName);
+            self.record_star_assignment(AssignedColumn::AllByName);
         }
     }
 }
@@ -164,7 +166,7 @@ impl Visitor for NameCollector {
             Some(NodeEnum::CaseWhen(it)) => it.result.children(self),
             Some(NodeEnum::SelectStmt(it)) => self.select(it),
             Some(NodeEnum::RangeVar(it)) => self.range_var(it),
-            Some(other) => drop(descend(other, self)),
+            Some(other) => drop(visit_node_children(other, self)),
         }
     }
 
@@ -189,7 +191,9 @@ fn into_select(node: Option<Box<Node>>) -> Box<pb::SelectStmt> {
 }
 
 /// Returns the tables that a query reads, and the columns from which it computes each of its results.
-pub(super) fn query_sources(text: &str) -> (BTreeSet<String>, Vec<(String, BTreeSet<String>)>) {
+pub(super) fn query_tables_and_column_sources(
+    text: &str,
+) -> (BTreeSet<String>, Vec<(String, BTreeSet<String>)>) {
     let found = parse::with_enough_stack(text, 0, || {
         let mut names = NameCollector::default();
         let mut select = into_select(parse::parse(text)?.stmts.pop().and_then(|it| it.stmt));
@@ -233,7 +237,7 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
         }
         NodeEnum::InsertStmt(mut it) => {
             names.collect_sources(&mut it.with_clause);
-            names.record_stored_query(&mut into_select(it.select_stmt), &it.cols);
+            names.record_query_assignments(&mut into_select(it.select_stmt), &it.cols);
             it.relation
         }
         NodeEnum::CreateTableAsStmt(it) => {
@@ -251,7 +255,7 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
         }
         NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectTable => {
             names.collect_sources(&mut it.relation);
-            names.assign_all(AssignedColumn::All);
+            names.record_star_assignment(AssignedColumn::All);
             Some(pb::RangeVar { relname: it.newname, ..Default::default() })
         }
         _ => None,

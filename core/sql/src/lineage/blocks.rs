@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pg_query::protobuf::{DoStmt, Token as T};
 use writ_model::lineage::ColumnAssignment;
 
-use super::assignments::{column_assignments, expand_aliases, query_sources};
+use super::assignments::{column_assignments, expand_aliases, query_tables_and_column_sources};
 
 /// A token with its text.
 type Word<'a> = (T, &'a str);
@@ -35,7 +35,7 @@ fn identifier_name((_, text): &Word<'_>) -> String {
 }
 
 /// Splits `words` before the first of `tokens`.
-fn split_at<'w, 'a>(
+fn split_before_any_token<'w, 'a>(
     words: &'w [Word<'a>],
     tokens: &[T],
 ) -> Option<(&'w [Word<'a>], &'w [Word<'a>])> {
@@ -66,9 +66,10 @@ fn string_value(constant: &str) -> Option<String> {
 }
 
 /// Returns the SQL that `EXECUTE` runs, with the expressions of its values in their places.
-fn dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
-    let (command, using) = split_at(statement, &[T::Using]).unwrap_or((statement, &[]));
-    let (command, into) = split_at(command, &[T::Into]).unwrap_or((command, &[]));
+fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
+    let (command, using) =
+        split_before_any_token(statement, &[T::Using]).unwrap_or((statement, &[]));
+    let (command, into) = split_before_any_token(command, &[T::Into]).unwrap_or((command, &[]));
     let arguments = |list: &[Word<'_>]| -> Vec<String> {
         let mut depth = 0;
         let ends = |it: &Word<'_>| {
@@ -115,8 +116,8 @@ struct BlockFlow {
 }
 
 impl BlockFlow {
-    fn assign_query_results(&mut self, query: &str, variables: Vec<String>) {
-        let (tables, results) = query_sources(query);
+    fn trace_query_into_variables(&mut self, query: &str, variables: Vec<String>) {
+        let (tables, results) = query_tables_and_column_sources(query);
         self.tables.extend(tables);
         self.variables.extend(variables.into_iter().zip(results.iter().map(|it| it.1.clone())));
         self.fetchable.resize(self.fetchable.len().max(results.len()), BTreeSet::new());
@@ -126,58 +127,60 @@ impl BlockFlow {
 
     fn trace_statement(&mut self, words: &[Word<'_>]) {
         // RETURNING … INTO is not SQL.
-        let (words, returning) = split_at(words, &[T::Returning]).unwrap_or((words, &[]));
-        if let Some(([_, values @ ..], into)) = split_at(returning, &[T::Into]) {
+        let (words, returning) =
+            split_before_any_token(words, &[T::Returning]).unwrap_or((words, &[]));
+        if let Some(([_, values @ ..], into)) = split_before_any_token(returning, &[T::Into]) {
             // The table is one of these names. The others match no table.
             self.tables.extend(words.iter().map(identifier_name));
-            self.assign_query_results(
+            self.trace_query_into_variables(
                 &format!("SELECT {}", join_words(values)),
                 split_target_variables(into).0,
             );
         }
-        if let Some((_, into)) =
-            split_at(words, &[T::Fetch]).and_then(|it| split_at(it.1, &[T::Into]))
+        if let Some((_, into)) = split_before_any_token(words, &[T::Fetch])
+            .and_then(|it| split_before_any_token(it.1, &[T::Into]))
         {
             self.variables
                 .extend(split_target_variables(into).0.into_iter().zip(self.fetchable.clone()));
         }
         if let Some((_, write)) =
-            split_at(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
+            split_before_any_token(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
         {
             self.found.extend(column_assignments(&join_words(write)));
         }
-        if let Some((left, [_, value @ ..])) = split_at(words, &[T::ColonEquals]) {
+        if let Some((left, [_, value @ ..])) = split_before_any_token(words, &[T::ColonEquals]) {
             // A declaration has its type after the name.
             let variable = left
                 .rsplit(|it| matches!(it.0, T::Declare | T::Then | T::Else))
                 .next()
                 .and_then(<[_]>::first);
-            self.assign_query_results(
+            self.trace_query_into_variables(
                 &format!("SELECT {}", join_words(value)),
                 variable.map(identifier_name).into_iter().collect(),
             );
-        } else if let Some((before, query)) = split_at(words, &[T::Select]) {
-            let (head, into) = split_at(query, &[T::Into]).unwrap_or((query, &[]));
+        } else if let Some((before, query)) = split_before_any_token(words, &[T::Select]) {
+            let (head, into) = split_before_any_token(query, &[T::Into]).unwrap_or((query, &[]));
             let (mut variables, tail) = split_target_variables(into);
             variables.extend(
-                split_at(before, &[T::For])
+                split_before_any_token(before, &[T::For])
                     .into_iter()
                     .flat_map(|it| split_target_variables(it.1).0),
             );
-            self.assign_query_results(&join_words(&[head, tail].concat()), variables);
+            self.trace_query_into_variables(&join_words(&[head, tail].concat()), variables);
         }
     }
 }
 
 /// Returns the assignments of the statements in a block.
 pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
-    let (_, body) = crate::syntax_tree::nodes::block_body(block)?;
+    let (_, body) = crate::syntax_tree::nodes::plpgsql_do_block_body(block)?;
     let ends =
         |it: &Word<'_>| matches!(it.0, T::Ascii59 | T::BeginP) || it.1.eq_ignore_ascii_case("loop");
     let mut flow = BlockFlow::default();
     for part in scan_words(body)?.split(ends) {
-        let dynamic = split_at(part, &[T::Execute])
-            .and_then(|(before, it)| Some(format!("{} {}", join_words(before), dynamic_sql(it)?)));
+        let dynamic = split_before_any_token(part, &[T::Execute]).and_then(|(before, it)| {
+            Some(format!("{} {}", join_words(before), reconstruct_dynamic_sql(it)?))
+        });
         match dynamic.as_deref().and_then(scan_words) {
             Some(inner) => inner.split(ends).for_each(|it| flow.trace_statement(it)),
             None => flow.trace_statement(part),

@@ -60,7 +60,7 @@ const AGGREGATES: &[&str] = &[
 
 impl<'a> LineagePass<'a> {
     /// The columns of a SELECT or RETURNING list.
-    pub(super) fn trace_targets(
+    pub(super) fn trace_select_list(
         &mut self,
         list: &'a [Node],
         scope: &LineageScope<'a, '_>,
@@ -76,7 +76,7 @@ impl<'a> LineagePass<'a> {
                 continue;
             }
             let mut sum = LineageAccumulator::new();
-            self.trace_optional(value, scope, &mut sum);
+            self.trace_optional_expr(value, scope, &mut sum);
             let name = if target.name.is_empty() { output_name(value) } else { &target.name };
             // The name of a FROM item is its whole row, which is made of its columns.
             let identity = is_column(value) && sum.sources.len() == 1;
@@ -99,7 +99,7 @@ impl<'a> LineagePass<'a> {
                 None => item.unqualified,
             };
             if meant && columns.len() <= COLUMNS_MAX {
-                push_item_columns(item, columns);
+                push_from_item_columns(item, columns);
             }
         }
         if columns.len() == before {
@@ -109,7 +109,7 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    pub(super) fn trace_optional(
+    pub(super) fn trace_optional_expr(
         &mut self,
         node: Option<&'a Node>,
         scope: &LineageScope<'a, '_>,
@@ -149,10 +149,10 @@ impl<'a> LineagePass<'a> {
             NodeEnum::ColumnRef(column) => self.trace_column(column, scope, sum),
             NodeEnum::AExpr(e) => {
                 let operands = |pass: &mut Self, sum: &mut LineageAccumulator| {
-                    pass.trace_optional(e.lexpr.as_deref(), scope, sum);
-                    pass.trace_optional(e.rexpr.as_deref(), scope, sum);
+                    pass.trace_optional_expr(e.lexpr.as_deref(), scope, sum);
+                    pass.trace_optional_expr(e.rexpr.as_deref(), scope, sum);
                 };
-                match masked::keeps_masks_visible(e) {
+                match masked::operator_keeps_masks_visible(e) {
                     true => operands(self, sum),
                     false => masked::trace_predicate(self, sum, operands),
                 }
@@ -161,13 +161,13 @@ impl<'a> LineagePass<'a> {
                 pass.trace_exprs(&e.args, scope, sum)
             }),
             NodeEnum::FuncCall(call) => self.trace_call(call, scope, sum),
-            NodeEnum::TypeCast(e) => self.trace_optional(e.arg.as_deref(), scope, sum),
-            NodeEnum::CollateClause(e) => self.trace_optional(e.arg.as_deref(), scope, sum),
+            NodeEnum::TypeCast(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
+            NodeEnum::CollateClause(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
             NodeEnum::NullTest(e) => masked::trace_predicate(self, sum, |pass, sum| {
                 masked::trace_null_test(pass, e.arg.as_deref(), scope, sum)
             }),
-            NodeEnum::BooleanTest(e) => self.trace_tested_value(e.arg.as_deref(), scope, sum),
-            NodeEnum::NamedArgExpr(e) => self.trace_optional(e.arg.as_deref(), scope, sum),
+            NodeEnum::BooleanTest(e) => self.trace_predicate_operand(e.arg.as_deref(), scope, sum),
+            NodeEnum::NamedArgExpr(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
             NodeEnum::CoalesceExpr(e) => self.trace_exprs(&e.args, scope, sum),
             NodeEnum::MinMaxExpr(e) => masked::trace_predicate(self, sum, |pass, sum| {
                 pass.trace_exprs(&e.args, scope, sum)
@@ -176,22 +176,24 @@ impl<'a> LineagePass<'a> {
             NodeEnum::RowExpr(e) => self.trace_exprs(&e.args, scope, sum),
             NodeEnum::List(e) => self.trace_exprs(&e.items, scope, sum),
             NodeEnum::GroupingSet(e) => self.trace_exprs(&e.content, scope, sum),
-            NodeEnum::MultiAssignRef(e) => self.trace_optional(e.source.as_deref(), scope, sum),
-            NodeEnum::SortBy(e) => self.trace_optional(e.node.as_deref(), scope, sum),
+            NodeEnum::MultiAssignRef(e) => {
+                self.trace_optional_expr(e.source.as_deref(), scope, sum)
+            }
+            NodeEnum::SortBy(e) => self.trace_optional_expr(e.node.as_deref(), scope, sum),
             NodeEnum::CaseExpr(e) => {
-                self.trace_tested_value(e.arg.as_deref(), scope, sum);
+                self.trace_predicate_operand(e.arg.as_deref(), scope, sum);
                 self.trace_exprs(&e.args, scope, sum);
-                self.trace_optional(e.defresult.as_deref(), scope, sum);
+                self.trace_optional_expr(e.defresult.as_deref(), scope, sum);
             }
             NodeEnum::CaseWhen(e) => {
-                self.trace_tested_value(e.expr.as_deref(), scope, sum);
-                self.trace_optional(e.result.as_deref(), scope, sum);
+                self.trace_predicate_operand(e.expr.as_deref(), scope, sum);
+                self.trace_optional_expr(e.result.as_deref(), scope, sum);
             }
             NodeEnum::WindowDef(e) => {
                 self.trace_exprs(&e.partition_clause, scope, sum);
                 self.trace_exprs(&e.order_clause, scope, sum);
             }
-            NodeEnum::AIndirection(e) => self.trace_optional(e.arg.as_deref(), scope, sum),
+            NodeEnum::AIndirection(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
             NodeEnum::SubLink(link) if link.testexpr.is_some() => {
                 masked::trace_predicate(self, sum, |pass, sum| {
                     pass.trace_subquery(link, scope, sum)
@@ -203,13 +205,13 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn trace_tested_value(
+    fn trace_predicate_operand(
         &mut self,
         node: Option<&'a Node>,
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) {
-        masked::trace_predicate(self, sum, |pass, sum| pass.trace_optional(node, scope, sum));
+        masked::trace_predicate(self, sum, |pass, sum| pass.trace_optional_expr(node, scope, sum));
     }
 
     fn trace_subquery(
@@ -218,7 +220,7 @@ impl<'a> LineagePass<'a> {
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) {
-        self.trace_optional(link.testexpr.as_deref(), scope, sum);
+        self.trace_optional_expr(link.testexpr.as_deref(), scope, sum);
         let Some(Some(NodeEnum::SelectStmt(query))) = link.subselect.as_deref().map(|q| &q.node)
         else {
             sum.unknown = true;
@@ -259,7 +261,7 @@ impl<'a> LineagePass<'a> {
             || AGGREGATES.binary_search(&name).is_ok();
         self.trace_exprs(&call.args, scope, sum);
         self.trace_exprs(&call.agg_order, scope, sum);
-        self.trace_optional(call.agg_filter.as_deref(), scope, sum);
+        self.trace_optional_expr(call.agg_filter.as_deref(), scope, sum);
         if let Some(window) = &call.over {
             self.trace_exprs(&window.partition_clause, scope, sum);
             self.trace_exprs(&window.order_clause, scope, sum);
@@ -293,7 +295,8 @@ impl<'a> LineagePass<'a> {
                     Some(alias) => item.alias == alias,
                     None => item.unqualified,
                 };
-                found |= meant && (self.trace_item_column(item, name, sum) || qualifier.is_some());
+                found |=
+                    meant && (self.trace_from_item_column(item, name, sum) || qualifier.is_some());
             }
             if found {
                 return;
@@ -318,7 +321,7 @@ impl<'a> LineagePass<'a> {
             let mut columns = Vec::new();
             for item in level.items.iter().filter(|i| alias.is_none_or(|a| i.alias == a)) {
                 if columns.len() <= COLUMNS_MAX {
-                    push_item_columns(item, &mut columns);
+                    push_from_item_columns(item, &mut columns);
                 }
             }
             if !columns.is_empty() {
@@ -332,7 +335,7 @@ impl<'a> LineagePass<'a> {
 
     /// Adds the column `name` of `item` to `sum`. Returns true if the item is known to have that
     /// column.
-    pub(super) fn trace_item_column(
+    pub(super) fn trace_from_item_column(
         &mut self,
         item: &LineageFromItem<'a>,
         name: &str,
@@ -377,7 +380,7 @@ fn source_column(relation: &Relation, column: i16) -> SourceColumn {
 }
 
 /// All columns of an item.
-pub(super) fn push_item_columns(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
+pub(super) fn push_from_item_columns(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
     let before = columns.len();
     match &item.columns {
         FromItemColumns::Relation(relation) => columns.extend(relation.columns.iter().map(|c| {

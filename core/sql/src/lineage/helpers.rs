@@ -37,7 +37,7 @@ pub(super) fn rename_columns(mut columns: Vec<TracedColumn>, names: &[Node]) -> 
     columns
 }
 
-pub(super) fn columns_cost(columns: &[TracedColumn]) -> usize {
+pub(super) fn columns_budget_cost(columns: &[TracedColumn]) -> usize {
     columns.iter().map(|c| 1 + c.value.sources.len()).sum()
 }
 

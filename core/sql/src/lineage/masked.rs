@@ -10,7 +10,7 @@ use writ_model::lineage::{Derivation, IndirectUse, SourceColumn};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation};
 
-use super::expression::push_item_columns;
+use super::expression::push_from_item_columns;
 use super::helpers::is_column;
 use super::{
     LineageAccumulator, LineageFromItem, LineagePass, LineageScope, TracedColumn, ViewExpansion,
@@ -47,7 +47,7 @@ pub struct MaskComputation {
 }
 
 /// Returns the masked columns of user tables that the statements compute with, also through views.
-pub(crate) fn masked_in_computations(
+pub(crate) fn find_computations_on_masks(
     tree: &pb::ParseResult,
     catalog: &Catalog,
     names: &NameContext,
@@ -71,7 +71,7 @@ pub(crate) fn masked_in_computations(
         let (name, column, mask) = find_masked_column(&pass, source)?;
         Some(MaskComputation {
             column: name,
-            is_constant: mask_expressions::is_constant(column, &mask),
+            is_constant: mask_expressions::is_constant_mask(column, &mask),
             mask,
         })
     };
@@ -84,7 +84,7 @@ fn find_masked_column<'a>(
 ) -> Option<(ColumnRef, &'a Column, ColumnMask)> {
     let relation = pass.catalog.relation_by_oid(source.relation).filter(|it| !it.is_system())?;
     let column = relation.columns.iter().find(|it| it.number == source.column)?;
-    let mask = mask::for_relation(pass.catalog.into(), pass.masks?, relation, false)
+    let mask = mask::effective_column_masks(pass.catalog.into(), pass.masks?, relation, false)
         .remove(&column.name)?;
     let name = ColumnRef {
         schema: relation.schema.clone(),
@@ -95,7 +95,7 @@ fn find_masked_column<'a>(
 }
 
 /// Adds `part` to `sum`, without the sources for which `is_exact` holds if `part` is a plain column.
-fn add_unless(
+fn add_sources_unless_exact(
     sum: &mut LineageAccumulator,
     part: LineageAccumulator,
     is_exact: impl Fn(SourceColumn) -> bool,
@@ -134,11 +134,11 @@ pub(super) fn trace_null_test<'a>(
     sum: &mut LineageAccumulator,
 ) {
     let Some(masks) = pass.masks.filter(|_| is_column(tested)) else {
-        return pass.trace_optional(tested, scope, sum);
+        return pass.trace_optional_expr(tested, scope, sum);
     };
     let mut part = LineageAccumulator::new();
-    pass.trace_optional(tested, scope, &mut part);
-    add_unless(sum, part, |source| {
+    pass.trace_optional_expr(tested, scope, &mut part);
+    add_sources_unless_exact(sum, part, |source| {
         find_masked_column(pass, source).is_some_and(|(_, column, mask)| {
             mask_expressions::preserves_null(column, &mask, masks.is_for_limited_role())
         })
@@ -163,10 +163,10 @@ pub(super) fn trace_filter<'a>(
                 && is_column(compared.lexpr.as_deref()) != is_column(compared.rexpr.as_deref()) =>
         {
             let mut part = LineageAccumulator::new();
-            pass.trace_optional(compared.lexpr.as_deref(), scope, &mut part);
-            pass.trace_optional(compared.rexpr.as_deref(), scope, &mut part);
+            pass.trace_optional_expr(compared.lexpr.as_deref(), scope, &mut part);
+            pass.trace_optional_expr(compared.rexpr.as_deref(), scope, &mut part);
             let is_alone = part.sources.len() == 1;
-            add_unless(sum, part, |source| {
+            add_sources_unless_exact(sum, part, |source| {
                 is_alone
                     && find_masked_column(pass, source)
                         .zip(pass.masks)
@@ -233,7 +233,7 @@ pub(super) fn output_at_position<'c>(
 
 /// Forgets the uses since number `before` of the tables whose unmasked primary key is among the grouping
 /// `items`. Their other columns split no group, as in the `SELECT DISTINCT t.*` of ORMs.
-pub(super) fn forget_grouped_with_key<'a>(
+pub(super) fn drop_uses_if_grouped_by_key<'a>(
     pass: &mut LineagePass<'a>,
     before: usize,
     items: &'a [Node],
@@ -275,14 +275,17 @@ pub(super) fn forget_grouped_with_key<'a>(
 }
 
 /// Returns the names that the two sides of a natural join share. The right side starts at `middle`.
-pub(super) fn common_columns(
+pub(super) fn natural_join_columns(
     items: &[LineageFromItem<'_>],
     start: usize,
     middle: usize,
 ) -> Vec<String> {
     let names = |items: Option<&[LineageFromItem<'_>]>| -> BTreeSet<String> {
         let mut columns = Vec::new();
-        items.unwrap_or_default().iter().for_each(|item| push_item_columns(item, &mut columns));
+        items
+            .unwrap_or_default()
+            .iter()
+            .for_each(|item| push_from_item_columns(item, &mut columns));
         columns.into_iter().map(|column| column.name).filter(|name| !name.is_empty()).collect()
     };
     names(items.get(start..middle)).intersection(&names(items.get(middle..))).cloned().collect()
@@ -298,7 +301,7 @@ pub(super) fn trace_cte_write<'a>(
 }
 
 /// Returns the columns that a recursive query starts with.
-pub(super) fn non_recursive_term<'a>(
+pub(super) fn trace_non_recursive_term<'a>(
     pass: &mut LineagePass<'a>,
     cte: &'a pb::CommonTableExpr,
     scope: &LineageScope<'a, '_>,
@@ -313,7 +316,7 @@ pub(super) fn non_recursive_term<'a>(
 }
 
 /// Returns true if the masks stay visible in an operator's result. A comparison or arithmetic hides them.
-pub(super) fn keeps_masks_visible(expression: &pb::AExpr) -> bool {
+pub(super) fn operator_keeps_masks_visible(expression: &pb::AExpr) -> bool {
     let is_key = || matches!(expression.rexpr.as_deref(), Some(key @ Node { node: Some(NodeEnum::AConst(_)) }) if parse::string_constant(key).is_some());
     match expression.name.last().and_then(parse::as_string) {
         Some("||" | "->" | "->>" | "#>" | "#>>" | "#-") => true,
@@ -342,7 +345,7 @@ pub fn unmasked_view_columns(
             super::trace_view_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
         (!below.partial && below.uses.iter().all(|(_, source)| is_open(source))).then_some(columns)
     };
-    let own = mask::for_relation(catalog.into(), masks, view, false);
+    let own = mask::effective_column_masks(catalog.into(), masks, view, false);
     let traced =
         view.columns.iter().zip(parse::on_large_stack(columns).ok().flatten().unwrap_or_default());
     let is_shown = |(column, traced): &(&Column, TracedColumn)| {

@@ -3,8 +3,8 @@
 //! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
 use accumulator::{LineageAccumulator, sort_and_dedup};
-use helpers::{columns_cost, find_cte, is_column, push_from_item, rename_columns};
-pub(crate) use masked::masked_in_computations;
+use helpers::{columns_budget_cost, find_cte, is_column, push_from_item, rename_columns};
+pub(crate) use masked::find_computations_on_masks;
 pub use masked::{MaskComputation, unmasked_view_columns};
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::lineage::{Derivation, IndirectUse, Lineage, ValueLineage};
@@ -133,7 +133,7 @@ impl<'a> LineagePass<'a> {
 
     /// Analyses a view definition within this pass's remaining budget.
     fn trace_nested_view(&mut self, definition: &str) -> Option<(Vec<TracedColumn>, Lineage)> {
-        let levels = crate::syntax_tree::limits::check(definition).ok()?;
+        let levels = crate::syntax_tree::limits::check_and_estimate_depth(definition).ok()?;
         if !parse::fits_on_stack(levels) {
             return None;
         }
@@ -200,10 +200,10 @@ impl<'a> LineagePass<'a> {
             }
             _ => self.trace_expr(node, scope, &mut sum),
         }
-        self.record_uses(place, sum);
+        self.record_indirect_uses(place, sum);
     }
 
-    fn record_uses(&mut self, place: IndirectUse, sum: LineageAccumulator) {
+    fn record_indirect_uses(&mut self, place: IndirectUse, sum: LineageAccumulator) {
         self.found.partial |= sum.unknown;
         self.found.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
     }
@@ -240,7 +240,7 @@ impl<'a> LineagePass<'a> {
             self.trace_from_item(item, &mut scope);
         }
         let columns = if select.values_lists.is_empty() {
-            self.trace_targets(&select.target_list, &scope)
+            self.trace_select_list(&select.target_list, &scope)
         } else {
             self.trace_values_lists(&select.values_lists, &scope)
         };
@@ -260,20 +260,25 @@ impl<'a> LineagePass<'a> {
         }
         let before = self.found.uses.len();
         for item in &select.group_clause {
-            self.trace_sort_key(IndirectUse::Group, item, &scope, &columns);
+            self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
         }
-        masked::forget_grouped_with_key(self, before, &select.group_clause, (&scope, &columns));
+        masked::drop_uses_if_grouped_by_key(self, before, &select.group_clause, (&scope, &columns));
         let before = self.found.uses.len();
         for item in &select.distinct_clause {
             match &item.node {
                 // Plain DISTINCT compares all output columns.
                 None => columns
                     .iter()
-                    .for_each(|c| self.record_value_uses(IndirectUse::Group, &c.value)),
-                Some(_) => self.trace_sort_key(IndirectUse::Group, item, &scope, &columns),
+                    .for_each(|c| self.record_indirect_value_uses(IndirectUse::Group, &c.value)),
+                Some(_) => self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns),
             }
         }
-        masked::forget_grouped_with_key(self, before, &select.distinct_clause, (&scope, &columns));
+        masked::drop_uses_if_grouped_by_key(
+            self,
+            before,
+            &select.distinct_clause,
+            (&scope, &columns),
+        );
         self.trace_order_by(select, &scope, &columns);
         Some(columns)
     }
@@ -291,7 +296,7 @@ impl<'a> LineagePass<'a> {
                 // WITH TIES returns all rows that equal the last one.
                 let has_ties =
                     self.masks.is_some() && select.limit_option() == pb::LimitOption::WithTies;
-                self.trace_sort_key(
+                self.trace_sort_or_group_key(
                     if has_ties { IndirectUse::Group } else { IndirectUse::Order },
                     node,
                     scope,
@@ -304,7 +309,7 @@ impl<'a> LineagePass<'a> {
     /// Analyses an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or position of
     /// an output column. A position counts as every column, so that statements which differ only in
     /// integers have the same facts.
-    fn trace_sort_key(
+    fn trace_sort_or_group_key(
         &mut self,
         place: IndirectUse,
         node: &'a Node,
@@ -316,7 +321,7 @@ impl<'a> LineagePass<'a> {
                 let columns = masked::output_at_position(node, columns)
                     .filter(|_| self.masks.is_some())
                     .map_or(columns, std::slice::from_ref);
-                columns.iter().for_each(|c| self.record_value_uses(place, &c.value));
+                columns.iter().for_each(|c| self.record_indirect_value_uses(place, &c.value));
             }
             Some(NodeEnum::ColumnRef(column)) => {
                 let name = match column.fields.as_slice() {
@@ -324,25 +329,27 @@ impl<'a> LineagePass<'a> {
                     _ => None,
                 };
                 for column in columns.iter().filter(|c| Some(c.name.as_str()) == name) {
-                    self.record_value_uses(place, &column.value);
+                    self.record_indirect_value_uses(place, &column.value);
                 }
                 let known = columns.iter().any(|c| Some(c.name.as_str()) == name);
                 let mut sum = LineageAccumulator::new();
                 self.trace_expr(node, scope, &mut sum);
                 sum.unknown &= !known;
-                self.record_uses(place, sum);
+                self.record_indirect_uses(place, sum);
             }
-            Some(NodeEnum::GroupingSet(set)) => {
-                set.content.iter().for_each(|it| self.trace_sort_key(place, it, scope, columns))
-            }
-            Some(NodeEnum::RowExpr(row)) => {
-                row.args.iter().for_each(|it| self.trace_sort_key(place, it, scope, columns))
-            }
+            Some(NodeEnum::GroupingSet(set)) => set
+                .content
+                .iter()
+                .for_each(|it| self.trace_sort_or_group_key(place, it, scope, columns)),
+            Some(NodeEnum::RowExpr(row)) => row
+                .args
+                .iter()
+                .for_each(|it| self.trace_sort_or_group_key(place, it, scope, columns)),
             _ => self.trace_indirect_use(place, Some(node), scope),
         }
     }
 
-    fn record_value_uses(&mut self, place: IndirectUse, value: &ValueLineage) {
+    fn record_indirect_value_uses(&mut self, place: IndirectUse, value: &ValueLineage) {
         let afford = self.charge_budget(1 + value.sources.len());
         self.found.partial |= !afford || value.derivation == Derivation::Unknown;
         if !afford {
@@ -375,7 +382,9 @@ impl<'a> LineagePass<'a> {
             })
             .collect();
         if compares {
-            columns.iter().for_each(|c| self.record_value_uses(IndirectUse::Group, &c.value));
+            columns
+                .iter()
+                .for_each(|c| self.record_indirect_value_uses(IndirectUse::Group, &c.value));
         }
         Some(columns)
     }
@@ -411,7 +420,7 @@ impl<'a> LineagePass<'a> {
             if clause.recursive {
                 // A recursive reference has columns that are not known yet.
                 scope.ctes.push((&cte.ctename, None));
-                let first = masked::non_recursive_term(self, cte, scope);
+                let first = masked::trace_non_recursive_term(self, cte, scope);
                 scope
                     .ctes
                     .push((&cte.ctename, first.map(|it| rename_columns(it, &cte.aliascolnames))));
@@ -474,7 +483,7 @@ impl<'a> LineagePass<'a> {
         join.rarg.iter().for_each(|side| self.trace_from_item(side, scope));
         self.trace_indirect_use(IndirectUse::Join, join.quals.as_deref(), scope);
         let natural = if join.is_natural {
-            masked::common_columns(&scope.items, start, middle)
+            masked::natural_join_columns(&scope.items, start, middle)
         } else {
             Vec::new()
         };
@@ -486,17 +495,17 @@ impl<'a> LineagePass<'a> {
         {
             let mut sum = LineageAccumulator::new();
             for item in scope.items.iter().skip(start) {
-                self.trace_item_column(item, name, &mut sum);
+                self.trace_from_item_column(item, name, &mut sum);
             }
-            self.record_uses(IndirectUse::Join, sum);
+            self.record_indirect_uses(IndirectUse::Join, sum);
         }
         // Aliases over a whole join and its unseen columns are not followed.
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
             self.found.partial = true;
             let mut columns = Vec::new();
             let joined = scope.items.iter().skip(start).filter(|_| self.masks.is_some());
-            joined.for_each(|item| expression::push_item_columns(item, &mut columns));
-            let is_known = !columns.is_empty() && self.charge_budget(columns_cost(&columns));
+            joined.for_each(|item| expression::push_from_item_columns(item, &mut columns));
+            let is_known = !columns.is_empty() && self.charge_budget(columns_budget_cost(&columns));
             scope.items.truncate(if join.alias.is_some() { start } else { usize::MAX });
             if join.alias.is_some() || join.join_using_alias.is_some() {
                 push_from_item(
@@ -518,7 +527,7 @@ impl<'a> LineagePass<'a> {
         let cte =
             if relation.schemaname.is_empty() { find_cte(scope, &relation.relname) } else { None };
         let columns = match cte {
-            Some(Some(columns)) if self.charge_budget(columns_cost(columns)) => {
+            Some(Some(columns)) if self.charge_budget(columns_budget_cost(columns)) => {
                 FromItemColumns::Derived(columns.clone())
             }
             Some(Some(_)) => FromItemColumns::Any,
@@ -530,9 +539,11 @@ impl<'a> LineagePass<'a> {
     }
 
     fn relation_columns(&mut self, relation: &pb::RangeVar) -> FromItemColumns<'a> {
-        let ResolvedRelation::Relation(found) =
-            self.names.resolve(self.catalog.into(), &relation.schemaname, &relation.relname)
-        else {
+        let ResolvedRelation::Relation(found) = self.names.resolve_relation_name(
+            self.catalog.into(),
+            &relation.schemaname,
+            &relation.relname,
+        ) else {
             return FromItemColumns::Any;
         };
         let follows = match self.expansion {

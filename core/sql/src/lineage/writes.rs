@@ -70,7 +70,7 @@ impl<'a> LineagePass<'a> {
             }
             _ => &None,
         };
-        let columns = self.trace_targets(&returning.as_ref()?.exprs, &scope);
+        let columns = self.trace_select_list(&returning.as_ref()?.exprs, &scope);
         self.found.outputs = columns.iter().map(|it| it.value.clone()).collect();
         Some(columns)
     }
@@ -133,7 +133,7 @@ impl<'a> LineagePass<'a> {
         for item in list {
             let Some(NodeEnum::ResTarget(column)) = &item.node else { continue };
             let mut sum = LineageAccumulator::new();
-            self.trace_optional(column.val.as_deref(), scope, &mut sum);
+            self.trace_optional_expr(column.val.as_deref(), scope, &mut sum);
             let Some((relation, number)) =
                 target.and_then(|t| Some((t.oid, column_number(t, &column.name)?)))
             else {

@@ -5,7 +5,7 @@
 //! NULL.
 
 use crate::mask_sql::mask_expressions::{MaskInput, op};
-use crate::mask_sql::unkeyed_masks::guard_date_range;
+use crate::mask_sql::unkeyed_masks::redact_out_of_range_dates;
 
 /// The settings that hold the mask key: its 64-byte block with HMAC's inner and outer padding, in
 /// hexadecimal. Set them at session startup, so that RESET restores them.
@@ -60,7 +60,7 @@ fn hmac_sql(purpose: HmacPurpose, message: &str) -> String {
 }
 
 /// Returns SQL for a number from 0 to 2^63 - 1, taken from the first bytes of an HMAC.
-fn hmac_number_sql(hmac: &str) -> String {
+fn hmac_to_bigint_sql(hmac: &str) -> String {
     let digits = format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 8), 'hex')");
     let bits = op("'x'::pg_catalog.text", "||", &digits);
     op(&format!("({bits}::bit(64))::pg_catalog.int8"), "&", "9223372036854775807")
@@ -97,7 +97,7 @@ fn canonical_bytes_sql(column: &MaskInput<'_>) -> Option<String> {
 }
 
 /// Masks a value with a keyed hash.
-pub(crate) fn hash_mask(column: &MaskInput<'_>, characters: u8) -> Option<String> {
+pub(crate) fn hash_mask_sql(column: &MaskInput<'_>, characters: u8) -> Option<String> {
     let type_name = column.type_name;
     let hmac = hmac_sql(HmacPurpose::Hash, &canonical_bytes_sql(column)?);
     let hashed = match column.base {
@@ -109,32 +109,32 @@ pub(crate) fn hash_mask(column: &MaskInput<'_>, characters: u8) -> Option<String
             }
             format!("pg_catalog.left(pg_catalog.encode({hmac}, 'hex'), {length})")
         }
-        "uuid" => hmac_uuid_sql(&hmac),
+        "uuid" => hmac_to_uuid_sql(&hmac),
         "bytea" => hmac,
-        "bigint" => hmac_number_sql(&hmac),
-        "integer" => op(&hmac_number_sql(&hmac), "&", "2147483647"),
+        "bigint" => hmac_to_bigint_sql(&hmac),
+        "integer" => op(&hmac_to_bigint_sql(&hmac), "&", "2147483647"),
         _ => return None,
     };
     Some(format!("({hashed})::{type_name}"))
 }
 
-fn hmac_uuid_sql(hmac: &str) -> String {
+fn hmac_to_uuid_sql(hmac: &str) -> String {
     format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 16), 'hex')")
 }
 
 /// Masks a value with a token that replaces digits by digits and letters by letters. Non-ASCII
 /// letters become lower-case ASCII letters.
-pub(crate) fn token_mask(column: &MaskInput<'_>) -> Option<String> {
+pub(crate) fn token_mask_sql(column: &MaskInput<'_>) -> Option<String> {
     let hmac = hmac_sql(HmacPurpose::Token, &canonical_bytes_sql(column)?);
     match column.base {
-        _ if column.is_text() => Some(text_token_mask(column, &hmac)),
-        "uuid" => Some(format!("({})::{}", hmac_uuid_sql(&hmac), column.type_name)),
-        _ => integer_token_mask(column, &hmac),
+        _ if column.is_text() => Some(text_token_mask_sql(column, &hmac)),
+        "uuid" => Some(format!("({})::{}", hmac_to_uuid_sql(&hmac), column.type_name)),
+        _ => integer_token_mask_sql(column, &hmac),
     }
 }
 
 /// Masks an integer with a token that has the same sign and number of digits, and fits the type.
-fn integer_token_mask(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
+fn integer_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
     let MaskInput { type_name, value, .. } = column;
     let max = integer_bounds(column.base)?.1;
     let wide = format!("({value})::pg_catalog.numeric");
@@ -151,11 +151,11 @@ fn integer_token_mask(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
          LEAST(pg_catalog.rpad('9', {digits}, '9')::pg_catalog.numeric, {max}::pg_catalog.numeric) AS high, \
          ({})::pg_catalog.numeric AS chosen) writ_range)",
         op("writ_range.sign", "*", &chosen),
-        hmac_number_sql(hmac)
+        hmac_to_bigint_sql(hmac)
     ))
 }
 
-fn text_token_mask(column: &MaskInput<'_>, hmac: &str) -> String {
+fn text_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> String {
     const BYTE: &str = "writ_chosen.byte";
     const CODE: &str = "writ_chosen.code";
     let text = column.cast_to_text();
@@ -202,12 +202,12 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
 }
 
 /// Masks a number by changing it by at most `percent` percent.
-pub(crate) fn noise_mask(column: &MaskInput<'_>, percent: u8) -> Option<String> {
+pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
     let hmac = hmac_sql(HmacPurpose::Noise, &canonical_bytes_sql(column)?);
     // From 1 - percent to 1 + percent.
     let spread = (NOISE_STEPS * 2 + 1).to_string();
-    let chosen = op(&op(&hmac_number_sql(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
+    let chosen = op(&op(&hmac_to_bigint_sql(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
     let part = op(&format!("{chosen}::pg_catalog.numeric"), "*", &percent.to_string());
     let factor = op("1", "+", &op(&part, "/", &format!("{NOISE_STEPS}00")));
     let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
@@ -260,10 +260,11 @@ fn numeric_bounds(type_name: &str) -> Option<(String, String)> {
 }
 
 /// Masks a date by shifting it by at most `days` days. Equal dates shift by the same amount.
-pub(crate) fn date_shift_mask(column: &MaskInput<'_>, days: u16) -> Option<String> {
+pub(crate) fn date_shift_mask_sql(column: &MaskInput<'_>, days: u16) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
     let by = |most: u32| {
-        let chosen = hmac_number_sql(&hmac_sql(HmacPurpose::Shift, &canonical_bytes_sql(column)?));
+        let chosen =
+            hmac_to_bigint_sql(&hmac_sql(HmacPurpose::Shift, &canonical_bytes_sql(column)?));
         let spread = (most * 2 + 1).to_string();
         Some(op(&op(&chosen, "%", &spread), "-", &most.to_string()))
     };
@@ -279,5 +280,5 @@ pub(crate) fn date_shift_mask(column: &MaskInput<'_>, days: u16) -> Option<Strin
         }
         _ => return None,
     };
-    Some(guard_date_range(column, &format!("{moved}::{type_name}")))
+    Some(redact_out_of_range_dates(column, &format!("{moved}::{type_name}")))
 }

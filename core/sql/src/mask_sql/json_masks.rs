@@ -15,7 +15,10 @@ const DOCUMENT_CHARACTERS_MAX: usize = 1 << 20;
 const JSON_TOKEN_PATTERN: &str = r#"("(?:[^"\\]|\\.)*"[[:space:]]*:|[][{},[:space:]]+|null)|("(?:[^"\\]|\\.)*"|[^][{},"[:space:]]+)"#;
 
 /// Masks the values at `paths`, or all values if `paths` is empty.
-pub(crate) fn json_mask(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> Option<String> {
+pub(crate) fn json_mask_sql(
+    column: &MaskInput<'_>,
+    paths: &BTreeSet<Vec<String>>,
+) -> Option<String> {
     match (column.base, paths.is_empty()) {
         ("json" | "jsonb", true) => Some(mask_all_values(column)),
         ("jsonb", false) => Some(mask_paths(column, paths)),
@@ -28,7 +31,7 @@ pub(crate) fn json_mask(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -
 /// again.
 fn mask_all_values(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
-    let pieces = literal_with_backslashes(JSON_TOKEN_PATTERN);
+    let pieces = quote_escape_string(JSON_TOKEN_PATTERN);
     let length = "pg_catalog.length(writ_document.document)";
     let long = op(length, ">", &DOCUMENT_CHARACTERS_MAX.to_string());
     format!(
@@ -41,7 +44,7 @@ fn mask_all_values(column: &MaskInput<'_>) -> String {
     )
 }
 
-fn literal_with_backslashes(text: &str) -> String {
+fn quote_escape_string(text: &str) -> String {
     format!("E{}", quote_literal(&text.replace('\\', "\\\\")))
 }
 
@@ -51,7 +54,7 @@ fn mask_paths(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
     let MaskInput { type_name, value, .. } = column;
     let mut masked = (*value).to_owned();
     for path in paths {
-        let place = masked_path_sql(value, path);
+        let place = path_to_mask_sql(value, path);
         masked = format!(
             "pg_catalog.jsonb_set({masked}, {place}, {REDACTED_JSON}::pg_catalog.jsonb, false)"
         );
@@ -68,7 +71,7 @@ fn mask_paths(column: &MaskInput<'_>, paths: &BTreeSet<Vec<String>>) -> String {
 ///
 /// Every path is evaluated on the original document, so that no expression has to repeat all
 /// earlier ones.
-fn masked_path_sql(value: &str, path: &[String]) -> String {
+fn path_to_mask_sql(value: &str, path: &[String]) -> String {
     let array = |names: &[String]| {
         let names: Vec<String> = names.iter().map(|n| quote_literal(n)).collect();
         format!("ARRAY[{}]::pg_catalog.text[]", names.join(", "))

@@ -11,20 +11,20 @@ use writ_model::{
 
 use crate::mask_sql::mask_expressions::{self, mask_sql};
 use crate::names::overlay::CatalogOverlay;
-use crate::names::scope::inheritance_family;
+use crate::names::scope::relatives_sharing_rows;
 use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 use crate::system_catalogs;
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
-pub(crate) fn for_relation(
+pub(crate) fn effective_column_masks(
     catalog: CatalogOverlay<'_>,
     masks: &ColumnMasks,
     relation: &Relation,
     only: bool,
 ) -> BTreeMap<String, ColumnMask> {
     let mut found = BTreeMap::new();
-    for member in inheritance_family(catalog, relation, only) {
+    for member in relatives_sharing_rows(catalog, relation, only) {
         for (column, mask) in
             masks.masks_of_relation(&member.schema, &member.name).into_iter().flatten()
         {
@@ -55,7 +55,7 @@ pub(crate) fn reads_masked_column(
 }
 
 /// Returns whether the statement names a relation that the rewrite has to look at, whichever columns it uses.
-pub(crate) fn names_masked_relation(
+pub(crate) fn references_masked_relation(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -71,7 +71,7 @@ pub(crate) fn names_masked_relation(
 
 /// Returns true if a row of the relation, as quoted in an error, may contain a masked value. A
 /// relation that is not in the snapshot may contain anything, unless it is temporary.
-pub(crate) fn rows_are_masked(
+pub(crate) fn row_may_hold_masked_value(
     catalog: &Catalog,
     masks: &ColumnMasks,
     schema: &str,
@@ -82,7 +82,7 @@ pub(crate) fn rows_are_masked(
     }
     catalog
         .relation(schema, name)
-        .is_none_or(|found| !for_relation(catalog.into(), masks, found, false).is_empty())
+        .is_none_or(|found| !effective_column_masks(catalog.into(), masks, found, false).is_empty())
 }
 
 /// A relation with masked columns, as one FROM item reads it.
@@ -124,7 +124,7 @@ impl MaskedSource<'_> {
     fn subselect_sql(&self) -> String {
         let relation = self.relation;
         let table = qualified_name(relation);
-        let keys = system_catalogs::sort_keys(&relation.schema, &relation.name);
+        let keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
         let shown = |column: &Column| {
             let name = quote_ident(&column.name);
             match self.masked.get(&column.name) {
@@ -247,7 +247,7 @@ pub(crate) fn quote_ident(name: &str) -> String {
 pub(crate) fn may_show_system_columns(relation: &Relation) -> bool {
     use writ_model::RelationKind as K;
     matches!(relation.kind, K::Table | K::PartitionedTable | K::MaterializedView)
-        && system_catalogs::sort_keys(&relation.schema, &relation.name).is_empty()
+        && system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name).is_empty()
 }
 
 /// Returns a WHERE clause that holds for every row. A query that names no column needs a privilege on some user

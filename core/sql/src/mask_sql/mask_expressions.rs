@@ -37,7 +37,7 @@ impl MaskInput<'_> {
     pub(crate) fn length_max(&self) -> Option<usize> {
         match self.base {
             "name" => Some(NAME_BYTES_MAX),
-            "character varying" | "character" => split_type(self.type_name).1,
+            "character varying" | "character" => split_type_and_length(self.type_name).1,
             _ => None,
         }
     }
@@ -55,7 +55,7 @@ impl MaskInput<'_> {
 
 /// Returns true for a string type.
 pub(crate) fn is_text(type_name: &str) -> bool {
-    let base = split_type(type_name).0;
+    let base = split_type_and_length(type_name).0;
     matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext")
 }
 
@@ -67,9 +67,9 @@ const NAME_BYTES_MAX: usize = 63;
 pub(crate) fn mask_sql(column: &Column, mask: &ColumnMask, name: &str) -> String {
     let type_name = column.type_name.as_str();
     if let Some(element) = type_name.strip_suffix("[]") {
-        return array_mask(type_name, element, mask, name);
+        return array_mask_sql(type_name, element, mask, name);
     }
-    match scalar_mask(type_name, mask, name) {
+    match scalar_mask_sql(type_name, mask, name) {
         Some(masked) => masked,
         // A typed NULL without the type's name: a domain may reject NULL, and the name may resolve
         // differently in the client's session.
@@ -89,12 +89,12 @@ pub(crate) fn constant_mask_sql(column: &Column, mask: &ColumnMask, table: &str)
 
 /// Returns the redacted value of a column as text, or `None` if it is NULL or an empty array.
 pub(crate) fn redacted_text(column: &Column, mask: &ColumnMask) -> Option<String> {
-    let (base, length) = split_type(&column.type_name);
+    let (base, length) = split_type_and_length(&column.type_name);
     redacted_constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
 }
 
 /// Returns true if a column's mask is the same for all values that are not NULL.
-pub(crate) fn is_constant(column: &Column, mask: &ColumnMask) -> bool {
+pub(crate) fn is_constant_mask(column: &Column, mask: &ColumnMask) -> bool {
     let redacted = ColumnMask { kind: MaskKind::Redact, ..mask.clone() };
     mask.kind == MaskKind::Null || mask_sql(column, mask, "c") == mask_sql(column, &redacted, "c")
 }
@@ -115,31 +115,31 @@ fn typed_null_sql(name: &str) -> String {
 }
 
 /// Returns the masked expression for a built-in scalar type, or `None` for any other type.
-fn scalar_mask(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
-    let (base, length) = split_type(type_name);
+fn scalar_mask_sql(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
+    let (base, length) = split_type_and_length(type_name);
     let redacted = redacted_constant(base, length, mask.tag.as_str())?;
     let column = MaskInput { type_name, base, value, redacted: &redacted };
     if mask.kind == MaskKind::Null {
         return Some(format!("NULL::{type_name}"));
     }
-    Some(mask_for_kind(&column, &mask.kind).unwrap_or_else(|| redact_mask(&column)))
+    Some(mask_sql_for_kind(&column, &mask.kind).unwrap_or_else(|| redact_mask_sql(&column)))
 }
 
 /// Returns the masked expression, or `None` if the kind of mask does not apply to the type.
-fn mask_for_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> {
+fn mask_sql_for_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> {
     match kind {
         MaskKind::Redact | MaskKind::Null => None,
-        MaskKind::Partial(part) => unkeyed_masks::partial_mask(column, *part),
-        MaskKind::Bucket(size) => unkeyed_masks::bucket_mask(column, *size),
-        MaskKind::Hash { characters } => hmac_masks::hash_mask(column, *characters),
-        MaskKind::Token => hmac_masks::token_mask(column),
-        MaskKind::Noise { percent } => hmac_masks::noise_mask(column, *percent),
-        MaskKind::Shift { days } => hmac_masks::date_shift_mask(column, *days),
-        MaskKind::Json { paths } => json_masks::json_mask(column, paths),
+        MaskKind::Partial(part) => unkeyed_masks::partial_mask_sql(column, *part),
+        MaskKind::Bucket(size) => unkeyed_masks::bucket_mask_sql(column, *size),
+        MaskKind::Hash { characters } => hmac_masks::hash_mask_sql(column, *characters),
+        MaskKind::Token => hmac_masks::token_mask_sql(column),
+        MaskKind::Noise { percent } => hmac_masks::noise_mask_sql(column, *percent),
+        MaskKind::Shift { days } => hmac_masks::date_shift_mask_sql(column, *days),
+        MaskKind::Json { paths } => json_masks::json_mask_sql(column, paths),
     }
 }
 
-fn redact_mask(column: &MaskInput<'_>) -> String {
+fn redact_mask_sql(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
     let some = column.redacted_sql();
     format!("CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE {some} END")
@@ -147,12 +147,12 @@ fn redact_mask(column: &MaskInput<'_>) -> String {
 
 /// Masks an array. `redact` empties it, because its length is data too. Other kinds mask each
 /// element.
-fn array_mask(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
+fn array_mask_sql(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
     const ELEMENT: &str = "writ_elements.element";
-    let (base, length) = split_type(element);
+    let (base, length) = split_type_and_length(element);
     let masked = redacted_constant(base, length, mask.tag.as_str()).and_then(|redacted| {
         let column = MaskInput { type_name: element, base, value: ELEMENT, redacted: &redacted };
-        mask_for_kind(&column, &mask.kind)
+        mask_sql_for_kind(&column, &mask.kind)
     });
     match masked {
         _ if mask.kind == MaskKind::Null => typed_null_sql(name),
@@ -231,7 +231,7 @@ fn redacted_constant(base: &str, length: Option<usize>, tag: &str) -> Option<Str
 }
 
 /// Returns true if a redacted constant is also an ordinary value, such as 0.
-pub(crate) fn is_ordinary_value(text: &str) -> bool {
+pub(crate) fn could_be_real_value(text: &str) -> bool {
     matches!(text, "" | "0" | "false" | "00:00:00" | "00:00:00+00" | "(0,0)")
 }
 
@@ -241,7 +241,7 @@ pub(crate) fn is_redacted_constant(text: &str) -> bool {
     let text = trim_padding(text);
     let is_constant = REDACTIONS_BY_TYPE.iter().any(|(_, constant)| *constant == text);
     (is_constant || REDACTIONS_BY_TAG.iter().any(|(_, look)| look.starts_with(text)))
-        && !is_ordinary_value(text)
+        && !could_be_real_value(text)
 }
 
 /// Removes the spaces with which PostgreSQL pads a value of the type `character(n)`.
@@ -250,7 +250,7 @@ pub(crate) fn trim_padding(text: &str) -> &str {
 }
 
 /// Splits a type such as `character varying(11)` into its base name and its length.
-pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
+pub(crate) fn split_type_and_length(type_name: &str) -> (&str, Option<usize>) {
     // `citext` is a string type, in whichever schema the extension is installed.
     if type_name.ends_with(".citext") {
         return ("citext", None);

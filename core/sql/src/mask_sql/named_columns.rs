@@ -9,7 +9,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 
 use crate::syntax_tree::nodes::alias_and_columns;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 
 /// The names in the column references of a query string, in any scope.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl NamedColumns {
     }
 
     /// Returns a superset of the columns that the query can use from the FROM item `written`, or `None` for all.
-    pub(crate) fn usable_from(
+    pub(crate) fn columns_needed_from(
         &self,
         written: &pb::RangeVar,
         relation: &Relation,
@@ -80,7 +80,7 @@ impl Visitor for NamedColumns {
             _ => {}
         }
         // This fails for a write in WITH, whose rewrite adds references of its own.
-        self.has_unnamed_use |= descend(node, self).is_err();
+        self.has_unnamed_use |= visit_node_children(node, self).is_err();
     }
 
     fn range_var(&mut self, _: &mut pb::RangeVar) {}

@@ -29,7 +29,7 @@ impl Splice {
     }
 
     /// Returns the byte range of `[ONLY] [schema.]name`.
-    fn name_range(&self, tokens: &[ScanToken]) -> Option<(usize, usize)> {
+    fn relation_name_byte_range(&self, tokens: &[ScanToken]) -> Option<(usize, usize)> {
         let is = |at: usize, kind: Token| tokens.get(at).is_some_and(|t| t.token() == kind);
         let name = tokens.binary_search_by_key(&self.location, |token| token.start).ok()?;
         let first = name.checked_sub(1).filter(|at| is(*at, Token::Only)).unwrap_or(name);
@@ -55,7 +55,7 @@ pub(crate) fn apply(
     splices.sort_by_key(|splice| splice.location);
     let (mut spliced, mut copied) = (String::new(), 0);
     for splice in splices {
-        let (start, end) = splice.name_range(&tokens)?;
+        let (start, end) = splice.relation_name_byte_range(&tokens)?;
         let statement = pb::RawStmt { stmt: Some(Box::new(splice.query)), ..Default::default() };
         let query = pb::ParseResult { version: tree.version, stmts: vec![statement] };
         spliced.push_str(text.get(copied..start)?);
@@ -66,5 +66,5 @@ pub(crate) fn apply(
         copied = end;
     }
     spliced.push_str(text.get(copied..)?);
-    parse::same_statements(tree.clone(), parse::parse(&spliced).ok()?).then_some(spliced)
+    parse::are_trees_equal(tree.clone(), parse::parse(&spliced).ok()?).then_some(spliced)
 }

@@ -13,7 +13,7 @@ const HOST_CHARACTERS: &str = ".eaoincmtrslhdugpykfbwv-xzjq0123456789EAOINCMTRSL
 const FLOAT_BUCKET_MAX: &str = "1e15";
 
 /// Masks a string except for `part`.
-pub(crate) fn partial_mask(column: &MaskInput<'_>, part: VisiblePart) -> Option<String> {
+pub(crate) fn partial_mask_sql(column: &MaskInput<'_>, part: VisiblePart) -> Option<String> {
     if !column.is_text() {
         return None;
     }
@@ -21,7 +21,7 @@ pub(crate) fn partial_mask(column: &MaskInput<'_>, part: VisiblePart) -> Option<
         VisiblePart::Ends { first, last } => {
             mask_except_ends(column, usize::from(first), usize::from(last))
         }
-        VisiblePart::Domain => Some(mask_except_domain(column)),
+        VisiblePart::Domain => Some(mask_except_email_domain(column)),
     }
 }
 
@@ -49,7 +49,7 @@ fn mask_except_ends(column: &MaskInput<'_>, first: usize, last: usize) -> Option
 }
 
 /// Shows the part after the only `@`, if that part looks like a host name.
-fn mask_except_domain(column: &MaskInput<'_>) -> String {
+fn mask_except_email_domain(column: &MaskInput<'_>) -> String {
     let MaskInput { type_name, value, .. } = column;
     let text = column.cast_to_text();
     let part = |number: u8| format!("pg_catalog.split_part({text}, '@', {number})");
@@ -65,22 +65,22 @@ fn mask_except_domain(column: &MaskInput<'_>) -> String {
 }
 
 /// Masks a value with the start of its bucket.
-pub(crate) fn bucket_mask(column: &MaskInput<'_>, size: BucketSize) -> Option<String> {
+pub(crate) fn bucket_mask_sql(column: &MaskInput<'_>, size: BucketSize) -> Option<String> {
     match (size, size.unit()) {
-        (BucketSize::Multiple(multiple), _) => number_bucket_mask(column, multiple),
-        (_, Some(unit)) => date_bucket_mask(column, unit),
+        (BucketSize::Multiple(multiple), _) => number_bucket_mask_sql(column, multiple),
+        (_, Some(unit)) => date_bucket_mask_sql(column, unit),
         _ => None,
     }
 }
 
 /// Rounds a number towards zero, so that the result always fits the type.
-fn number_bucket_mask(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
+fn number_bucket_mask_sql(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
     let MaskInput { type_name, value, .. } = column;
     let max = match column.base {
         "smallint" => u32::from(i16::MAX.unsigned_abs()),
         "integer" => i32::MAX.unsigned_abs(),
         "bigint" | "numeric" => u32::MAX,
-        "real" | "double precision" => return Some(float_bucket_mask(column, multiple)),
+        "real" | "double precision" => return Some(float_bucket_mask_sql(column, multiple)),
         _ => return None,
     };
     if multiple > max {
@@ -91,7 +91,7 @@ fn number_bucket_mask(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
     Some(format!("{}::{type_name}", op(value, "-", &rest)))
 }
 
-fn float_bucket_mask(column: &MaskInput<'_>, multiple: u32) -> String {
+fn float_bucket_mask_sql(column: &MaskInput<'_>, multiple: u32) -> String {
     let MaskInput { type_name, value, .. } = column;
     let wide = format!("({value})::pg_catalog.float8");
     let by = format!("{multiple}::pg_catalog.float8");
@@ -108,7 +108,7 @@ fn float_bucket_mask(column: &MaskInput<'_>, multiple: u32) -> String {
 
 /// Truncates a date or timestamp to `unit`. Timestamps with a time zone are truncated in UTC,
 /// because a client could otherwise move the bucket boundaries.
-fn date_bucket_mask(column: &MaskInput<'_>, unit: &str) -> Option<String> {
+fn date_bucket_mask_sql(column: &MaskInput<'_>, unit: &str) -> Option<String> {
     let MaskInput { type_name, value, .. } = column;
     let unit = quote_literal(unit);
     let cut = match column.base {
@@ -118,12 +118,12 @@ fn date_bucket_mask(column: &MaskInput<'_>, unit: &str) -> Option<String> {
         "timestamp with time zone" => format!("pg_catalog.date_trunc({unit}, {value}, 'UTC')"),
         _ => return None,
     };
-    Some(guard_date_range(column, &format!("({cut})::{type_name}")))
+    Some(redact_out_of_range_dates(column, &format!("({cut})::{type_name}")))
 }
 
 /// Returns SQL that yields `some` for dates in the years 1 to 9998, and the redacted value
 /// otherwise. Dates near the limits of their type cannot be shifted.
-pub(crate) fn guard_date_range(column: &MaskInput<'_>, some: &str) -> String {
+pub(crate) fn redact_out_of_range_dates(column: &MaskInput<'_>, some: &str) -> String {
     let MaskInput { type_name, value, .. } = column;
     let zone = if column.base == "timestamp with time zone" { " 00:00:00+00" } else { "" };
     let bound = |year: &str, operator: &str| {

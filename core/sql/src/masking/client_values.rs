@@ -5,7 +5,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::mask_sql::mask;
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::syntax_tree::visitor::{Visitor, visit_node_children};
 
 /// The first parameter number that is used as a placeholder. No client has this many parameters.
 const FIRST_PLACEHOLDER: i32 = 1_000_000;
@@ -17,33 +17,40 @@ pub(crate) fn placeholder_number(n: usize) -> i32 {
 
 /// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
 /// and column references, and calls no function.
-pub(crate) fn is_safe_to_repeat(value: &Node) -> bool {
-    let all = |nodes: &[Node]| nodes.iter().all(is_safe_to_repeat);
+pub(crate) fn is_safe_to_evaluate_twice(value: &Node) -> bool {
+    let all = |nodes: &[Node]| nodes.iter().all(is_safe_to_evaluate_twice);
     match &value.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_safe_to_repeat),
+        Some(NodeEnum::TypeCast(cast)) => {
+            cast.arg.as_deref().is_some_and(is_safe_to_evaluate_twice)
+        }
         Some(NodeEnum::CollateClause(collated)) => {
-            collated.arg.as_deref().is_some_and(is_safe_to_repeat)
+            collated.arg.as_deref().is_some_and(is_safe_to_evaluate_twice)
         }
         Some(NodeEnum::CoalesceExpr(first)) => all(&first.args),
         // The bulk update of ORMs: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
         Some(NodeEnum::CaseExpr(case)) => {
             let parts = [&case.arg, &case.defresult];
-            parts.into_iter().flatten().all(|part| is_safe_to_repeat(part)) && all(&case.args)
+            parts.into_iter().flatten().all(|part| is_safe_to_evaluate_twice(part))
+                && all(&case.args)
         }
-        Some(NodeEnum::CaseWhen(when)) => {
-            [&when.expr, &when.result].into_iter().flatten().all(|part| is_safe_to_repeat(part))
-        }
+        Some(NodeEnum::CaseWhen(when)) => [&when.expr, &when.result]
+            .into_iter()
+            .flatten()
+            .all(|part| is_safe_to_evaluate_twice(part)),
         Some(NodeEnum::AExpr(compared)) => [&compared.lexpr, &compared.rexpr]
             .into_iter()
             .flatten()
-            .all(|part| is_safe_to_repeat(part)),
+            .all(|part| is_safe_to_evaluate_twice(part)),
         Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
-        Some(NodeEnum::NullTest(test)) => test.arg.as_deref().is_some_and(is_safe_to_repeat),
+        Some(NodeEnum::NullTest(test)) => {
+            test.arg.as_deref().is_some_and(is_safe_to_evaluate_twice)
+        }
         Some(NodeEnum::List(list)) => all(&list.items),
         Some(NodeEnum::AArrayExpr(array)) => all(&array.elements),
-        Some(NodeEnum::SubLink(_)) => row_values(value)
-            .is_some_and(|row| matches!(row.as_slice(), [value] if is_safe_to_repeat(value))),
+        Some(NodeEnum::SubLink(_)) => row_constructor_values(value).is_some_and(
+            |row| matches!(row.as_slice(), [value] if is_safe_to_evaluate_twice(value)),
+        ),
         _ => false,
     }
 }
@@ -62,7 +69,7 @@ impl Visitor for InputValueFinder {
                 | NodeEnum::SelectStmt(_),
             ) => self.0 = true,
             // The analyser reports unknown nodes as opaque.
-            Some(inner) => drop(descend(inner, self)),
+            Some(inner) => drop(visit_node_children(inner, self)),
         }
     }
 
@@ -81,7 +88,7 @@ pub(crate) fn contains_input_value(value: &Node) -> bool {
 }
 
 /// Returns the values of `ROW(x, y)`, or of `(SELECT x, y)` without other clauses.
-pub(crate) fn row_values(value: &Node) -> Option<Vec<Node>> {
+pub(crate) fn row_constructor_values(value: &Node) -> Option<Vec<Node>> {
     let select = match &value.node {
         Some(NodeEnum::RowExpr(row)) => return Some(row.args.clone()),
         Some(NodeEnum::SubLink(link)) => match &link.subselect.as_deref()?.node {
@@ -134,7 +141,7 @@ impl Visitor for PlaceholderFiller<'_> {
         match node.node.as_mut() {
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             // SQL that this crate generated has no unknown nodes.
-            Some(inner) => drop(descend(inner, self)),
+            Some(inner) => drop(visit_node_children(inner, self)),
             None => {}
         }
     }
@@ -174,7 +181,7 @@ pub(crate) fn split_row_assignments(targets: &mut [Node]) {
         else {
             continue;
         };
-        let Some(row) = part.source.as_deref().and_then(row_values) else { continue };
+        let Some(row) = part.source.as_deref().and_then(row_constructor_values) else { continue };
         let at = usize::try_from(part.colno).ok().and_then(|n| n.checked_sub(1));
         if let Some(value) = at.and_then(|at| row.get(at)) {
             target.val = Some(Box::new(value.clone()));
@@ -202,7 +209,7 @@ pub(crate) fn multi_assignment_mut(target: &mut Node) -> Option<&mut pb::MultiAs
 
 /// Replaces the subquery in the FROM clause of `outer` by `query`. Both are of the form `(SELECT
 /// …)`.
-pub(crate) fn replace_from_subquery(outer: &mut Node, query: &Node) -> Option<()> {
+pub(crate) fn replace_from_clause_subquery(outer: &mut Node, query: &Node) -> Option<()> {
     let (Some(NodeEnum::SubLink(outer)), Some(NodeEnum::SubLink(query))) =
         (outer.node.as_mut(), &query.node)
     else {
@@ -220,7 +227,7 @@ pub(crate) fn replace_from_subquery(outer: &mut Node, query: &Node) -> Option<()
 
 /// Returns the alias and the VALUES list of `SELECT … FROM (VALUES …) AS v ORDER BY …`, which
 /// yields one row per list row. ORMs use this form to get inserted rows back in order.
-pub(crate) fn wrapped_values_list(
+pub(crate) fn as_select_from_values(
     select: &pb::SelectStmt,
 ) -> Option<(&pb::Alias, &pb::SelectStmt)> {
     let [Node { node: Some(NodeEnum::RangeSubselect(from)) }] = select.from_clause.as_slice()
@@ -262,7 +269,7 @@ pub(crate) fn output_and_sort_exprs(select: &pb::SelectStmt) -> impl Iterator<It
 
 /// Returns true if a reference is certainly a column. A qualified name that is not in `columns` may
 /// be a function call.
-pub(crate) fn is_column(named: &pb::ColumnRef, columns: &[String]) -> bool {
+pub(crate) fn is_known_column(named: &pb::ColumnRef, columns: &[String]) -> bool {
     let name = named.fields.last().and_then(parse::as_string);
     name.is_some_and(|name| named.fields.len() == 1 || columns.iter().any(|c| c == name))
 }

@@ -40,7 +40,7 @@ pub(crate) fn probed_constraints(
 
 /// Returns true if `facts` remove values from a unique constraint on masked columns. Each may be a
 /// recent guess, whose successful insertion revealed that the value did not exist.
-pub(crate) fn frees_masked_keys(
+pub(crate) fn removes_masked_unique_values(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -63,7 +63,7 @@ pub(crate) fn frees_masked_keys(
                 key.relation == write.oid
                     && answers(key.kind)
                     && (deletes || own.iter().any(|column| write.columns.contains(*column)))
-                    && any_masked(catalog, masks, key.relation, &own)
+                    && is_any_column_masked(catalog, masks, key.relation, &own)
             })
         })
 }
@@ -87,12 +87,12 @@ fn write_probes_constraint(
         RelationConstraintKind::Primary
         | RelationConstraintKind::Unique
         | RelationConstraintKind::Exclusion => {
-            stores && given(&own) && any_masked(catalog, masks, key.relation, &own)
+            stores && given(&own) && is_any_column_masked(catalog, masks, key.relation, &own)
         }
         RelationConstraintKind::Check => {
             let left: Vec<&str> =
                 own.iter().filter(|c| !write.columns.contains(**c)).copied().collect();
-            changes && given(&own) && any_masked(catalog, masks, key.relation, &left)
+            changes && given(&own) && is_any_column_masked(catalog, masks, key.relation, &left)
         }
         // Only DDL can probe through this, not writes.
         RelationConstraintKind::DefaultPartition => false,
@@ -101,8 +101,8 @@ fn write_probes_constraint(
             let points = owns && stores && given(&own);
             let goes =
                 key.referenced == write.oid && (has(&[Kind::Delete]) || (changes && given(&other)));
-            (points && any_masked(catalog, masks, key.referenced, &other))
-                || (goes && any_masked(catalog, masks, key.relation, &own))
+            (points && is_any_column_masked(catalog, masks, key.referenced, &other))
+                || (goes && is_any_column_masked(catalog, masks, key.relation, &own))
         }
     }
 }
@@ -112,9 +112,14 @@ fn column_names<'a>(catalog: &'a Catalog, relation: u32, numbers: &[i16]) -> Vec
     columns.iter().filter(|c| numbers.contains(&c.number)).map(|c| c.name.as_str()).collect()
 }
 
-fn any_masked(catalog: &Catalog, masks: &ColumnMasks, relation: u32, columns: &[&str]) -> bool {
+fn is_any_column_masked(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    relation: u32,
+    columns: &[&str],
+) -> bool {
     let masked = |relation: &Relation| {
-        let masked = mask::for_relation(catalog.into(), masks, relation, false);
+        let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
         columns.iter().any(|c| masked.contains_key(*c))
     };
     catalog.relation_by_oid(relation).is_some_and(masked)

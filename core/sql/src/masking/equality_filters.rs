@@ -10,7 +10,7 @@ use writ_model::{ColumnRef, Relation};
 
 use crate::analyzer::{MaskRewriter, NameResolver};
 use crate::mask_sql::{mask, mask_expressions};
-use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, inheritance_family};
+use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, relatives_sharing_rows};
 use crate::syntax_tree::nodes::is_const_or_param;
 use crate::syntax_tree::parse;
 
@@ -31,7 +31,7 @@ struct ComparableType {
     fractions: bool,
 }
 
-const fn comparable(
+const fn comparable_type_entry(
     columns: &'static [&'static str],
     as_type: &'static str,
     casts: &'static [&'static str],
@@ -40,28 +40,32 @@ const fn comparable(
 }
 
 const COMPARABLE_TYPES: [ComparableType; 13] = [
-    comparable(&["text", "character varying"], "text", &["text", "varchar"]),
-    comparable(&["character", "bpchar"], "bpchar", &["text", "varchar", "bpchar"]),
-    comparable(&["uuid"], "uuid", &["uuid", "text", "varchar"]),
-    comparable(&["smallint", "integer", "bigint"], "int8", &["int2", "int4", "int8"]),
+    comparable_type_entry(&["text", "character varying"], "text", &["text", "varchar"]),
+    comparable_type_entry(&["character", "bpchar"], "bpchar", &["text", "varchar", "bpchar"]),
+    comparable_type_entry(&["uuid"], "uuid", &["uuid", "text", "varchar"]),
+    comparable_type_entry(&["smallint", "integer", "bigint"], "int8", &["int2", "int4", "int8"]),
     ComparableType {
         columns: &["numeric"],
         as_type: "numeric",
         casts: &["numeric", "int2", "int4", "int8"],
         fractions: true,
     },
-    comparable(&["date"], "date", &["date", "text", "varchar"]),
-    comparable(&["timestamp", "timestamp without time zone"], "timestamp", &["timestamp"]),
-    comparable(&["timestamp with time zone"], "timestamptz", &["timestamptz"]),
-    comparable(&["bytea"], "bytea", &["bytea"]),
-    comparable(&["inet"], "inet", &["inet"]),
-    comparable(&["macaddr"], "macaddr", &["macaddr"]),
-    comparable(&["boolean"], "bool", &["bool"]),
-    comparable(&["oid"], "oid", &["oid"]),
+    comparable_type_entry(&["date"], "date", &["date", "text", "varchar"]),
+    comparable_type_entry(
+        &["timestamp", "timestamp without time zone"],
+        "timestamp",
+        &["timestamp"],
+    ),
+    comparable_type_entry(&["timestamp with time zone"], "timestamptz", &["timestamptz"]),
+    comparable_type_entry(&["bytea"], "bytea", &["bytea"]),
+    comparable_type_entry(&["inet"], "inet", &["inet"]),
+    comparable_type_entry(&["macaddr"], "macaddr", &["macaddr"]),
+    comparable_type_entry(&["boolean"], "bool", &["bool"]),
+    comparable_type_entry(&["oid"], "oid", &["oid"]),
 ];
 
-fn comparable_type(type_name: &str) -> Option<&'static ComparableType> {
-    let base = mask_expressions::split_type(type_name).0;
+fn find_comparable_type(type_name: &str) -> Option<&'static ComparableType> {
+    let base = mask_expressions::split_type_and_length(type_name).0;
     COMPARABLE_TYPES.iter().find(|comparable| comparable.columns.contains(&base))
 }
 
@@ -83,8 +87,9 @@ impl MaskRewriter<'_> {
         self.take_equality_filters(
             condition,
             |matched| {
-                let mut places =
-                    from.iter_mut().filter_map(|item| find_subselect(item, &matched.alias));
+                let mut places = from
+                    .iter_mut()
+                    .filter_map(|item| find_non_nullable_subselect(item, &matched.alias));
                 match (places.next(), places.next()) {
                     (Some(place), None) => {
                         add_where_condition(place, matched.condition);
@@ -154,7 +159,7 @@ impl MaskRewriter<'_> {
         let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
         let turned = compared.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if turned { (right, left) } else { (left, right) };
-        let (entry, name, comparable) = self.matchable_column(column, resolver)?;
+        let (entry, name, comparable) = self.resolve_matchable_masked_column(column, resolver)?;
         let alias = entry.alias.clone();
         // A subselect has only one relation, but a write's condition can see others too.
         let qualifier = entry.target.then_some(alias.as_str());
@@ -183,7 +188,7 @@ impl MaskRewriter<'_> {
 
     /// Returns the entry of this level and the real column that `node` refers to, if that column is
     /// masked and may be matched.
-    fn matchable_column<'r>(
+    fn resolve_matchable_masked_column<'r>(
         &self,
         node: &Node,
         resolver: &'r NameResolver<'_>,
@@ -212,11 +217,12 @@ impl MaskRewriter<'_> {
         }
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = resolver.catalog.relation(schema, name)?;
-        let comparable = comparable_type(&relation.column(&real)?.type_name)?;
-        self.has_match_right(relation, &real, *only, resolver).then_some((entry, real, comparable))
+        let comparable = find_comparable_type(&relation.column(&real)?.type_name)?;
+        self.may_match_masked_column(relation, &real, *only, resolver)
+            .then_some((entry, real, comparable))
     }
 
-    fn has_match_right(
+    fn may_match_masked_column(
         &self,
         relation: &Relation,
         column: &str,
@@ -236,8 +242,9 @@ impl MaskRewriter<'_> {
             !masked || masks.may_match_real_values(&reference)
         };
         relation.definition.is_none()
-            && mask::for_relation(resolver.catalog, masks, relation, only).contains_key(column)
-            && inheritance_family(resolver.catalog, relation, only).iter().all(sanctioned)
+            && mask::effective_column_masks(resolver.catalog, masks, relation, only)
+                .contains_key(column)
+            && relatives_sharing_rows(resolver.catalog, relation, only).iter().all(sanctioned)
     }
 }
 
@@ -253,7 +260,7 @@ pub(crate) fn restore_filters(condition: &mut Option<Box<Node>>, taken: Vec<Node
 
 /// Returns true if `value` is a constant or a parameter, and `=` compares it with a column of
 /// `type_name` using that type's built-in equality.
-pub(crate) fn is_exact_operand(type_name: &str, value: &Node) -> bool {
+pub(crate) fn is_builtin_equality_operand(type_name: &str, value: &Node) -> bool {
     use pb::a_const::Val;
     // The grammar parses an integer beyond 32 bits as a float, but PostgreSQL treats it as an
     // integer.
@@ -267,7 +274,7 @@ pub(crate) fn is_exact_operand(type_name: &str, value: &Node) -> bool {
         _ => false,
     };
     is_const_or_param(value)
-        && comparable_type(type_name)
+        && find_comparable_type(type_name)
             .is_some_and(|comparable| is_whole || comparable.can_hold_value(value))
 }
 
@@ -280,7 +287,7 @@ pub(crate) fn is_lossless_cast(type_name: &str, to: &pb::TypeName) -> bool {
         [name] => name.as_str(),
         _ => return false,
     };
-    let comparable = comparable_type(type_name).filter(|_| is_whole);
+    let comparable = find_comparable_type(type_name).filter(|_| is_whole);
     comparable
         .is_some_and(|own| own.as_type == name || (own.as_type == "text" && name == "varchar"))
 }
@@ -382,7 +389,10 @@ fn add_where_condition(query: &mut pb::SelectStmt, condition: Node) {
 
 /// Returns the query of the subselect called `alias`, unless it is on the nullable side of an outer
 /// join.
-fn find_subselect<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::SelectStmt> {
+fn find_non_nullable_subselect<'n>(
+    item: &'n mut Node,
+    alias: &str,
+) -> Option<&'n mut pb::SelectStmt> {
     match item.node.as_mut()? {
         NodeEnum::RangeSubselect(found) => {
             if found.alias.as_ref().is_none_or(|a| a.aliasname != alias) {
@@ -402,8 +412,8 @@ fn find_subselect<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::Sel
             };
             let left = join.larg.as_deref_mut().filter(|_| left);
             let right = join.rarg.as_deref_mut().filter(|_| right);
-            left.and_then(|side| find_subselect(side, alias))
-                .or_else(|| right.and_then(|side| find_subselect(side, alias)))
+            left.and_then(|side| find_non_nullable_subselect(side, alias))
+                .or_else(|| right.and_then(|side| find_non_nullable_subselect(side, alias)))
         }
         _ => None,
     }

@@ -14,9 +14,9 @@ use writ_model::{Column, Relation, RelationKind};
 use crate::analyzer::{FactCollector, MaskRewriter, NameResolver};
 use crate::mask_sql::mask::{self, quote_ident};
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
-use crate::syntax_tree::nodes::{is_single_value, visit_clauses};
+use crate::syntax_tree::nodes::{is_non_star_item, visit_clauses};
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 
 /// Types without an equality operator, which PostgreSQL cannot group by.
 const UNGROUPABLE_TYPES: [&str; 10] =
@@ -24,7 +24,7 @@ const UNGROUPABLE_TYPES: [&str; 10] =
 
 impl MaskRewriter<'_> {
     /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
-    pub(crate) fn group_dependent_columns(
+    pub(crate) fn add_key_dependent_group_columns(
         &mut self,
         select: &mut pb::SelectStmt,
         resolver: &mut NameResolver<'_>,
@@ -43,15 +43,15 @@ impl MaskRewriter<'_> {
                 return;
             }
             let Some(relation) = resolver.entry_table(entry) else { continue };
-            let items = select.group_clause.iter().flat_map(item_expressions);
+            let items = select.group_clause.iter().flat_map(flatten_group_by_item);
             let grouped: BTreeSet<String> = items
                 .filter_map(|item| {
-                    referenced_column(entry, grouped_expression(item, select, &level.entries)?)
+                    referenced_column(entry, resolve_group_by_item(item, select, &level.entries)?)
                 })
                 .collect();
             // A column inside a grouping set has to stay NULL in the rows of the other sets.
             let is_own = |item: &Node| {
-                grouped_expression(item, select, &level.entries)
+                resolve_group_by_item(item, select, &level.entries)
                     .is_some_and(|by| referenced_column(entry, by).is_some())
             };
             let in_sets = select.group_clause.iter().any(|item| is_in_grouping_set(item, &is_own));
@@ -75,7 +75,7 @@ impl MaskRewriter<'_> {
                 if is_groupable(column) {
                     select.group_clause.push(column_ref_node(&entry.alias, shown));
                 } else {
-                    aggregate_outputs(&mut select.target_list, entry, column, shown);
+                    aggregate_ungroupable_column(&mut select.target_list, entry, column, shown);
                 }
             }
             let places = entry.system_columns.iter().filter(|place| used.columns.contains(**place));
@@ -98,12 +98,12 @@ impl MaskRewriter<'_> {
         if !only && !partitioned && !resolver.catalog.children(relation.oid).is_empty() {
             return false;
         }
-        let masked = mask::for_relation(resolver.catalog, masks, relation, only);
+        let masked = mask::effective_column_masks(resolver.catalog, masks, relation, only);
         let holds = |number: &i16| {
             let column = relation.columns.iter().find(|c| c.number == *number);
             column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
         };
-        resolver.catalog.keys(relation.oid).any(|key| {
+        resolver.catalog.relation_constraints(relation.oid).any(|key| {
             key.kind == RelationConstraintKind::Primary
                 && key.relation == relation.oid
                 && !key.columns.is_empty()
@@ -121,7 +121,7 @@ impl NameResolver<'_> {
 }
 
 /// Returns the expressions of a GROUP BY item: `GROUP BY (a, b)` means `GROUP BY a, b`.
-fn item_expressions(item: &Node) -> &[Node] {
+fn flatten_group_by_item(item: &Node) -> &[Node] {
     match &item.node {
         Some(NodeEnum::RowExpr(row))
             if row.row_format() == pb::CoercionForm::CoerceImplicitCast =>
@@ -137,12 +137,12 @@ fn is_in_grouping_set(item: &Node, wanted: &dyn Fn(&Node) -> bool) -> bool {
     let Some(NodeEnum::GroupingSet(set)) = &item.node else { return false };
     set.content
         .iter()
-        .flat_map(item_expressions)
+        .flat_map(flatten_group_by_item)
         .any(|inner| wanted(inner) || is_in_grouping_set(inner, wanted))
 }
 
 /// Returns the expression that a GROUP BY item stands for: the item itself, or the output column that it names or numbers.
-fn grouped_expression<'n>(
+fn resolve_group_by_item<'n>(
     item: &'n Node,
     select: &'n pb::SelectStmt,
     entries: &[Rc<RangeEntry>],
@@ -155,7 +155,7 @@ fn grouped_expression<'n>(
         Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(n)), .. })) => {
             // A star has an unknown number of columns.
             let mut single =
-                outputs.map(|(_, value)| value).take_while(|value| is_single_value(value));
+                outputs.map(|(_, value)| value).take_while(|value| is_non_star_item(value));
             single.nth(usize::try_from(n.ival).ok()?.checked_sub(1)?)
         }
         Some(NodeEnum::ColumnRef(column)) => match parse::strings(&column.fields).as_slice() {
@@ -188,7 +188,12 @@ fn referenced_column(entry: &RangeEntry, node: &Node) -> Option<String> {
 }
 
 /// Takes a column that cannot be grouped from any row of its group, where the select list shows it or applies operators to it.
-fn aggregate_outputs(targets: &mut [Node], entry: &RangeEntry, column: &Column, shown: &str) {
+fn aggregate_ungroupable_column(
+    targets: &mut [Node],
+    entry: &RangeEntry,
+    column: &Column,
+    shown: &str,
+) {
     let source = format!("{}.{}", quote_ident(&entry.alias), quote_ident(shown));
     let first = mask::parse_expression(&format!("(pg_catalog.array_agg({source}))[1]"));
     let Some(first) = first.filter(|_| !column.type_name.ends_with(']')) else { return };
@@ -273,14 +278,14 @@ impl Visitor for UsedColumnFinder<'_> {
     fn node(&mut self, node: &mut Node) {
         self.nodes += 1;
         if let Some(NodeEnum::FuncCall(call)) = &node.node {
-            self.whole_row |= !call.args.iter().all(is_single_value);
+            self.whole_row |= !call.args.iter().all(is_non_star_item);
         }
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(_)) => self.record_column_use(node),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
                 // The analyser reports unknown nodes as opaque. Here they are just not columns.
-                let _ = descend(inner, self);
+                let _ = visit_node_children(inner, self);
             }
             None => {}
         }

@@ -26,17 +26,17 @@ impl NameResolver<'_> {
         let facts = self.view_definition_facts(view, code);
         let definition = view.definition.as_deref();
         let lineage = definition.and_then(|d| {
-            lineage::trace_view_definition(d, self.catalog.base(), ViewExpansion::All)
+            lineage::trace_view_definition(d, self.catalog.base_catalog(), ViewExpansion::All)
         });
         let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
             return true;
         };
-        let own = mask::for_relation(self.catalog, masks, view, false);
+        let own = mask::effective_column_masks(self.catalog, masks, view, false);
         let is_masked = |source: &SourceColumn| {
             let Some(relation) = self.catalog.relation_by_oid(source.relation) else {
                 return true;
             };
-            let masked = mask::for_relation(self.catalog, masks, relation, false);
+            let masked = mask::effective_column_masks(self.catalog, masks, relation, false);
             relation
                 .columns
                 .iter()
@@ -78,13 +78,15 @@ impl NameResolver<'_> {
     pub(crate) fn possible_refresh_reads(&self, facts: &StatementFacts) -> Vec<RelationUse> {
         let runs_text = |name: &String| {
             let mut named = self.catalog.functions_named(name.rsplit('.').next().unwrap_or(name));
-            named.any(|f| f.oid >= FIRST_USER_OID && !self.has_fixed_names(f.oid))
+            named.any(|f| f.oid >= FIRST_USER_OID && !self.is_search_path_independent(f.oid))
         };
         match facts.functions.iter().any(runs_text) {
             true => facts
                 .reads
                 .iter()
-                .flat_map(|read| reads_in_other_schemas(self.catalog.base(), read))
+                .flat_map(|read| {
+                    same_name_reads_in_other_schemas(self.catalog.base_catalog(), read)
+                })
                 .collect(),
             false => Vec::new(),
         }
@@ -93,7 +95,7 @@ impl NameResolver<'_> {
 
 /// Returns the reads that result if the relation's name resolves to another schema. A whole-row
 /// reference has other columns there, and a name from an outer scope may match one of them.
-fn reads_in_other_schemas(catalog: &Catalog, read: &RelationUse) -> Vec<RelationUse> {
+fn same_name_reads_in_other_schemas(catalog: &Catalog, read: &RelationUse) -> Vec<RelationUse> {
     let here = catalog.relation_by_oid(read.oid);
     let is_here = |name: &str| here.is_some_and(|here| here.column(name).is_some());
     let used = |other: &Relation| {

@@ -71,7 +71,7 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         let catalog = resolver.catalog;
-        let primary = catalog.keys(relation.oid).find(|key| {
+        let primary = catalog.relation_constraints(relation.oid).find(|key| {
             key.relation == relation.oid
                 && key.kind == RelationConstraintKind::Primary
                 && key.name == index
@@ -82,7 +82,7 @@ impl FactCollector {
     }
 
     /// Records that the rows of any relation may be reordered.
-    pub(crate) fn record_global_reorder(&mut self) {
+    pub(crate) fn record_reorder_of_any_table(&mut self) {
         let any = RelationUse {
             oid: 0,
             schema: String::new(),
@@ -116,13 +116,13 @@ impl FactCollector {
 }
 
 /// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows whether they matched.
-pub(crate) fn record_refresh_filters(
+pub(crate) fn record_matview_filter_columns(
     collector: &mut FactCollector,
     view: &Relation,
     resolver: &NameResolver<'_>,
     clause: &ClauseContext,
 ) {
-    let catalog = resolver.catalog.base();
+    let catalog = resolver.catalog.base_catalog();
     let traced = || {
         lineage::trace_view_definition(
             view.definition.as_deref()?,
@@ -131,7 +131,7 @@ pub(crate) fn record_refresh_filters(
         )
     };
     let Ok(Some((_, below))) = parse::on_large_stack(traced) else {
-        return collector.record_global_reorder();
+        return collector.record_reorder_of_any_table();
     };
     for (_, source) in below
         .uses
@@ -154,7 +154,7 @@ pub(crate) fn find_leaks(
 ) -> BTreeSet<OpaqueReason> {
     let masked = |told: &&RelationUse| match catalog.relation_by_oid(told.oid) {
         Some(relation) => {
-            let masked = mask::for_relation(catalog.into(), masks, relation, false);
+            let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
             told.columns.iter().any(|column| masked.contains_key(column))
         }
         // Any relation, or one that the snapshot does not have.
@@ -169,7 +169,7 @@ pub(crate) fn find_leaks(
 
 /// Returns the triggers that reveal whether a masked column already had the assigned value. They
 /// exclude unchanged rows from the row count.
-pub(crate) fn update_suppress_triggers(
+pub(crate) fn find_noop_update_trigger_leaks(
     catalog: &Catalog,
     masks: &ColumnMasks,
     facts: &StatementFacts,
@@ -185,7 +185,7 @@ pub(crate) fn update_suppress_triggers(
             hook.event == HookEvent::Trigger
                 && function.is_some_and(|f| f.name == SUPPRESS_UPDATES_TRIGGER)
         });
-        let masked = mask::for_relation(catalog.into(), masks, relation, false);
+        let masked = mask::effective_column_masks(catalog.into(), masks, relation, false);
         suppresses && write.columns.iter().any(|column| masked.contains_key(column))
     };
     let named =

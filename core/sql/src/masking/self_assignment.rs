@@ -28,7 +28,7 @@ struct PassThroughParts<'c> {
 }
 
 impl PassThroughParts<'_> {
-    fn for_each_part(&self, node: &mut Node, take: &mut dyn FnMut(&mut Node)) {
+    fn visit_pass_through_leaves(&self, node: &mut Node, take: &mut dyn FnMut(&mut Node)) {
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => take(node),
             Some(NodeEnum::TypeCast(cast)) => {
@@ -40,21 +40,29 @@ impl PassThroughParts<'_> {
                     .as_deref_mut()
                     .filter(|_| same)
                     .into_iter()
-                    .for_each(|arg| self.for_each_part(arg, take));
+                    .for_each(|arg| self.visit_pass_through_leaves(arg, take));
             }
             Some(NodeEnum::CollateClause(collated)) => {
-                collated.arg.iter_mut().for_each(|arg| self.for_each_part(arg, take));
+                collated.arg.iter_mut().for_each(|arg| self.visit_pass_through_leaves(arg, take));
             }
             Some(NodeEnum::CoalesceExpr(first)) => {
                 // Every argument but the last is tested for NULL.
                 let skipped = if self.shows_null { 0 } else { first.args.len().saturating_sub(1) };
-                first.args.iter_mut().skip(skipped).for_each(|arg| self.for_each_part(arg, take));
+                first
+                    .args
+                    .iter_mut()
+                    .skip(skipped)
+                    .for_each(|arg| self.visit_pass_through_leaves(arg, take));
             }
             Some(NodeEnum::CaseExpr(case)) => {
-                case.defresult.iter_mut().for_each(|result| self.for_each_part(result, take));
+                case.defresult
+                    .iter_mut()
+                    .for_each(|result| self.visit_pass_through_leaves(result, take));
                 for when in &mut case.args {
                     if let Some(NodeEnum::CaseWhen(when)) = when.node.as_mut() {
-                        when.result.iter_mut().for_each(|result| self.for_each_part(result, take));
+                        when.result
+                            .iter_mut()
+                            .for_each(|result| self.visit_pass_through_leaves(result, take));
                     }
                 }
             }
@@ -74,7 +82,7 @@ impl DmlAnalyzer<'_, '_> {
     ) {
         client_values::split_row_assignments(targets);
         let mut aside = Vec::new();
-        self.for_each_pass_through(targets, relation, &mut |node, column| {
+        self.visit_pass_through_set_values(targets, relation, &mut |node, column| {
             if is_target_column(node, column, entry) {
                 let nothing =
                     pb::AConst { isnull: true, location: PLACEHOLDER_LOCATION, val: None };
@@ -84,7 +92,7 @@ impl DmlAnalyzer<'_, '_> {
         });
         targets.iter_mut().for_each(|target| target.children(self.walk));
         let mut aside = aside.into_iter();
-        self.for_each_pass_through(targets, relation, &mut |node, _| {
+        self.visit_pass_through_set_values(targets, relation, &mut |node, _| {
             let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == PLACEHOLDER_LOCATION);
             if let Some(own) = is_aside.then(|| aside.next()).flatten() {
                 *node = own;
@@ -94,13 +102,13 @@ impl DmlAnalyzer<'_, '_> {
         if self.walk.rewriter.masks.is_some_and(ColumnMasks::is_for_limited_role) {
             return omission::omit_mask_assignments(self.walk, targets, (relation, entry), with);
         }
-        let masked = self.masks_of_target(relation);
-        self.guard_set_list(targets, (relation, entry), &masked);
+        let masked = self.write_target_masks(relation);
+        self.guard_set_list_write_back(targets, (relation, entry), &masked);
     }
 
     /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
     /// already reveals NULLs.
-    pub(crate) fn is_safe_null_test(&mut self, test: &pb::NullTest) -> bool {
+    pub(crate) fn is_null_test_revealed_by_mask(&mut self, test: &pb::NullTest) -> bool {
         let Analyzer { resolver, rewriter, .. } = self.walk;
         // A constant mask does not show NULL.
         let masks = rewriter.masks.filter(|masks| !masks.is_for_limited_role());
@@ -111,7 +119,7 @@ impl DmlAnalyzer<'_, '_> {
         let Some(relation) = resolver.catalog.relation(schema, name) else {
             return false;
         };
-        let masked = self.masks_of_target(relation);
+        let masked = self.write_target_masks(relation);
         let shown = |column: &&Column| {
             masked.get(&column.name).is_some_and(|mask| mask_reveals_null(column, mask))
                 && is_target_column(tested, &column.name, target)
@@ -119,14 +127,14 @@ impl DmlAnalyzer<'_, '_> {
         relation.columns.iter().any(|column| shown(&column))
     }
 
-    fn for_each_pass_through(
+    fn visit_pass_through_set_values(
         &mut self,
         targets: &mut [Node],
         relation: Option<&Relation>,
         take: &mut dyn FnMut(&mut Node, &str),
     ) {
         let Some(relation) = relation else { return };
-        let masked = self.masks_of_target(relation);
+        let masked = self.write_target_masks(relation);
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
             let Some(column) = relation.column(&target.name) else { continue };
@@ -135,7 +143,7 @@ impl DmlAnalyzer<'_, '_> {
             if let Some(value) = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())
             {
                 let parts = PassThroughParts { column, shows_null };
-                parts.for_each_part(value, &mut |node| take(node, &column.name));
+                parts.visit_pass_through_leaves(value, &mut |node| take(node, &column.name));
             }
         }
     }

@@ -11,7 +11,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use crate::analyzer::{DmlAnalyzer, FactCollector, MaskRewriter, NameResolver};
 use crate::names::scope::{EMITTED_COLUMN_COST, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 
 /// The system columns that are passed through: a row's location and version. SECURITY.md describes
 /// what they reveal about masked values. `xmax` is excluded, because it reveals which row a new
@@ -31,7 +31,7 @@ impl Visitor for SystemColumnFinder {
                 self.0.extend(known.filter(|name| !self.0.contains(name)));
             }
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
-            Some(inner) => drop(descend(inner, self)),
+            Some(inner) => drop(visit_node_children(inner, self)),
             None => {}
         }
     }
@@ -66,7 +66,7 @@ fn has_merged_join_columns(item: &Node) -> bool {
 impl DmlAnalyzer<'_, '_> {
     /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
     /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
-    pub(crate) fn analyze_write_sources(
+    pub(crate) fn analyze_from_or_using_list(
         &mut self,
         items: &mut [Node],
         condition: Option<&mut Node>,
@@ -112,7 +112,7 @@ impl MaskRewriter<'_> {
         let mut list = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
             let covered = match star_qualifier(&target)
-                .filter(|_| resolver.charge_name_lookup(collector, self))
+                .filter(|_| resolver.charge_budget_for_lookup(collector, self))
             {
                 None => Vec::new(),
                 Some(None) => entries.iter().filter(|e| e.unqualified).cloned().collect(),

@@ -125,7 +125,7 @@ impl<'a> CatalogOverlay<'a> {
     }
 
     /// Returns the snapshot without the changes.
-    pub(crate) fn base(self) -> &'a Catalog {
+    pub(crate) fn base_catalog(self) -> &'a Catalog {
         self.base
     }
 
@@ -143,7 +143,7 @@ impl<'a> CatalogOverlay<'a> {
         self.base.relation_hooks(relation)
     }
 
-    pub(crate) fn keys(
+    pub(crate) fn relation_constraints(
         self,
         relation: u32,
     ) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationConstraint> {

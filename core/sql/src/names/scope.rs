@@ -198,7 +198,7 @@ pub(crate) struct QueryLevel {
 
 /// All relations that share rows with `relation`: itself, its ancestors and, unless `only`, its
 /// descendants. Partitions and inheritance children count with their parents.
-pub(crate) fn inheritance_family<'a>(
+pub(crate) fn relatives_sharing_rows<'a>(
     catalog: CatalogOverlay<'a>,
     relation: &'a Relation,
     only: bool,

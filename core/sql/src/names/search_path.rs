@@ -133,14 +133,14 @@ impl NameContext {
     }
 
     /// Resolves `schema.name`, or the unqualified `name` if `schema` is empty.
-    pub(crate) fn resolve<'a>(
+    pub(crate) fn resolve_relation_name<'a>(
         &self,
         catalog: CatalogOverlay<'a>,
         schema: &str,
         name: &str,
     ) -> ResolvedRelation<'a> {
         if !schema.is_empty() {
-            return match self.resolve_in(catalog, schema, name) {
+            return match self.resolve_in_schema(catalog, schema, name) {
                 ResolvedRelation::Unknown if schema == "pg_catalog" => {
                     ResolvedRelation::System("pg_catalog")
                 }
@@ -151,12 +151,12 @@ impl NameContext {
             };
         }
         self.effective_path()
-            .map(|schema| self.resolve_in(catalog, schema, name))
+            .map(|schema| self.resolve_in_schema(catalog, schema, name))
             .find(|found| *found != ResolvedRelation::Unknown)
             .unwrap_or(ResolvedRelation::Unknown)
     }
 
-    fn resolve_in<'a>(
+    fn resolve_in_schema<'a>(
         &self,
         catalog: CatalogOverlay<'a>,
         schema: &str,

@@ -50,7 +50,7 @@ struct ColumnMatches {
 impl Analyzer<'_> {
     /// Resolves a column reference in an expression.
     pub(crate) fn resolve_column(&mut self, column: &mut pb::ColumnRef) {
-        if !self.resolver.charge_name_lookup(&mut self.collector, &mut self.rewriter) {
+        if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
             return;
         }
         let fields = parse::strings(&column.fields);
@@ -58,16 +58,18 @@ impl Analyzer<'_> {
         let star = column.fields.last().is_some_and(|n| parse::as_string(n).is_none());
         match qualifier {
             [] if star => self.record_star_reads(),
-            [] => self.resolve_unqualified(column, last),
+            [] => self.resolve_unqualified_column(column, last),
             [.., table] => {
                 let schema = qualifier.len().checked_sub(2).and_then(|at| qualifier.get(at));
-                let entries = self.resolver.entries_named(schema.map(String::as_str), table);
+                let entries = self
+                    .resolver
+                    .find_entries_and_mark_correlated(schema.map(String::as_str), table);
                 let Some(nearest) = entries.likely.first() else {
                     return self
                         .collector
                         .mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
                 };
-                self.resolve_qualified(&entries, (!star).then_some(last), &fields);
+                self.resolve_qualified_column(&entries, (!star).then_some(last), &fields);
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
                     if self.resolver.find_entries(None, table).0.all().count()
@@ -86,12 +88,12 @@ impl Analyzer<'_> {
     fn record_star_reads(&mut self) {
         let Some(level) = self.resolver.levels.last() else { return };
         for entry in level.entries.clone().iter().filter(|e| e.unqualified) {
-            self.record_row_read(entry);
+            self.record_whole_row_read(entry);
         }
     }
 
     /// Resolves `alias.name`, or `alias.*` if `name` is `None`.
-    fn resolve_qualified(
+    fn resolve_qualified_column(
         &mut self,
         entries: &EntryMatches,
         name: Option<&str>,
@@ -105,7 +107,9 @@ impl Analyzer<'_> {
         let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
         let may_call = !entries.all().all(is_variable);
         let is_function = name.is_some_and(|name| {
-            may_call && !Self::is_proven_column(entries, name) && self.record_attribute_call(name)
+            may_call
+                && !Self::all_entries_have_column(entries, name)
+                && self.record_dot_notation_call(name)
         });
         let is_trusted = |entry: &&Rc<RangeEntry>| !entry.target || nearest.replaced;
         let shadowed = entries.shadowed.iter();
@@ -117,7 +121,7 @@ impl Analyzer<'_> {
             .collect();
         for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
             match name.map(|name| entry.look_up_column(name)) {
-                None => self.record_row_read(entry),
+                None => self.record_whole_row_read(entry),
                 Some(ColumnLookup::Column(column)) => {
                     self.record_column_read(entry, &column, (at == 0).then_some(written));
                 }
@@ -151,7 +155,7 @@ impl Analyzer<'_> {
     }
 
     /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
-    fn is_proven_column(entries: &EntryMatches, name: &str) -> bool {
+    fn all_entries_have_column(entries: &EntryMatches, name: &str) -> bool {
         let has_column = |entry: &Rc<RangeEntry>| match entry.look_up_column(name) {
             ColumnLookup::Column(_) => {
                 !matches!(entry.source, RangeSource::Relation { columns: None, .. })
@@ -163,7 +167,7 @@ impl Analyzer<'_> {
     }
 
     /// Records a use of the whole row as one value.
-    fn record_row_read(&mut self, entry: &RangeEntry) {
+    fn record_whole_row_read(&mut self, entry: &RangeEntry) {
         if !entry.system_columns.is_empty() {
             self.rewriter.refuse_rewrite(
                 "system columns cannot be combined with a whole-row reference to a masked relation",
@@ -176,7 +180,8 @@ impl Analyzer<'_> {
     /// nearest match. `nearest` is then the reference as the client wrote it, which the mask repeats.
     fn record_column_read(&mut self, entry: &RangeEntry, column: &str, nearest: Option<&[String]>) {
         if let (true, Some(written)) = (self.clause.returning && entry.target, nearest)
-            && let Some(masked) = self.resolver.masked_value(entry, column, written, &self.rewriter)
+            && let Some(masked) =
+                self.resolver.build_mask_expression(entry, column, written, &self.rewriter)
         {
             self.rewriter.replacement = Some(masked);
             let shown = RangeEntry { target: false, ..entry.clone() };
@@ -187,7 +192,7 @@ impl Analyzer<'_> {
     }
 
     /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
-    fn resolve_unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
+    fn resolve_unqualified_column(&mut self, reference: &mut pb::ColumnRef, name: &str) {
         let Self { resolver, collector, rewriter, .. } = self;
         let columns = resolver.columns_named(name);
         let mut rows = resolver.find_entries(None, name).0;
@@ -206,12 +211,15 @@ impl Analyzer<'_> {
             collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
         let exposes_target = rewriter.masks.is_some()
-            && (rows.shadowed.iter().any(|entry| resolver.is_masked_target(entry, None, rewriter))
+            && (rows
+                .shadowed
+                .iter()
+                .any(|entry| resolver.is_masked_write_target(entry, None, rewriter))
                 || columns
                     .entries
                     .shadowed
                     .iter()
-                    .any(|e| resolver.is_masked_target(e, Some(name), rewriter)));
+                    .any(|e| resolver.is_masked_write_target(e, Some(name), rewriter)));
         let counts_shadowed = self.resolver.counts_all_meanings
             || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
         let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
@@ -239,7 +247,7 @@ impl Analyzer<'_> {
             }
         }
         for entry in counted(&rows) {
-            self.record_row_read(&entry);
+            self.record_whole_row_read(&entry);
         }
     }
 
@@ -265,7 +273,7 @@ impl Analyzer<'_> {
             return false;
         }
         // If the column is missing after all, PostgreSQL reads the qualified name as a call.
-        self.record_attribute_call(name);
+        self.record_dot_notation_call(name);
         let alias = pb::String { sval: entry.alias.clone() };
         reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
         self.rewriter.is_changed = true;
@@ -276,7 +284,7 @@ impl Analyzer<'_> {
 impl NameResolver<'_> {
     /// Charges the budget for comparing one name with all entries in scope. Returns false if the
     /// budget is exhausted.
-    pub(crate) fn charge_name_lookup(
+    pub(crate) fn charge_budget_for_lookup(
         &mut self,
         collector: &mut FactCollector,
         rewriter: &mut MaskRewriter<'_>,
@@ -309,7 +317,7 @@ impl NameResolver<'_> {
         affordable
     }
 
-    fn masked_value(
+    fn build_mask_expression(
         &self,
         entry: &RangeEntry,
         column: &str,
@@ -322,7 +330,8 @@ impl NameResolver<'_> {
         if relation.definition.is_some() {
             return None;
         }
-        let mask = mask::for_relation(self.catalog, masks, relation, *only).remove(column)?;
+        let mask =
+            mask::effective_column_masks(self.catalog, masks, relation, *only).remove(column)?;
         match masks.is_for_limited_role() {
             true => mask::constant_mask_node(relation, relation.column(column)?, &mask),
             false => mask::masked_column_node(written, relation.column(column)?, &mask),
@@ -386,7 +395,7 @@ impl NameResolver<'_> {
     }
 
     /// Returns whether `entry` cannot be replaced and has the masked column `column`. `None` stands for any column.
-    fn is_masked_target(
+    fn is_masked_write_target(
         &self,
         entry: &RangeEntry,
         column: Option<&str>,
@@ -395,7 +404,7 @@ impl NameResolver<'_> {
         let (Some(masks), true) = (rewriter.masks, entry.target) else { return false };
         let RangeSource::Relation { schema, name, .. } = &entry.source else { return false };
         let Some(relation) = self.catalog.relation(schema, name) else { return false };
-        let masked = mask::for_relation(self.catalog, masks, relation, false);
+        let masked = mask::effective_column_masks(self.catalog, masks, relation, false);
         relation.definition.is_some()
             || match column.map(|column| entry.look_up_column(column)) {
                 Some(ColumnLookup::Column(column)) => masked.contains_key(&column),
@@ -405,9 +414,9 @@ impl NameResolver<'_> {
     }
 
     /// Returns the entry whose whole row `name` is, if the name has no other meaning that is known.
-    pub(crate) fn whole_row_entry(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
+    pub(crate) fn resolve_whole_row_reference(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
         let is_column = self.columns_named(name).entries.all().next().is_some();
-        let rows = self.entries_named(None, name);
+        let rows = self.find_entries_and_mark_correlated(None, name);
         rows.likely.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
     }
 
@@ -417,11 +426,15 @@ impl NameResolver<'_> {
         schema: Option<&str>,
         alias: &str,
     ) -> Option<Rc<RangeEntry>> {
-        self.entries_named(schema, alias).likely.into_iter().next()
+        self.find_entries_and_mark_correlated(schema, alias).likely.into_iter().next()
     }
 
     /// Returns all entries of that name, and marks the current query as correlated with the nearest one.
-    pub(crate) fn entries_named(&mut self, schema: Option<&str>, alias: &str) -> EntryMatches {
+    pub(crate) fn find_entries_and_mark_correlated(
+        &mut self,
+        schema: Option<&str>,
+        alias: &str,
+    ) -> EntryMatches {
         let (found, nearest_depth) = self.find_entries(schema, alias);
         self.mark_correlated(nearest_depth);
         found

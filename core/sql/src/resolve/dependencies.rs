@@ -158,21 +158,21 @@ impl<'c> DependencySearch<'c> {
     /// Repeats the lookup until it finds nothing new. Each definition can add more words.
     fn run_to_fixpoint(&mut self) {
         loop {
-            let before = self.progress_counts();
-            self.look_up_words();
-            if self.progress_counts() == before {
+            let before = self.found_item_counts();
+            self.add_objects_named_by_words();
+            if self.found_item_counts() == before {
                 return;
             }
         }
     }
 
-    fn progress_counts(&self) -> (usize, usize, usize, usize, bool) {
+    fn found_item_counts(&self) -> (usize, usize, usize, usize, bool) {
         let CatalogDependencies { relations, functions, operators, casts, domains } = &self.found;
         let others = operators.len() + casts.len() + domains.len();
         (self.words.len() + self.signs.len(), relations.len(), functions.len(), others, self.unseen)
     }
 
-    fn look_up_words(&mut self) {
+    fn add_objects_named_by_words(&mut self) {
         let catalog = self.catalog;
         let (mut relations, mut functions) = (Vec::new(), Vec::new());
         for word in &self.words {

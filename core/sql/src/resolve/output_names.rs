@@ -6,13 +6,13 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::analyzer::{Analyzer, NameResolver};
 use crate::names::scope::ColumnLookup;
-use crate::syntax_tree::nodes::is_single_value;
+use crate::syntax_tree::nodes::is_non_star_item;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 /// Returns the names that a query's output is certain to have. It may have more, because `*` and
 /// most expressions are not resolved.
-pub(crate) fn known_outputs(select: &pb::SelectStmt) -> Vec<String> {
+pub(crate) fn known_output_names(select: &pb::SelectStmt) -> Vec<String> {
     // The first arm of a set operation names the columns.
     let mut first = select;
     while let Some(left) = first.larg.as_deref() {
@@ -21,23 +21,23 @@ pub(crate) fn known_outputs(select: &pb::SelectStmt) -> Vec<String> {
     if let Some(Some(NodeEnum::List(row))) = first.values_lists.first().map(|row| &row.node) {
         return (1..=row.items.len()).map(|at| format!("column{at}")).collect();
     }
-    first.target_list.iter().filter_map(target_name).collect()
+    first.target_list.iter().filter_map(output_column_name).collect()
 }
 
-/// Like `known_outputs`, for a statement in WITH or FROM.
-pub(crate) fn known_node_outputs(query: Option<&Node>) -> Vec<String> {
+/// Like `known_output_names`, for a statement in WITH or FROM.
+pub(crate) fn known_statement_output_names(query: Option<&Node>) -> Vec<String> {
     match query.map(|q| &q.node) {
-        Some(Some(NodeEnum::SelectStmt(select))) => known_outputs(select),
+        Some(Some(NodeEnum::SelectStmt(select))) => known_output_names(select),
         _ => Vec::new(),
     }
 }
 
-fn target_name(target: &Node) -> Option<String> {
+fn output_column_name(target: &Node) -> Option<String> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     let value = target.val.as_deref()?;
     if !target.name.is_empty() {
         // PostgreSQL ignores the alias in `p.* AS name`.
-        return is_single_value(value).then(|| target.name.clone());
+        return is_non_star_item(value).then(|| target.name.clone());
     }
     match &value.node {
         Some(NodeEnum::ColumnRef(column)) => {
@@ -76,7 +76,7 @@ impl Analyzer<'_> {
                         self.implicit().record_operator(&sort.use_op);
                     }
                 }
-                Some(_) => self.with_outputs_visible(|walk| walk.node(item)),
+                Some(_) => self.with_output_columns_in_scope(|walk| walk.node(item)),
                 None => item.children(self),
             }
         }
@@ -101,11 +101,11 @@ impl Analyzer<'_> {
                 Some(_)
                     if !self
                         .resolver
-                        .charge_name_lookup(&mut self.collector, &mut self.rewriter) => {}
+                        .charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) => {}
                 Some(name) if self.resolver.is_input_column(name) => item.children(self),
                 Some(name)
                     if outputs.contains(name) && !self.resolver.may_be_input_column(name) => {}
-                Some(_) => self.with_outputs_visible(|walk| walk.node(item)),
+                Some(_) => self.with_output_columns_in_scope(|walk| walk.node(item)),
                 None => item.children(self),
             }
         }
@@ -117,14 +117,14 @@ impl NameResolver<'_> {
         let sure = |hit| {
             matches!(hit, ColumnLookup::Column(_) | ColumnLookup::System(_) | ColumnLookup::Derived)
         };
-        self.look_up_in_level(name).any(sure)
+        self.look_up_column_in_current_query(name).any(sure)
     }
 
     fn may_be_input_column(&self, name: &str) -> bool {
-        self.look_up_in_level(name).any(|hit| hit != ColumnLookup::None)
+        self.look_up_column_in_current_query(name).any(|hit| hit != ColumnLookup::None)
     }
 
-    fn look_up_in_level(&self, name: &str) -> impl Iterator<Item = ColumnLookup> {
+    fn look_up_column_in_current_query(&self, name: &str) -> impl Iterator<Item = ColumnLookup> {
         let entries = self.levels.last().map_or(&[][..], |l| l.entries.as_slice());
         entries.iter().filter(|e| e.unqualified).map(move |e| e.look_up_column(name))
     }

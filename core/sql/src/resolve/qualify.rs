@@ -15,7 +15,7 @@ use crate::analyzer::state::{PendingQualifiers, SchemaQualifiers};
 use crate::analyzer::{ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::mask_sql::mask::quote_ident;
 use crate::names::search_path::ResolvedRelation;
-use crate::syntax_tree::nodes::is_relation;
+use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
 /// Returns `text` with the schema qualifiers inserted.
@@ -44,7 +44,7 @@ fn token_ranges(text: &str) -> Vec<Range<usize>> {
 /// Maps an error position in `sent` back to `text`. Both count characters from 1. `sent` must have the
 /// tokens of `text`, with qualifiers added.
 #[must_use]
-pub fn position_before_qualifying(text: &str, sent: &str, position: usize) -> Option<usize> {
+pub fn original_error_position(text: &str, sent: &str, position: usize) -> Option<usize> {
     let (byte, _) = sent.char_indices().nth(position.checked_sub(1)?)?;
     let (written, forwarded) = (token_ranges(text), token_ranges(sent));
     let word = |of: &'_ str, token: Option<&Range<usize>>| {
@@ -69,7 +69,7 @@ pub fn position_before_qualifying(text: &str, sent: &str, position: usize) -> Op
 }
 
 /// Returns the byte offsets of the relation names in the DROP or COMMENT that `tokens` start with.
-fn listed_name_offsets(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
+fn drop_or_comment_name_offsets(text: &str, tokens: &[Range<usize>]) -> Vec<usize> {
     let is = |at: usize, known: &str| {
         let word = tokens.get(at).and_then(|it| text.get(it.clone()));
         word.is_some_and(|word| word.eq_ignore_ascii_case(known))
@@ -94,13 +94,17 @@ fn can_qualify(
     script: &ScriptEffects,
     clause: &ClauseContext,
 ) -> bool {
-    !resolver.in_view() && !clause.in_body && !script.names_changed && !script.definitions_changed
+    !resolver.is_inside_view()
+        && !clause.in_body
+        && !script.names_changed
+        && !script.definitions_changed
 }
 
 /// Returns true if a name that cannot be qualified may resolve in any schema, because stored code may have
 /// changed the search path.
 pub(crate) fn path_may_have_changed(resolver: &NameResolver<'_>) -> bool {
-    resolver.catalog.base().may_set_search_path_unnoticed() && !resolver.names.hints.has_own_path
+    resolver.catalog.base_catalog().may_set_search_path_unnoticed()
+        && !resolver.names.hints.has_own_path
 }
 
 /// Records that the name at `location` is in `schema`, unless that is empty.
@@ -121,7 +125,7 @@ pub(crate) fn add_qualifier(
 
 /// Marks the statement as opaque if `schema` is a numbered temporary schema, or looks like one. The
 /// analysis takes every such name for the session's own, but the server may find another or none.
-pub(crate) fn refuse_numbered_temporary(collector: &mut FactCollector, schema: &str) {
+pub(crate) fn refuse_numbered_temp_schema(collector: &mut FactCollector, schema: &str) {
     if schema.starts_with("pg_temp") && schema != "pg_temp" {
         let why = format!("{schema} may not be this session's temporary schema; write pg_temp");
         collector.mark_opaque(OpaqueReason::Session(why));
@@ -129,7 +133,7 @@ pub(crate) fn refuse_numbered_temporary(collector: &mut FactCollector, schema: &
 }
 
 /// Returns true if a relation of any schema has this name, also a temporary or a new one.
-pub(crate) fn is_name_in_use(
+pub(crate) fn is_relation_name_in_use(
     resolver: &NameResolver<'_>,
     name: &str,
     script: &ScriptEffects,
@@ -140,7 +144,7 @@ pub(crate) fn is_name_in_use(
 }
 
 /// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
-pub(crate) fn qualify_listed_object(
+pub(crate) fn qualify_drop_or_comment_target(
     resolver: &mut NameResolver<'_>,
     index: usize,
     kind: pb::ObjectType,
@@ -161,24 +165,27 @@ pub(crate) fn qualify_listed_object(
     );
     let is_temporary = |name| {
         let name = parse::as_string(name).unwrap_or_default();
-        resolver.names.resolve(resolver.catalog, "", name) == ResolvedRelation::Temporary
+        resolver.names.resolve_relation_name(resolver.catalog, "", name)
+            == ResolvedRelation::Temporary
     };
     let name = match list.items.as_slice() {
-        [name] if is_relation(kind) => name,
+        [name] if is_relation_kind(kind) => name,
         // The edge knows only the session's temporary indexes.
         [name] if kind == T::ObjectIndex && is_temporary(name) => name,
         [name, _] if is_part => name,
         _ => return None,
     };
     let name = parse::as_string(name).unwrap_or_default();
-    let found = resolver.names.resolve(resolver.catalog, "", name);
-    if found == ResolvedRelation::Temporary && script.find_created("", name, resolver).is_some() {
+    let found = resolver.names.resolve_relation_name(resolver.catalog, "", name);
+    if found == ResolvedRelation::Temporary
+        && script.find_created_relation("", name, resolver).is_some()
+    {
         collector.record_stale_name(name);
     }
     // A name that means nothing now must not reach a relation that is outside the path.
     let is_elsewhere = found == ResolvedRelation::Unknown
-        && script.find_created("", name, resolver).is_none()
-        && is_name_in_use(resolver, name, script);
+        && script.find_created_relation("", name, resolver).is_none()
+        && is_relation_name_in_use(resolver, name, script);
     let schema = match resolver.names.creation_schema() {
         "" if is_elsewhere => Some("pg_temp".to_owned()),
         first if is_elsewhere => Some(first.to_owned()),
@@ -205,7 +212,7 @@ pub(crate) fn qualify_function(
     let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
     let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
     if elsewhere.is_empty()
-        || resolver.in_view()
+        || resolver.is_inside_view()
         || (clause.in_body && !path_may_have_changed(resolver))
     {
         return Vec::new();
@@ -228,8 +235,8 @@ fn resolved_schema(
     found: ResolvedRelation<'_>,
     script: &ScriptEffects,
 ) -> Option<String> {
-    match (found, script.find_created("", name, resolver)) {
-        (ResolvedRelation::Unknown, _) => script.schema_of_created(name, resolver),
+    match (found, script.find_created_relation("", name, resolver)) {
+        (ResolvedRelation::Unknown, _) => script.created_relation_schema(name, resolver),
         (_, Some(_)) => None,
         (ResolvedRelation::Temporary, None) => Some("pg_temp".to_owned()),
         (ResolvedRelation::Relation(found), None) => Some(found.schema.clone()),
@@ -247,13 +254,13 @@ impl NameResolver<'_> {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        if self.in_view() {
+        if self.is_inside_view() {
             return;
         }
         let name = &relation.relname;
         let is_qualified = !relation.schemaname.is_empty();
         if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
-            refuse_numbered_temporary(collector, &relation.schemaname);
+            refuse_numbered_temp_schema(collector, &relation.schemaname);
         }
         let schema = if is_qualified { None } else { resolved_schema(self, name, found, script) };
         let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
@@ -263,7 +270,7 @@ impl NameResolver<'_> {
             return add_qualifier(self, relation.location, &schema, script, clause);
         }
         // A function body cannot be rewritten, so an ambiguous name in it is unknown.
-        let count = self.catalog.base().relations_named(name).take(2).count();
+        let count = self.catalog.base_catalog().relations_named(name).take(2).count();
         let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
         if is_ambiguous
             && (is_temporary
@@ -291,7 +298,7 @@ impl PendingQualifiers {
                 let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
                 let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
                 let first = tokens.partition_point(|token| Some(token.start) < start);
-                names = listed_name_offsets(text, tokens.get(first..).unwrap_or_default());
+                names = drop_or_comment_name_offsets(text, tokens.get(first..).unwrap_or_default());
                 scanned = statement;
             }
             places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
@@ -317,11 +324,11 @@ mod tests {
         let text = r"SELECT 'é', 'a\', m.nothing FROM mine m, app.other, third WHERE nowhere = 1";
         let places =
             ["mine", "third"].map(|name| (text.find(name).expect("there"), "pg_temp".into()));
-        let sent =
-            crate::with_escape_strings(&insert_qualifiers(text, &places.into())).expect("changed");
+        let sent = crate::convert_to_escape_strings(&insert_qualifiers(text, &places.into()))
+            .expect("changed");
         let at =
             |text: &str, word: &str| text[..text.find(word).expect("there")].chars().count() + 1;
-        let before = |word| position_before_qualifying(text, &sent, at(&sent, word));
+        let before = |word| original_error_position(text, &sent, at(&sent, word));
         for word in ["nothing", "mine", "app", "other", "third", "nowhere"] {
             assert_eq!(before(word), Some(at(text, word)), "{word}");
         }
@@ -341,7 +348,7 @@ mod tests {
             ("COMMENT ON COLUMN a.b IS NULL", "a.b"),
             ("COMMENT ON CONSTRAINT c ON a IS NULL", "a"),
         ] {
-            let found: Vec<&str> = listed_name_offsets(text, &token_ranges(text))
+            let found: Vec<&str> = drop_or_comment_name_offsets(text, &token_ranges(text))
                 .into_iter()
                 .map(|at| text[at..].split([',', ' ', ';']).next().expect("a word"))
                 .collect();

@@ -45,7 +45,7 @@ impl DmlAnalyzer<'_, '_> {
             return;
         }
         let Some(below) = resolver.find_view_base(view, script, collector, clause) else {
-            return self.walk.record_all_base_writes(view);
+            return self.walk.record_all_view_base_writes(view);
         };
         let named = if clause.deletes_rows {
             all_columns(Some(&below.base))
@@ -59,10 +59,13 @@ impl DmlAnalyzer<'_, '_> {
 
     /// Returns the masks of a write's target. For a view, these include the masks of its base
     /// columns.
-    pub(crate) fn masks_of_target(&mut self, relation: &Relation) -> BTreeMap<String, ColumnMask> {
+    pub(crate) fn write_target_masks(
+        &mut self,
+        relation: &Relation,
+    ) -> BTreeMap<String, ColumnMask> {
         let Analyzer { resolver, rewriter, .. } = self.walk;
         let Some(masks) = rewriter.masks else { return BTreeMap::new() };
-        let mut found = mask::for_relation(resolver.catalog, masks, relation, false);
+        let mut found = mask::effective_column_masks(resolver.catalog, masks, relation, false);
         let goes_on = relation.kind == RelationKind::View && resolver.view_depth < VIEW_DEPTH_MAX;
         if let Some(below) = goes_on
             .then(|| {
@@ -76,7 +79,7 @@ impl DmlAnalyzer<'_, '_> {
             .flatten()
         {
             self.walk.resolver.view_depth += 1;
-            let masked = self.masks_of_target(&below.base);
+            let masked = self.write_target_masks(&below.base);
             self.walk.resolver.view_depth -= 1;
             let made_of = below.columns.iter().map(|base| masked.get(base.as_ref()?));
             let named = relation.columns.iter().zip(made_of);
@@ -87,7 +90,11 @@ impl DmlAnalyzer<'_, '_> {
 
     /// Returns true if a write to a view may read `columns`. They must be unmasked base columns,
     /// and the view's row filter must not use masked columns.
-    pub(crate) fn view_write_may_read(&mut self, view: &Relation, columns: &[String]) -> bool {
+    pub(crate) fn may_read_columns_in_view_write(
+        &mut self,
+        view: &Relation,
+        columns: &[String],
+    ) -> bool {
         let Analyzer { resolver, script, collector, code, rewriter, clause, .. } = self.walk;
         let Some(masks) = rewriter.masks else { return true };
         let Some(below) = resolver
@@ -96,7 +103,7 @@ impl DmlAnalyzer<'_, '_> {
         else {
             return false;
         };
-        let masked = mask::for_relation(resolver.catalog, masks, &below.base, false);
+        let masked = mask::effective_column_masks(resolver.catalog, masks, &below.base, false);
         let is_open = |name: &String| {
             let at = view.columns.iter().position(|column| column.name == *name);
             let base = at.and_then(|at| below.columns.get(at)?.as_ref());
@@ -117,7 +124,7 @@ impl NameResolver<'_> {
         clause: &ClauseContext,
     ) -> Option<ViewBase> {
         let definition = view.definition.as_ref()?;
-        limits::check(definition).ok()?;
+        limits::check_and_estimate_depth(definition).ok()?;
         let select = parse::parse_query(definition).ok()?;
         let [Node { node: Some(NodeEnum::RangeVar(from)) }] = select.from_clause.as_slice() else {
             return None;
@@ -126,7 +133,7 @@ impl NameResolver<'_> {
         let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
         let changed = std::mem::replace(&mut script.names_changed, false);
         self.view_depth += 1;
-        let found = collector.resolve(from, self, script, clause);
+        let found = collector.resolve_relation(from, self, script, clause);
         self.view_depth -= 1;
         script.names_changed = changed;
         self.names = names;

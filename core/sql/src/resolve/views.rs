@@ -40,7 +40,7 @@ impl Analyzer<'_> {
                 view.name
             )));
         }
-        let levels = crate::syntax_tree::limits::check(definition)?;
+        let levels = crate::syntax_tree::limits::check_and_estimate_depth(definition)?;
         if !parse::fits_on_stack(levels + crate::REWRITE_EXTRA_DEPTH) {
             resolver.too_deep = true;
             return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
@@ -99,7 +99,7 @@ impl NameResolver<'_> {
         facts
     }
 
-    pub(crate) fn in_view(&self) -> bool {
+    pub(crate) fn is_inside_view(&self) -> bool {
         self.view_depth > 0
     }
 }

@@ -56,14 +56,16 @@ impl<'t> TriggerBodyScan<'_, 't> {
                     called.extend(statement.get(at));
                 }
             }
-            called.into_iter().for_each(|name| self.add_call_writes(name, statement, &mut found));
+            called
+                .into_iter()
+                .for_each(|name| self.add_called_function_writes(name, statement, &mut found));
         }
         found
     }
 
     /// Adds the writes of the user-defined function `name`, which may derive from any of its
     /// arguments.
-    fn add_call_writes(
+    fn add_called_function_writes(
         &self,
         name: &str,
         statement: &'t [String],
@@ -94,14 +96,18 @@ impl<'t> TriggerBodyScan<'_, 't> {
 
     /// Returns the relations that the name at `at` may refer to, and the index after the name. For
     /// a view, includes the relations that it reads.
-    fn relations_at(&self, statement: &[String], at: usize) -> (Vec<&Relation>, usize) {
+    fn resolve_relations_at_token(
+        &self,
+        statement: &[String],
+        at: usize,
+    ) -> (Vec<&Relation>, usize) {
         let is = |at: usize, wanted: &str| statement.get(at).is_some_and(|token| token == wanted);
         let at = if is(at, "only") { at + 1 } else { at };
         let at = if is(at + 1, ".") { at + 2 } else { at };
         let name = statement.get(at).map(String::as_str).unwrap_or_default();
         let mut named = self.relations_matching(|relation| relation == name);
         if named.is_empty() && statement.iter().any(|token| token == "execute") {
-            named = self.guess_dynamic_targets(statement);
+            named = self.guess_dynamic_sql_targets(statement);
         }
         let below = |view: &&Relation| view.definition.is_some();
         let views: Vec<_> = named.iter().copied().filter(below).collect();
@@ -122,7 +128,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
 
     /// Guesses the target of dynamic SQL from the trigger's arguments, the words of the statement,
     /// or the name of the trigger's table. Falls back to the words of the whole body.
-    fn guess_dynamic_targets(&self, statement: &[String]) -> Vec<&Relation> {
+    fn guess_dynamic_sql_targets(&self, statement: &[String]) -> Vec<&Relation> {
         let own = self.trigger_table.name.to_lowercase();
         let says = |words: &[String], word: &str| words.iter().any(|token| token == word);
         let after_own = says(statement, "tg_table_name") || says(statement, "tg_relname");
@@ -148,7 +154,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         at: usize,
         found: &mut Vec<StoredColumns<'t>>,
     ) {
-        let (relations, behind) = self.relations_at(statement, at);
+        let (relations, behind) = self.resolve_relations_at_token(statement, at);
         let (named, behind) = match parse_paren_list(statement, behind) {
             Some((named, behind)) => (Some(named), behind),
             None => (None, behind),
@@ -195,7 +201,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         at: usize,
         found: &mut Vec<StoredColumns<'t>>,
     ) {
-        let (relations, _) = self.relations_at(statement, at);
+        let (relations, _) = self.resolve_relations_at_token(statement, at);
         found.extend(relations.into_iter().map(|relation| StoredColumns {
             columns: columns_matching(relation, |_| true),
             source_tokens: statement,
@@ -209,7 +215,7 @@ impl<'t> TriggerBodyScan<'_, 't> {
         at: usize,
         found: &mut Vec<StoredColumns<'t>>,
     ) {
-        let (relations, behind) = self.relations_at(statement, at);
+        let (relations, behind) = self.resolve_relations_at_token(statement, at);
         let rest = statement.get(behind..).unwrap_or_default();
         let is_text = statement.iter().any(|token| token == "execute");
         for relation in relations {

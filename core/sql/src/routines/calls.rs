@@ -30,14 +30,14 @@ const POPULATE_RECORD_FUNCTIONS: &[&str] = &[
 ];
 
 /// Returns true if a function builds rows of the type of its first argument.
-pub(crate) fn is_record_populator(name: &str) -> bool {
+pub(crate) fn is_populate_record_function(name: &str) -> bool {
     POPULATE_RECORD_FUNCTIONS.contains(&name)
 }
 
 impl Analyzer<'_> {
     /// Analyses a function call in an expression.
     pub(crate) fn analyze_call(&mut self, call: &mut pb::FuncCall) {
-        if !self.resolver.in_view() && !self.clause.in_body {
+        if !self.resolver.is_inside_view() && !self.clause.in_body {
             self.code.implicit_uses.calls.insert(call.location);
         }
         let name = parse::strings(&call.funcname);
@@ -55,7 +55,7 @@ impl Analyzer<'_> {
                 &self.clause,
             )
             .into_iter()
-            .for_each(|oid| self.implicit().record_user_call(oid));
+            .for_each(|oid| self.implicit().record_user_function_call(oid));
         }
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         if clause.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
@@ -78,10 +78,10 @@ impl Analyzer<'_> {
             collector.analyze_set_config(&call.args, resolver, script, clause);
         }
         if name.last().is_some_and(|n| n == "current_setting") {
-            collector.analyze_current_setting(&mut call.args, resolver, rewriter, clause);
+            collector.analyze_current_setting_call(&mut call.args, resolver, rewriter, clause);
         }
         call.children(self);
-        if name.last().is_some_and(|name| is_record_populator(name)) {
+        if name.last().is_some_and(|name| is_populate_record_function(name)) {
             self.resolver.cast_to_row_type(call.args.first_mut());
         }
     }
@@ -95,11 +95,11 @@ impl Analyzer<'_> {
             [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
             _ => return collector.mark_opaque(OpaqueReason::UnknownNode("a function name".into())),
         };
-        collector.record_name_effects(name, resolver, script, clause);
+        collector.record_effects_by_function_name(name, resolver, script, clause);
         code.record_possible_cast(name, resolver);
-        let reached = resolver.user_functions(schema, name, script);
+        let reached = resolver.candidate_user_functions(schema, name, script);
         for function in &reached {
-            self.implicit().record_user_call(*function);
+            self.implicit().record_user_function_call(*function);
         }
         let Self { resolver, collector, .. } = self;
         match reached.first() {
@@ -113,27 +113,32 @@ impl Analyzer<'_> {
     }
 
     /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
-    pub(crate) fn record_attribute_call(&mut self, name: &str) -> bool {
+    pub(crate) fn record_dot_notation_call(&mut self, name: &str) -> bool {
         let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
         // A type name in this position is a cast.
         code.record_possible_cast(name, resolver);
         if name == "current_setting" {
-            collector.analyze_current_setting(&mut [], resolver, rewriter, clause);
+            collector.analyze_current_setting_call(&mut [], resolver, rewriter, clause);
         }
         let is_made = script.created_functions.contains(name);
         let is_builtin =
             resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
-        if is_made || is_builtin || !self.resolver.user_functions("", name, &self.script).is_empty()
+        if is_made
+            || is_builtin
+            || !self.resolver.candidate_user_functions("", name, &self.script).is_empty()
         {
             self.record_call(&[name.to_owned()], None);
             let Self { resolver, collector, clause, .. } = self;
             collector.check_advisory_lock(name, resolver, clause);
-            collector.record_persisted_rows(builtin_functions::exposes_arguments(name), clause);
+            collector.record_persisted_rows(
+                builtin_functions::exposes_args_to_other_sessions(name),
+                clause,
+            );
             return true;
         }
         let Self { resolver, script, collector, clause, .. } = self;
         if !resolver.catalog_has_builtins() {
-            collector.record_name_effects(name, resolver, script, clause);
+            collector.record_effects_by_function_name(name, resolver, script, clause);
         }
         false
     }
@@ -146,7 +151,7 @@ impl NameResolver<'_> {
         let Some(row) = row else { return };
         let Some(NodeEnum::ColumnRef(named)) = &row.node else { return };
         let entry = match parse::strings(&named.fields).as_slice() {
-            [alias] => self.whole_row_entry(alias),
+            [alias] => self.resolve_whole_row_reference(alias),
             _ => None,
         };
         let Some(entry) = entry.filter(|entry| entry.replaced && entry.system_columns.is_empty())
@@ -161,7 +166,7 @@ impl NameResolver<'_> {
 
     /// Returns true if `name(row)` means `row.name`, which PostgreSQL tries before it looks for
     /// functions. Anything else is a call, possibly of a function that was just created.
-    fn is_column_access(&mut self, name: &str, row: &pg_query::Node) -> bool {
+    fn is_function_style_column_ref(&mut self, name: &str, row: &pg_query::Node) -> bool {
         let Some(NodeEnum::ColumnRef(row)) = &row.node else { return false };
         let entry = match parse::strings(&row.fields).as_slice() {
             [alias] => self.nearest_entry(None, alias),
@@ -194,7 +199,12 @@ impl NameResolver<'_> {
     }
 
     /// Returns the user-defined functions that a call may resolve to.
-    fn user_functions(&self, schema: &str, name: &str, script: &ScriptEffects) -> Vec<u32> {
+    fn candidate_user_functions(
+        &self,
+        schema: &str,
+        name: &str,
+        script: &ScriptEffects,
+    ) -> Vec<u32> {
         if self.catalog.functions_named(name).next().is_none() {
             return Vec::new();
         }
@@ -202,7 +212,7 @@ impl NameResolver<'_> {
         let reaches = |f: &&writ_model::Function| {
             let user = f.oid >= FIRST_USER_OID || !is_system_schema(&f.schema);
             let visible = if schema.is_empty() {
-                script.names_changed || self.in_view() || path.contains(&f.schema.as_str())
+                script.names_changed || self.is_inside_view() || path.contains(&f.schema.as_str())
             } else {
                 f.schema == schema
             };
@@ -218,7 +228,7 @@ impl FactCollector {
     ///
     /// Only the built-in view is known to have one row per name and an exact comparison. Another
     /// relation of that name may contain anything.
-    pub(crate) fn selected_setting_name(
+    pub(crate) fn pg_settings_filter_name(
         &mut self,
         select: &pb::SelectStmt,
         resolver: &mut NameResolver<'_>,
@@ -257,7 +267,7 @@ impl FactCollector {
         let is_query = relation.schemaname.is_empty()
             && resolver.ctes.iter().any(|(name, _)| *name == relation.relname);
         !is_query
-            && match self.resolve(relation, resolver, script, clause) {
+            && match self.resolve_relation(relation, resolver, script, clause) {
                 ResolvedRelation::System(schema) => schema == "pg_catalog",
                 ResolvedRelation::Relation(found) => found.oid < FIRST_USER_OID,
                 ResolvedRelation::Temporary | ResolvedRelation::Unknown => false,
@@ -281,7 +291,9 @@ impl FactCollector {
         let written = args.first().and_then(settings::constant_setting_name);
         // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
         let parameter = match args.first().and_then(|it| it.node.as_ref()) {
-            Some(NodeEnum::ParamRef(it)) if !named && !clause.in_body && !resolver.in_view() => {
+            Some(NodeEnum::ParamRef(it))
+                if !named && !clause.in_body && !resolver.is_inside_view() =>
+            {
                 usize::try_from(it.number - 1).ok()
             }
             _ => None,
@@ -296,22 +308,25 @@ impl FactCollector {
         };
         match written.or(pinned).or(bound) {
             Some(setting) if !named => {
-                if guardrails::is_access_mode(&setting) {
-                    self.add_effect(SessionEffect::ReadWrite);
+                if guardrails::is_read_only_mode_setting(&setting) {
+                    self.add_session_effect(SessionEffect::ReadWrite);
                 }
                 self.record_setting_change(&setting, script, clause);
-                self.guard_charset(&setting, args.get(1).and_then(parse::string_constant));
+                self.refuse_unsupported_encoding(
+                    &setting,
+                    args.get(1).and_then(parse::string_constant),
+                );
             }
             // A newer catalog would not help, so this is not a reason about the session.
             None if parameter.is_some() => {
-                self.invalidate_names(script);
+                self.invalidate_name_resolution(script);
                 self.mark_opaque(OpaqueReason::UnknownNode(
                     "set_config with a parameter that is no setting's name, or beside a table,"
                         .into(),
                 ));
             }
             _ => {
-                self.invalidate_names(script);
+                self.invalidate_name_resolution(script);
                 self.mark_opaque(OpaqueReason::Session(
                     "set_config with a setting name that is not a constant".into(),
                 ));
@@ -326,17 +341,17 @@ impl FactCollector {
         script: &mut ScriptEffects,
         clause: &ClauseContext,
     ) {
-        self.guard_gateway_setting(setting);
+        self.refuse_gateway_setting_change(setting);
         self.facts.settings.insert(setting.to_owned());
         match settings::classify_setting(setting) {
             settings::SettingEffect::Harmless => self.add_kind(StatementKind::Set, clause),
             settings::SettingEffect::Names => {
                 self.add_kind(StatementKind::Set, clause);
-                self.invalidate_names(script);
+                self.invalidate_name_resolution(script);
             }
             settings::SettingEffect::Role => {
                 self.add_kind(StatementKind::SetRole, clause);
-                self.invalidate_names(script);
+                self.invalidate_name_resolution(script);
             }
             settings::SettingEffect::Server => self.add_kind(StatementKind::Server, clause),
         }
@@ -352,7 +367,7 @@ impl FactCollector {
         let is_there = resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
         if resolver.catalog_has_builtins() && !is_there {
             if !value.is_some_and(|value| {
-                resolver.is_column_access(name, value) || resolver.is_type_name(name)
+                resolver.is_function_style_column_ref(name, value) || resolver.is_type_name(name)
             }) {
                 self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
             }
@@ -364,7 +379,7 @@ impl FactCollector {
 
     /// Records what a function's unqualified name implies, even if user-defined functions share
     /// that name.
-    fn record_name_effects(
+    fn record_effects_by_function_name(
         &mut self,
         name: &str,
         resolver: &NameResolver<'_>,

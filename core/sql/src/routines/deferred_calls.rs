@@ -35,7 +35,7 @@ pub fn are_functions_still_safe(
             let body = catalog.function_body(function.oid);
             let found = match body.filter(|body| body.trigger).and_then(|b| b.body.as_deref()) {
                 Some(text) if function.language == "plpgsql" => {
-                    let vague = uses_whole_rows(text);
+                    let vague = trigger_may_use_whole_row(text);
                     if vague {
                         None
                     } else {
@@ -48,7 +48,11 @@ pub fn are_functions_still_safe(
                         )
                     }
                 }
-                _ => walk.code.facts_if_read_only(function.oid, &mut walk.resolver, &walk.script),
+                _ => walk.code.function_facts_if_read_only(
+                    function.oid,
+                    &mut walk.resolver,
+                    &walk.script,
+                ),
             };
             if found.is_none_or(|found| mask::reads_masked_column(catalog.into(), masks, &found)) {
                 return Ok((!walk.resolver.too_deep).then_some(false));
@@ -60,7 +64,7 @@ pub fn are_functions_still_safe(
     judged.unwrap_or(false)
 }
 
-fn uses_whole_rows(trigger_body: &str) -> bool {
+fn trigger_may_use_whole_row(trigger_body: &str) -> bool {
     let parsed = plpgsql::parse(trigger_body, None);
-    parsed.is_none_or(|body| body.fragments.iter().any(plpgsql::uses_whole_rows))
+    parsed.is_none_or(|body| body.fragments.iter().any(plpgsql::uses_new_or_old_as_whole_row))
 }

@@ -56,7 +56,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     for hook in &behind.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {
-                add_default_sources(
+                add_column_default_sources(
                     &mut walk.code,
                     hook,
                     &mut found,
@@ -76,7 +76,7 @@ fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
 }
 
 /// Adds the columns that a default's function reads.
-fn add_default_sources(
+fn add_column_default_sources(
     code: &mut CodeTracker,
     hook: &RelationHook,
     found: &mut BTreeSet<DerivedColumn>,
@@ -84,7 +84,9 @@ fn add_default_sources(
     script: &ScriptEffects,
 ) {
     let column = SourceColumn { relation: hook.relation, column: hook.column };
-    let Some(body) = code.facts_if_read_only(hook.function, resolver, script) else { return };
+    let Some(body) = code.function_facts_if_read_only(hook.function, resolver, script) else {
+        return;
+    };
     for read in &body.reads {
         let Some(relation) = resolver.catalog.relation_by_oid(read.oid) else { continue };
         for from in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
@@ -138,7 +140,7 @@ fn add_trigger_sources(
         return;
     };
     let tokens = tokenize(text);
-    let variables = declared_words(&tokens);
+    let variables = declare_section_words(&tokens);
     let all = mentioned_columns(catalog, relation, &tokens, &tokens);
     let sources_of = |source_tokens: &[String]| match uses_variables(&variables, source_tokens) {
         true => all.clone(),
@@ -219,7 +221,7 @@ fn uses_whole_row(tokens: &[String]) -> bool {
 }
 
 /// Returns the words of a function's DECLARE section, which include the names of its variables.
-fn declared_words(body: &[String]) -> BTreeSet<&String> {
+fn declare_section_words(body: &[String]) -> BTreeSet<&String> {
     let Some(start) = body.iter().position(|t| t == "declare") else { return BTreeSet::new() };
     let end = body.iter().position(|t| t == "begin").unwrap_or(body.len());
     let declared = body.get(start + 1..end).unwrap_or(body);
@@ -356,7 +358,7 @@ mod tests {
         assert!(uses_whole_row(&tokenize("NEW.a := to_jsonb(NEW)")));
         assert!(!uses_whole_row(&tokenize("NEW.a := NEW.b; RETURN NEW")));
         let body = tokenize("DECLARE v text; BEGIN v := NEW.b; NEW.a := v; END");
-        assert!(uses_variables(&declared_words(&body), &tokenize("v")));
-        assert!(!uses_variables(&declared_words(&body), &tokenize("now()")));
+        assert!(uses_variables(&declare_section_words(&body), &tokenize("v")));
+        assert!(!uses_variables(&declare_section_words(&body), &tokenize("now()")));
     }
 }

@@ -29,7 +29,7 @@ const LARGE_OBJECT_FUNCTIONS: [(u32, &str); 13] = [
 ///
 /// Returns `None` unless the function is user-defined or a large object function.
 #[must_use]
-pub fn function_call_text(catalog: &Catalog, oid: u32, arguments: u32) -> Option<String> {
+pub fn function_call_as_select(catalog: &Catalog, oid: u32, arguments: u32) -> Option<String> {
     let system = LARGE_OBJECT_FUNCTIONS.iter().find(|(known, _)| *known == oid);
     let function = || {
         catalog

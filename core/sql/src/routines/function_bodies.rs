@@ -28,7 +28,7 @@ const BODIES_MAX: usize = 256;
 
 impl Analyzer<'_> {
     /// Returns true if a statement is known not to change any function, operator or cast.
-    pub(crate) fn preserves_code(statement: &NodeEnum) -> bool {
+    pub(crate) fn changes_no_routines(statement: &NodeEnum) -> bool {
         use NodeEnum as N;
         matches!(
             statement,
@@ -54,7 +54,7 @@ impl Analyzer<'_> {
                 | N::AlterTableStmt(_)
         ) || match statement {
             N::CreateSchemaStmt(create) => create.schema_elts.is_empty(),
-            // Renaming or moving a relation changes no code. `facts_if_read_only` handles code that looks it
+            // Renaming or moving a relation changes no code. `function_facts_if_read_only` handles code that looks it
             // up by name.
             N::RenameStmt(rename) => is_relation_object(rename.rename_type()),
             N::AlterObjectSchemaStmt(moved) => is_relation_object(moved.object_type()),
@@ -73,7 +73,7 @@ impl Analyzer<'_> {
                 | N::RenameStmt(_)
                 | N::AlterObjectSchemaStmt(_)
         );
-        Self::preserves_code(statement) && !alters
+        Self::changes_no_routines(statement) && !alters
     }
 
     /// Analyses the statements of a body. Returns true if all of them are queries.
@@ -109,7 +109,7 @@ impl Analyzer<'_> {
 
 impl CodeTracker {
     /// Returns the reads and calls of a function, or `None` if it may do anything else.
-    pub(crate) fn facts_if_read_only(
+    pub(crate) fn function_facts_if_read_only(
         &mut self,
         oid: u32,
         resolver: &mut NameResolver<'_>,
@@ -139,7 +139,7 @@ impl CodeTracker {
         let resting = self.bodies.provisional.len();
         self.bodies.depth += steps;
         self.bodies.analyzed_count += steps;
-        let allowed = compiled_functions::trusted_dynamic_callees(resolver.catalog, oid);
+        let allowed = compiled_functions::trusted_dynamic_sql_callees(resolver.catalog, oid);
         let allowed = std::mem::replace(&mut self.bodies.allowed, allowed);
         let found = self.analyze_function(oid, resolver, script);
         self.bodies.allowed = allowed;
@@ -233,7 +233,7 @@ impl CodeTracker {
         for function in functions {
             all = merge_reads_and_calls(
                 &all,
-                &*self.facts_if_read_only(*function, resolver, script)?,
+                &*self.function_facts_if_read_only(*function, resolver, script)?,
             );
         }
         Some(Rc::new(all))
@@ -250,8 +250,10 @@ impl CodeTracker {
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        let levels = crate::syntax_tree::limits::check(text).ok()?;
-        if (!resolved && !is_escape_mode_neutral(text)) || !resolver.check_stack_room(levels) {
+        let levels = crate::syntax_tree::limits::check_and_estimate_depth(text).ok()?;
+        if (!resolved && !parses_same_in_both_escape_modes(text))
+            || !resolver.check_stack_room(levels)
+        {
             return None;
         }
         let names = self.function_name_context(function, body, resolved, resolver)?;
@@ -394,7 +396,7 @@ impl NameResolver<'_> {
 
     /// Returns true if a function reads the same relations for every caller: its names were
     /// resolved at creation, or it has none.
-    pub(crate) fn has_fixed_names(&self, oid: u32) -> bool {
+    pub(crate) fn is_search_path_independent(&self, oid: u32) -> bool {
         self.is_compiled(oid) || self.catalog.function_body(oid).is_some_and(|body| body.parsed)
     }
 
@@ -424,7 +426,7 @@ fn is_relation_object(kind: pb::ObjectType) -> bool {
 
 /// Returns true if a body has the same tokens whatever the value of `standard_conforming_strings`.
 /// With `off`, a backslash escapes a quote, as it always does in `E'…'`.
-pub(crate) fn is_escape_mode_neutral(text: &str) -> bool {
+pub(crate) fn parses_same_in_both_escape_modes(text: &str) -> bool {
     let is_plain = |token: &pb::ScanToken| {
         let place = |at: i32| usize::try_from(at).unwrap_or(usize::MAX);
         let written = text.get(place(token.start)..place(token.end)).unwrap_or("\\");

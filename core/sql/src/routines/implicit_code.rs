@@ -13,7 +13,7 @@ use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::{Analyzer, CodeTracker, FactCollector, ImplicitCodeAnalyzer, NameResolver};
 use crate::resolve::qualify;
-use crate::routines::calls::is_record_populator;
+use crate::routines::calls::is_populate_record_function;
 use crate::syntax_tree::parse;
 
 /// Returns true if `node` is a type modifier that PostgreSQL accepts.
@@ -30,7 +30,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         {
             match catalog.relation_by_oid(hook.relation) {
                 Some(relation) => self.record_hook_run(relation, hook),
-                None => self.record_user_call(hook.function),
+                None => self.record_user_function_call(hook.function),
             }
         }
     }
@@ -42,10 +42,10 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             [name] => match parse::as_string(name) {
                 Some("BETWEEN" | "NOT BETWEEN" | "BETWEEN SYMMETRIC" | "NOT BETWEEN SYMMETRIC") => {
                     for name in ["<", "<=", ">=", ">"] {
-                        self.record_bare_operator(name);
+                        self.record_unqualified_operator(name);
                     }
                 }
-                Some(name) => self.record_bare_operator(name),
+                Some(name) => self.record_unqualified_operator(name),
                 None => {
                     self.walk.collector.mark_opaque(OpaqueReason::UnknownNode("an operator".into()))
                 }
@@ -55,7 +55,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 if let [.., schema, operator] = name.as_slice()
                     && schema != "pg_catalog"
                 {
-                    self.record_schema_operator(schema, operator);
+                    self.record_qualified_operator(schema, operator);
                 }
             }
         }
@@ -63,14 +63,15 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     /// Records a use of an unqualified operator. Every visible user-defined operator of that name
     /// counts as called.
-    pub(crate) fn record_bare_operator(&mut self, name: &str) {
+    pub(crate) fn record_unqualified_operator(&mut self, name: &str) {
         let Analyzer { resolver, script, .. } = self.walk;
         let catalog = resolver.catalog;
         if catalog.operators_named(name).next().is_none() {
             return;
         }
-        let all =
-            script.names_changed || resolver.in_view() || qualify::path_may_have_changed(resolver);
+        let all = script.names_changed
+            || resolver.is_inside_view()
+            || qualify::path_may_have_changed(resolver);
         let visible: Vec<u32> = {
             let path: Vec<&str> = resolver.names.effective_path().collect();
             catalog
@@ -80,16 +81,16 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 .collect()
         };
         for function in visible {
-            self.record_user_call(function);
+            self.record_user_function_call(function);
         }
     }
 
-    fn record_schema_operator(&mut self, schema: &str, name: &str) {
+    fn record_qualified_operator(&mut self, schema: &str, name: &str) {
         let catalog = self.walk.resolver.catalog;
         let mut found = false;
         for operator in catalog.operators_named(name).filter(|o| o.schema == schema) {
             found = true;
-            self.record_user_call(operator.function);
+            self.record_user_function_call(operator.function);
         }
         if !found {
             let name = format!("operator {schema}.{name}");
@@ -99,10 +100,10 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     /// Records a call of a user-defined function. The statement is opaque unless the function is
     /// known to be harmless.
-    pub(crate) fn record_user_call(&mut self, function: u32) {
+    pub(crate) fn record_user_function_call(&mut self, function: u32) {
         let Analyzer { resolver, script, collector, code, rewriter, .. } = self.walk;
         code.ran_code |= function >= FIRST_USER_OID && !resolver.is_compiled(function);
-        if let Some(body) = code.facts_if_read_only(function, resolver, script) {
+        if let Some(body) = code.function_facts_if_read_only(function, resolver, script) {
             return code.include_body_facts(function, &body, resolver, collector, rewriter);
         }
         let name = match resolver.catalog.function_by_oid(function) {
@@ -128,30 +129,30 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             let read = if locks { Vec::new() } else { collector.read_oids() };
             for oid in read {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.record_read_hooks(relation, maintains);
+                self.record_code_run_on_read(relation, maintains);
             }
             for (oid, columns) in self.walk.collector.written_columns() {
                 let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.record_write_hooks(relation, &columns);
+                self.record_code_run_on_write(relation, &columns);
             }
         }
         if self.walk.code.implicit_uses.defines {
             for hook in catalog.hooks(0).filter(|h| h.event == HookEvent::Definition) {
-                self.record_user_call(hook.function);
+                self.record_user_function_call(hook.function);
             }
         }
         if self.walk.resolver.has_casts_or_domains() {
-            self.record_conversions();
+            self.record_casts_and_domain_checks();
         }
     }
 
-    fn record_read_hooks(&mut self, relation: &Relation, maintains: bool) {
+    fn record_code_run_on_read(&mut self, relation: &Relation, maintains: bool) {
         let catalog = self.walk.resolver.catalog;
         for hook in catalog.hooks(relation.oid) {
             match hook.event {
-                HookEvent::Virtual => self.record_user_call(hook.function),
+                HookEvent::Virtual => self.record_user_function_call(hook.function),
                 HookEvent::Policy if self.walk.resolver.row_security_applies(relation) => {
-                    self.record_user_call(hook.function)
+                    self.record_user_function_call(hook.function)
                 }
                 HookEvent::Write if maintains => self.record_hook_run(relation, hook),
                 _ => {}
@@ -179,7 +180,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         }
     }
 
-    fn record_write_hooks(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
+    fn record_code_run_on_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
         let catalog = self.walk.resolver.catalog;
         let kinds = &self.walk.collector.facts.kinds;
         let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
@@ -206,7 +207,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             }
         }
         if can_trigger_cascades(&self.walk.collector.facts.kinds) {
-            self.record_cascade_hooks(relation.oid);
+            self.record_code_run_by_fk_cascade(relation.oid);
         }
     }
 
@@ -215,7 +216,8 @@ impl ImplicitCodeAnalyzer<'_, '_> {
     /// the session could change its name resolution, it is analysed like any other call.
     fn record_hook_run(&mut self, relation: &Relation, hook: &RelationHook) {
         let Analyzer { resolver, script, collector, .. } = self.walk;
-        let makes = |function| resolver.may_create_temporary(function, &mut BTreeSet::new());
+        let makes =
+            |function| resolver.function_may_create_temp_table(function, &mut BTreeSet::new());
         if hook.event != HookEvent::Rule
             && resolver.has_safe_name_resolution(script)
             && !makes(hook.function)
@@ -227,18 +229,18 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         }
         match hook.event {
             HookEvent::Trigger | HookEvent::Rule => self.analyze_fired_hook(relation, hook),
-            _ => self.record_user_call(hook.function),
+            _ => self.record_user_function_call(hook.function),
         }
     }
 
     /// Records the implicit code of the relations that foreign key actions change when rows of
     /// relation `oid` change.
-    fn record_cascade_hooks(&mut self, oid: u32) {
+    fn record_code_run_by_fk_cascade(&mut self, oid: u32) {
         let catalog = self.walk.resolver.catalog;
         let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
             let acting = |key: &&RelationConstraint| key.acts && key.referenced == oid;
-            for key in catalog.keys(oid).filter(acting) {
+            for key in catalog.relation_constraints(oid).filter(acting) {
                 let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
                 if !seen.insert(key.relation) {
                     continue;
@@ -279,7 +281,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     /// Records the casts and domain checks that can run, given the types that the query string
     /// uses.
-    fn record_conversions(&mut self) {
+    fn record_casts_and_domain_checks(&mut self) {
         let Analyzer { resolver, script, collector, code, .. } = self.walk;
         let catalog = resolver.catalog;
         let behind = catalog.implicit_code();
@@ -294,7 +296,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         // A harmless function that reads relations counts too: its reads are the statement's (E3).
         let harmful = |walk: &mut Analyzer<'_>, oid: u32| {
             walk.code
-                .facts_if_read_only(oid, &mut walk.resolver, &walk.script)
+                .function_facts_if_read_only(oid, &mut walk.resolver, &walk.script)
                 .is_none_or(|facts| !facts.reads.is_empty())
         };
         let mut casts = Vec::new();
@@ -320,7 +322,10 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         written.extend(rows.map(|r| r.oid));
         let mut used = collector.read_oids();
         used.extend(&written);
-        let (used, made) = (resolver.column_types(&used), resolver.column_types(&written));
+        let (used, made) = (
+            resolver.column_and_component_types(&used),
+            resolver.column_and_component_types(&written),
+        );
         let involved = |walk: &Analyzer<'_>, name: &str| {
             // The server's own types are printed without a schema.
             let (_, last) = split_type_name(name);
@@ -330,7 +335,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
         };
         for cast in casts {
             if involved(self.walk, &cast.source) && involved(self.walk, &cast.target) {
-                self.record_user_call(cast.function);
+                self.record_user_function_call(cast.function);
             }
         }
         for domain in domains {
@@ -342,7 +347,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
                 || made.contains_key(&domain.name)
                 || self.walk.code.implicit_uses.types.contains(&last)
             {
-                domain.functions.iter().for_each(|f| self.record_user_call(*f));
+                domain.functions.iter().for_each(|f| self.record_user_function_call(*f));
             }
         }
     }
@@ -356,9 +361,14 @@ impl ImplicitCodeAnalyzer<'_, '_> {
             called == *last && schema.is_none_or(|schema| *schema == of)
         };
         for domain in catalog.implicit_code().domains.iter().filter(meant) {
-            domain.functions.iter().for_each(|function| self.record_user_call(*function));
+            domain.functions.iter().for_each(|function| self.record_user_function_call(*function));
             for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
-                if self.walk.resolver.column_types(&[relation.oid]).contains_key(&domain.name) {
+                if self
+                    .walk
+                    .resolver
+                    .column_and_component_types(&[relation.oid])
+                    .contains_key(&domain.name)
+                {
                     // The domain may be nested in any user-defined type, so count all such columns.
                     let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
                     let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
@@ -405,7 +415,7 @@ impl CodeTracker {
 
     /// Records a call, which may be a function-style cast.
     pub(crate) fn record_possible_cast(&mut self, name: &str, resolver: &NameResolver<'_>) {
-        self.implicit_uses.has_coercion |= is_record_populator(name);
+        self.implicit_uses.has_coercion |= is_populate_record_function(name);
         if resolver.has_casts_or_domains() {
             self.implicit_uses.types.insert(name.to_owned());
         }
@@ -417,7 +427,7 @@ impl CodeTracker {
     }
 
     /// Records that any column may get its default value.
-    pub(crate) fn record_defaults_use(&mut self) {
+    pub(crate) fn record_column_defaults_use(&mut self) {
         self.implicit_uses.defaults = true;
     }
 
@@ -467,7 +477,7 @@ impl NameResolver<'_> {
 
     /// Returns the column types of `relations` and their component types. The flag is true if the
     /// type is nested in another value.
-    fn column_types(&self, relations: &[u32]) -> BTreeMap<String, bool> {
+    fn column_and_component_types(&self, relations: &[u32]) -> BTreeMap<String, bool> {
         let mut found = BTreeMap::new();
         let mut next = Vec::new();
         let mut rows = Vec::new();

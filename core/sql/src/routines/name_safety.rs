@@ -18,7 +18,7 @@ impl NameResolver<'_> {
         {
             return false;
         }
-        let catalog = self.catalog.base();
+        let catalog = self.catalog.base_catalog();
         // System catalogs can be shadowed too: the temporary schema comes before `pg_catalog`.
         let hides = |name: &String| {
             name.starts_with("pg_")
@@ -28,16 +28,20 @@ impl NameResolver<'_> {
         if self.names.temp_relations.iter().any(hides) {
             return false;
         }
-        self.names.has_default_path() || self.names_are_unique()
+        self.names.has_default_path() || self.is_search_path_unambiguous()
     }
 
     /// Returns true if a user-defined function may create temporary relations. The session would
     /// treat such a relation as its own, although it may hold data from elsewhere.
-    pub(crate) fn may_create_temporary(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
+    pub(crate) fn function_may_create_temp_table(
+        &self,
+        function: u32,
+        seen: &mut BTreeSet<u32>,
+    ) -> bool {
         if function < FIRST_USER_OID || !seen.insert(function) {
             return false;
         }
-        let catalog = self.catalog.base();
+        let catalog = self.catalog.base_catalog();
         let Some(text) = catalog.function_body(function).and_then(|body| body.body.as_deref())
         else {
             return false;
@@ -55,14 +59,14 @@ impl NameResolver<'_> {
             || words.iter().any(|word| word.starts_with("pg_temp"))
             || words.into_iter().any(|word| {
                 let mut named = catalog.functions_named(word);
-                named.any(|function| self.may_create_temporary(function.oid, seen))
+                named.any(|function| self.function_may_create_temp_table(function.oid, seen))
             })
     }
 
     /// Returns true if no object in the schemas of the search path shares its name with an object
     /// elsewhere.
-    fn names_are_unique(&self) -> bool {
-        let catalog = self.catalog.base();
+    fn is_search_path_unambiguous(&self) -> bool {
+        let catalog = self.catalog.base_catalog();
         let path: Vec<&str> =
             self.names.effective_path().filter(|s| !s.starts_with("pg_temp")).collect();
         let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
@@ -87,13 +91,13 @@ impl NameResolver<'_> {
                 .iter()
                 .filter(|o| is_here(&o.schema))
                 .all(of_extension)
-            && !self.path_omits_overrides(&path)
+            && !self.path_omits_builtin_overrides(&path)
     }
 
     /// Returns true if the search path omits a default schema that overrides built-in behaviour:
     /// functions with the names of built-in ones, or the comparison of `citext`.
-    fn path_omits_overrides(&self, path: &[&str]) -> bool {
-        let catalog = self.catalog.base();
+    fn path_omits_builtin_overrides(&self, path: &[&str]) -> bool {
+        let catalog = self.catalog.base_catalog();
         let is_left_out = |schema: &String| {
             schema != "pg_catalog"
                 && self.names.is_on_default_path(schema)

@@ -40,7 +40,7 @@ const RELATION_LIST_END_WORDS: [&str; 7] =
     ["select", "where", "group", "order", "having", "returning", "into"];
 
 /// Returns a description of each function, trigger and row security policy that names one of `relations`.
-pub(crate) fn code_naming_relations(
+pub(crate) fn find_code_referencing_relations(
     catalog: &Catalog,
     relations: &BTreeSet<String>,
 ) -> BTreeSet<String> {
@@ -127,7 +127,7 @@ fn string_value(written: &str) -> String {
 }
 
 /// Returns the value of `U&'…'`, or the name in `U&"…"`.
-fn unicode_value(written: &str) -> Option<String> {
+fn decode_unicode_literal(written: &str) -> Option<String> {
     match mask::parse_expression(written)? {
         NodeEnum::ColumnRef(name) => parse::strings(&name.fields).pop(),
         constant => parse::string_constant(&Node { node: Some(constant) }).map(str::to_owned),
@@ -147,10 +147,13 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
         let rest = words.get(at + 1..).unwrap_or_default();
         match token.token() {
             Token::Uescape => return None,
-            Token::Uident => drop(found.insert(unicode_value(word)?)),
+            Token::Uident => drop(found.insert(decode_unicode_literal(word)?)),
             kind @ (Token::Sconst | Token::Usconst) => {
-                let value =
-                    if kind == Token::Sconst { string_value(word) } else { unicode_value(word)? };
+                let value = if kind == Token::Sconst {
+                    string_value(word)
+                } else {
+                    decode_unicode_literal(word)?
+                };
                 // A part of a statement may end inside quotes.
                 let inner = string_depth
                     .checked_sub(1)
@@ -166,7 +169,7 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
                 found.insert(normalize_identifier(word));
             }
             // A relation is also a type: `r orders;` and `x::orders`.
-            Token::Ident if is_type_position(words.get(..at).unwrap_or_default()) => {
+            Token::Ident if is_type_name_expected(words.get(..at).unwrap_or_default()) => {
                 found.insert(normalize_identifier(word));
             }
             _ => {}
@@ -178,7 +181,7 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
 }
 
 /// Returns true if a type's name follows the words `before`, in a cast or a declaration.
-fn is_type_position(before: &[&str]) -> bool {
+fn is_type_name_expected(before: &[&str]) -> bool {
     let is = |word: &str, known: &str| word.eq_ignore_ascii_case(known);
     match before {
         [.., "::"] => true,

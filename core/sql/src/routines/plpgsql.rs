@@ -75,7 +75,7 @@ pub(crate) struct PlpgsqlBody {
 
 /// Parses a body. `arguments` holds the argument names, or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
-    limits::check(text).ok()?;
+    limits::check_and_estimate_depth(text).ok()?;
     let opens =
         |word: &&str| BLOCK_OPENING_KEYWORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
     if split_words(text).filter(opens).count() > BLOCKS_MAX {
@@ -244,7 +244,7 @@ fn split_assignment(text: &str) -> Option<Vec<SqlFragment>> {
 }
 
 /// Returns true if a fragment uses NEW or OLD as a whole row, without naming columns.
-pub(crate) fn uses_whole_rows(piece: &SqlFragment) -> bool {
+pub(crate) fn uses_new_or_old_as_whole_row(piece: &SqlFragment) -> bool {
     let text = piece.text();
     let Ok(scanned) = pg_query::scan(text) else { return true };
     let span = |at: usize| {
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn whole_row_use_of_new_or_old_is_distinguished_from_column_use() {
-        let value = |text: &str| uses_whole_rows(&SqlFragment::Value(text.to_owned()));
+        let value = |text: &str| uses_new_or_old_as_whole_row(&SqlFragment::Value(text.to_owned()));
         assert!(
             value("to_jsonb(OLD)") && value("NEW.*") && value("ROW(new.*)") && value("\"new\"")
         );

@@ -49,7 +49,7 @@ impl CodeTracker {
         let catalog = resolver.catalog;
         let function = catalog.function_by_oid(oid)?;
         if function.language != "plpgsql" {
-            return self.facts_if_read_only(oid, resolver, script);
+            return self.function_facts_if_read_only(oid, resolver, script);
         }
         let body = catalog.function_body(oid).filter(|b| b.trigger)?;
         let names = self.function_name_context(function, body, false, resolver)?;
@@ -86,8 +86,10 @@ impl CodeTracker {
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        let levels = limits::check(text).ok()?;
-        if !function_bodies::is_escape_mode_neutral(text) || !resolver.check_stack_room(levels) {
+        let levels = limits::check_and_estimate_depth(text).ok()?;
+        if !function_bodies::parses_same_in_both_escape_modes(text)
+            || !resolver.check_stack_room(levels)
+        {
             return None;
         }
         let body = plpgsql::parse(text, arguments)?;

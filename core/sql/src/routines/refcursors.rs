@@ -13,7 +13,7 @@ type OpenCursorVariables = BTreeSet<u64>;
 /// Returns true if every FETCH, MOVE and CLOSE in a parsed body follows an OPEN of the same
 /// variable, with no assignment in between.
 pub(crate) fn uses_only_own_cursors(function: &Json) -> bool {
-    check_statements(function, &mut OpenCursorVariables::new())
+    statements_use_own_cursors(function, &mut OpenCursorVariables::new())
 }
 
 /// Reads a numeric field, which the parser omits if it is 0.
@@ -28,14 +28,14 @@ fn as_statement(node: &Json) -> Option<(&str, &Json)> {
 }
 
 /// Checks statements in order. Returns false if one may use a cursor that the body did not open.
-fn check_statements(node: &Json, opened: &mut OpenCursorVariables) -> bool {
+fn statements_use_own_cursors(node: &Json, opened: &mut OpenCursorVariables) -> bool {
     match node {
-        Json::Array(all) => all.iter().all(|one| check_statement(one, opened)),
-        _ => check_statement(node, opened),
+        Json::Array(all) => all.iter().all(|one| statement_uses_own_cursors(one, opened)),
+        _ => statement_uses_own_cursors(node, opened),
     }
 }
 
-fn check_statement(node: &Json, opened: &mut OpenCursorVariables) -> bool {
+fn statement_uses_own_cursors(node: &Json, opened: &mut OpenCursorVariables) -> bool {
     let Some((name, fields)) = as_statement(node) else { return true };
     match name {
         "PLpgSQL_stmt_open" => {
@@ -44,17 +44,17 @@ fn check_statement(node: &Json, opened: &mut OpenCursorVariables) -> bool {
         }
         "PLpgSQL_stmt_fetch" | "PLpgSQL_stmt_close" => {
             let is_open = opened.contains(&numeric_field(fields, "curvar"));
-            forget_reassigned(fields, opened);
+            forget_reassigned_cursors(fields, opened);
             is_open
         }
         "PLpgSQL_stmt_block" if fields.get("exceptions").is_none() && !contains_exit(fields) => {
-            fields.get("body").is_none_or(|body| check_statements(body, opened))
+            fields.get("body").is_none_or(|body| statements_use_own_cursors(body, opened))
         }
         _ => {
             // Nested statements may run repeatedly or not at all. They start with the cursors that
             // stay open in every case, and their OPENs do not count afterwards.
-            forget_reassigned(node, opened);
-            check_nested_statements(fields, opened)
+            forget_reassigned_cursors(node, opened);
+            nested_blocks_use_own_cursors(fields, opened)
         }
     }
 }
@@ -71,26 +71,28 @@ fn contains_exit(fields: &Json) -> bool {
 }
 
 /// Checks each list of statements nested in `fields`.
-fn check_nested_statements(fields: &Json, opened: &OpenCursorVariables) -> bool {
+fn nested_blocks_use_own_cursors(fields: &Json, opened: &OpenCursorVariables) -> bool {
     match fields {
-        Json::Array(_) => check_statements(fields, &mut opened.clone()),
-        Json::Object(fields) => fields.values().all(|value| check_nested_statements(value, opened)),
+        Json::Array(_) => statements_use_own_cursors(fields, &mut opened.clone()),
+        Json::Object(fields) => {
+            fields.values().all(|value| nested_blocks_use_own_cursors(value, opened))
+        }
         _ => true,
     }
 }
 
 /// Removes from `opened` the variables that a statement or its children assign, because they may
 /// now name any portal.
-fn forget_reassigned(fields: &Json, opened: &mut OpenCursorVariables) {
+fn forget_reassigned_cursors(fields: &Json, opened: &mut OpenCursorVariables) {
     match fields {
-        Json::Array(all) => all.iter().for_each(|one| forget_reassigned(one, opened)),
+        Json::Array(all) => all.iter().for_each(|one| forget_reassigned_cursors(one, opened)),
         Json::Object(fields) => {
             for (name, value) in fields {
                 match value.as_u64() {
                     Some(number) if matches!(name.as_str(), "varno" | "target") => {
                         opened.remove(&number);
                     }
-                    _ => forget_reassigned(value, opened),
+                    _ => forget_reassigned_cursors(value, opened),
                 }
             }
             // The first variable's number is left out.

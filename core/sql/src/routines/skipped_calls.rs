@@ -13,7 +13,7 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::ClearLocations;
 
 /// Marks the statement as opaque if `tree` has a call that the analysis did not reach.
-pub(crate) fn refuse_if_any(
+pub(crate) fn mark_opaque_if_call_skipped(
     code: &CodeTracker,
     tree: pb::ParseResult,
     collector: &mut FactCollector,

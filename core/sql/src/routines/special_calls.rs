@@ -12,7 +12,7 @@ use crate::statements::query::ADVISORY_LOCKS_MAX;
 const FULL_SYNTAX_VERSION_MIN: u32 = 170_000;
 
 /// Returns the names of the functions that an older server calls for this syntax.
-fn legacy_function_names(node: &NodeEnum) -> Option<&'static [&'static str]> {
+fn old_server_functions_for_syntax(node: &NodeEnum) -> Option<&'static [&'static str]> {
     Some(match node {
         NodeEnum::JsonFuncExpr(_) => &["json_value", "json_query", "json_exists"],
         NodeEnum::JsonScalarExpr(_) => &["json_scalar"],
@@ -32,12 +32,12 @@ fn legacy_function_names(node: &NodeEnum) -> Option<&'static [&'static str]> {
 impl Analyzer<'_> {
     /// Records the user-defined functions that an older server would call where this grammar sees
     /// syntax.
-    pub(crate) fn record_legacy_call(&mut self, node: &NodeEnum) {
+    pub(crate) fn record_syntax_as_old_server_call(&mut self, node: &NodeEnum) {
         let catalog = self.resolver.catalog;
-        if catalog.base().server_version_num >= FULL_SYNTAX_VERSION_MIN {
+        if catalog.base_catalog().server_version_num >= FULL_SYNTAX_VERSION_MIN {
             return;
         }
-        for name in legacy_function_names(node).unwrap_or_default() {
+        for name in old_server_functions_for_syntax(node).unwrap_or_default() {
             let of_users = |oid: u32| oid >= FIRST_USER_OID;
             if self.script.created_functions.contains(*name)
                 || catalog.functions_named(name).any(|f| of_users(f.oid))
@@ -61,7 +61,7 @@ impl FactCollector {
         let locks = name.contains("advisory") && name.contains("lock") && !name.contains("unlock");
         let rows = resolver.levels.iter().any(|level| !level.entries.is_empty());
         if locks && rows && !clause.has_small_limit {
-            self.refuse_per_row_locks();
+            self.refuse_per_row_advisory_locks();
         } else if let Some(level) = resolver.levels.last_mut() {
             level.locks |= locks;
         }
@@ -69,20 +69,20 @@ impl FactCollector {
 
     /// Passes a subquery's advisory locks on to the enclosing query. A correlated subquery takes
     /// them again for each outer row.
-    pub(crate) fn propagate_subquery_locks(
+    pub(crate) fn propagate_advisory_locks(
         &mut self,
         correlated: bool,
         resolver: &mut NameResolver<'_>,
     ) {
         if correlated {
-            return self.refuse_per_row_locks();
+            return self.refuse_per_row_advisory_locks();
         }
         if let Some(around) = resolver.levels.last_mut() {
             around.locks = true;
         }
     }
 
-    fn refuse_per_row_locks(&mut self) {
+    fn refuse_per_row_advisory_locks(&mut self) {
         let why = format!(
             "that takes an advisory lock for each row (take locks one at a time, or use LIMIT {ADVISORY_LOCKS_MAX} or less without ORDER BY)"
         );

@@ -54,7 +54,12 @@ impl WriteEvents {
     }
 
     /// Returns the ways in which the write can reach the table `oid`, also through foreign key actions.
-    pub(crate) fn for_table(&self, oid: u32, catalog: &Catalog, reached: &BTreeSet<u32>) -> Self {
+    pub(crate) fn events_reaching_table(
+        &self,
+        oid: u32,
+        catalog: &Catalog,
+        reached: &BTreeSet<u32>,
+    ) -> Self {
         let acts = catalog
             .constraints(oid)
             .any(|key| key.relation == oid && key.acts && reached.contains(&key.referenced));

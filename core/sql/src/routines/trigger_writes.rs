@@ -34,10 +34,11 @@ pub fn trigger_writes(
     let written = facts.writes.iter().map(|write| write.oid).collect();
     let cascades = [K::Update, K::Delete, K::Merge, K::Truncate];
     let written = match facts.rows.upserts || cascades.iter().any(|k| facts.kinds.contains(k)) {
-        true => with_cascades(catalog, written),
+        true => add_fk_cascade_targets(catalog, written),
         false => written,
     };
-    let events = |oid| WriteEvents::from_facts(facts, catalog).for_table(oid, catalog, &written);
+    let events =
+        |oid| WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &written);
     let hooked = written.iter().filter(|oid| catalog.relation_hooks(**oid).next().is_some());
     let triggers: Vec<_> =
         hooked.flat_map(|oid| fired_triggers(catalog, *oid, events(*oid))).collect();
@@ -55,7 +56,7 @@ pub fn trigger_writes(
 }
 
 /// Returns the OIDs of the relations that the triggers of one relation may write.
-pub(crate) fn written_by_triggers_of(
+pub(crate) fn relations_written_by_triggers(
     oid: u32,
     events: WriteEvents,
     catalog: &Catalog,
@@ -70,7 +71,7 @@ pub(crate) fn written_by_triggers_of(
 }
 
 /// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
-fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
+fn add_fk_cascade_targets(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
     let mut open: Vec<u32> = relations.iter().copied().collect();
     while let Some(oid) = open.pop() {
         let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
@@ -111,21 +112,22 @@ fn collect_writes<'c>(
         else {
             continue;
         };
-        let Ok(levels) = limits::check(text) else { continue };
+        let Ok(levels) = limits::check_and_estimate_depth(text) else { continue };
         if !parse::fits_on_stack(levels) {
             return None;
         }
         let found: Vec<(u32, BTreeSet<String>)> = match analyze_body(function, text, catalog, names)
         {
             Some(facts) => {
-                let called = facts.functions.iter().flat_map(|name| user_functions(catalog, name));
+                let called =
+                    facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
                 calls.extend(called.map(|function| (function, relation, arguments)));
                 facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
             }
             None => guess_writes_from_words(call, text, catalog),
         };
         for (oid, columns) in found {
-            let reached = with_cascades(catalog, BTreeSet::from([oid]));
+            let reached = add_fk_cascade_targets(catalog, BTreeSet::from([oid]));
             calls.extend(
                 reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY)),
             );
@@ -135,7 +137,7 @@ fn collect_writes<'c>(
     Some(writes)
 }
 
-fn user_functions<'c>(catalog: &'c Catalog, qualified: &str) -> Vec<&'c Function> {
+fn user_functions_named<'c>(catalog: &'c Catalog, qualified: &str) -> Vec<&'c Function> {
     let (schema, name) = qualified.split_once('.').unwrap_or_default();
     let named = catalog.functions_named(name);
     named.filter(|f| f.oid >= FIRST_USER_OID && f.schema == schema).collect()

@@ -23,7 +23,7 @@ impl Analysis {
     ///
     /// Fails if a name is set in any other way than by a top-level SET with a constant. The
     /// statement must not run then.
-    pub fn labelled_sql(
+    pub fn sql_with_labelled_app_name(
         &self,
         catalog: &Catalog,
         names: &NameContext,

@@ -18,7 +18,7 @@ pub fn to_ascii_sql(text: &str) -> Option<String> {
     }
     let written = escape_non_ascii(text)?;
     let means_the_same =
-        || Ok(Some(parse::same_statements(parse::parse(text)?, parse::parse(&written)?)));
+        || Ok(Some(parse::are_trees_equal(parse::parse(text)?, parse::parse(&written)?)));
     parse::with_enough_stack(text, 0, means_the_same).is_ok_and(|same| same).then_some(written)
 }
 
@@ -36,7 +36,7 @@ fn escape_non_ascii(text: &str) -> Option<String> {
         done = end;
         let is = |token: &ScanToken, kind: Token| token.token == kind as i32;
         if is(token, Token::SqlComment) || is(token, Token::CComment) {
-            write_comment(piece, &mut out);
+            write_comment_as_ascii(piece, &mut out);
         } else if is(token, Token::Sconst) {
             if out.ends_with(['n', 'N'])
                 && place > 0
@@ -48,11 +48,11 @@ fn escape_non_ascii(text: &str) -> Option<String> {
             }
             // The preceding character may be a letter: `date'…'`.
             out.push_str(" E'");
-            write_string(piece, &mut out)?;
+            write_escape_string_body(piece, &mut out)?;
             out.push('\'');
         } else if is(token, Token::Ident) {
             out.push_str(" U&\"");
-            write_identifier(piece, &mut out)?;
+            write_unicode_identifier(piece, &mut out)?;
             out.push('"');
         } else if is(token, Token::Usconst) || is(token, Token::Uident) {
             if tokens.get(place + 1).is_some_and(|next| is(next, Token::Uescape)) {
@@ -67,7 +67,7 @@ fn escape_non_ascii(text: &str) -> Option<String> {
     Some(out)
 }
 
-fn write_comment(piece: &str, out: &mut String) {
+fn write_comment_as_ascii(piece: &str, out: &mut String) {
     out.extend(piece.chars().map(|c| if c.is_ascii() { c } else { '?' }));
 }
 
@@ -83,7 +83,7 @@ fn write_unicode_char(character: char, out: &mut String) {
 
 /// Writes an identifier as the contents of `U&""`. Like PostgreSQL, folds only the ASCII letters of
 /// an unquoted identifier to lower case.
-fn write_identifier(piece: &str, out: &mut String) -> Option<()> {
+fn write_unicode_identifier(piece: &str, out: &mut String) -> Option<()> {
     let quoted = piece.strip_prefix('"').map(|rest| rest.strip_suffix('"'));
     let (name, small) = match quoted {
         Some(inside) => (inside?, false),
@@ -111,7 +111,7 @@ fn write_escaped_char(character: char, out: &mut String) {
 }
 
 /// Writes a string constant of any form as the contents of `E''`.
-fn write_string(piece: &str, out: &mut String) -> Option<()> {
+fn write_escape_string_body(piece: &str, out: &mut String) -> Option<()> {
     if piece.starts_with('$') {
         let tag = piece.get(..=piece.get(1..)?.find('$')? + 1)?;
         let inside = piece.strip_prefix(tag)?.strip_suffix(tag)?;
@@ -132,7 +132,7 @@ fn write_string(piece: &str, out: &mut String) -> Option<()> {
                 out.push_str("''");
             }
             // The constant ends here, or continues on another line.
-            '\'' => skip_to_next_part(&mut rest),
+            '\'' => skip_to_string_continuation(&mut rest),
             character => write_escaped_char(character, out),
         }
     }
@@ -140,7 +140,7 @@ fn write_string(piece: &str, out: &mut String) -> Option<()> {
 }
 
 /// Skips the white space and line comments between the parts of a multi-line string constant.
-fn skip_to_next_part(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) {
+fn skip_to_string_continuation(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) {
     while let Some(character) = rest.next() {
         match character {
             '\'' => return,

@@ -50,7 +50,7 @@ enum BulkValueClass<'t> {
 
 /// Returns `text` without the VALUES rows that have the same form as earlier ones. Returns `None`
 /// if there is nothing to remove, or if the rows are not plain.
-pub(crate) fn remove_similar_rows(text: &str) -> Option<String> {
+pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     if !(FULL_ANALYSIS_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
         return None;
     }
@@ -193,19 +193,20 @@ mod tests {
             (0..40_000)
                 .map(|n| format!("({n}, 'it''s, (no. {n}', -1.5, NULL, '2025-01-01'::date)")),
         );
-        let short = remove_similar_rows(&text).expect("shorter");
+        let short = dedup_values_rows_by_shape(&text).expect("shorter");
         assert!(short.len() < 12_000 && short.ends_with(") ON CONFLICT DO NOTHING"), "{short}");
         assert_eq!(short.matches("it''s").count(), RETAINED_ROWS_MIN);
         assert!(writ_sql_tree::parse(&short).is_ok());
         // The one that looks otherwise stays.
         let other =
             |n: u32| if n == 30_000 { "(DEFAULT, 'x')".to_owned() } else { format!("({n}, 'b')") };
-        let short = remove_similar_rows(&insert_sql((0..60_000).map(other))).expect("shorter");
+        let short =
+            dedup_values_rows_by_shape(&insert_sql((0..60_000).map(other))).expect("shorter");
         assert!(short.contains("DEFAULT") && short.len() < 12_000);
         let masked =
             |n: u32| if n == 30_000 { "(1, '***')".to_owned() } else { format!("({n}, 'b')") };
         assert!(
-            remove_similar_rows(&insert_sql((0..60_000).map(masked)))
+            dedup_values_rows_by_shape(&insert_sql((0..60_000).map(masked)))
                 .expect("shorter")
                 .contains("***")
         );
@@ -213,7 +214,8 @@ mod tests {
         let word = |null: bool| if null { "NULL" } else { "'a''b'" };
         let mixed =
             |n: u32| format!("({n}, {}, {})", word(n.is_multiple_of(3)), word(n.is_multiple_of(7)));
-        let short = remove_similar_rows(&insert_sql((0..60_000).map(mixed))).expect("shorter");
+        let short =
+            dedup_values_rows_by_shape(&insert_sql((0..60_000).map(mixed))).expect("shorter");
         assert!(short.contains("(0, NULL, NULL)") && short.len() < 12_000);
     }
 
@@ -236,11 +238,11 @@ mod tests {
             "(1, u&'x')",
         ] {
             let text = insert_sql((0..60_000).map(|_| row.to_owned()));
-            assert_eq!(remove_similar_rows(&text), None, "{row}");
+            assert_eq!(dedup_values_rows_by_shape(&text), None, "{row}");
         }
-        assert_eq!(remove_similar_rows("INSERT INTO r VALUES (1), (2)"), None);
+        assert_eq!(dedup_values_rows_by_shape("INSERT INTO r VALUES (1), (2)"), None);
         let text = format!("SELECT '{}'", "x".repeat(300_000));
-        assert_eq!(remove_similar_rows(&text), None);
+        assert_eq!(dedup_values_rows_by_shape(&text), None);
     }
 
     #[test]
@@ -253,7 +255,8 @@ mod tests {
             ("'10.0.0.1'", "'0.0.0.0'"),
         ] {
             let row = |n: u32| format!("({n}, {})", if n == 20_000 { mask } else { usual });
-            let short = remove_similar_rows(&insert_sql((0..30_000).map(row))).expect("shorter");
+            let short =
+                dedup_values_rows_by_shape(&insert_sql((0..30_000).map(row))).expect("shorter");
             assert!(short.contains(&row(20_000)) && !short.contains(&row(20_001)), "{mask}");
         }
     }

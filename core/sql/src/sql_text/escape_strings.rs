@@ -9,7 +9,7 @@ use pg_query::protobuf::Token;
 /// Returns `text` with every plain string that has a backslash written as `E'…'`, or `None` if it has
 /// no such string. `text` is read with `standard_conforming_strings` on.
 #[must_use]
-pub fn with_escape_strings(text: &str) -> Option<String> {
+pub fn convert_to_escape_strings(text: &str) -> Option<String> {
     if !text.contains('\\') {
         return None;
     }
@@ -51,16 +51,16 @@ mod tests {
             ("SELECT 'a'\n'\\'", "SELECT E'a'\n'\\\\'"),
             (r"SELECT a LIKE 'b' ESCAPE'\'", r"SELECT a LIKE 'b' ESCAPE E'\\'"),
         ] {
-            assert_eq!(with_escape_strings(text).as_deref(), Some(expected));
+            assert_eq!(convert_to_escape_strings(text).as_deref(), Some(expected));
             let [before, after] = [text, expected].map(|it| parse::parse(it).expect("parses"));
-            assert!(parse::same_statements(before, after), "{text}");
+            assert!(parse::are_trees_equal(before, after), "{text}");
         }
     }
 
     #[test]
     fn backslashes_outside_plain_strings_are_unchanged() {
         for text in [r"SELECT E'\'', $$\$$, U&'\0061'", r#"SELECT 'a' AS "\" -- '\'"#] {
-            assert_eq!(with_escape_strings(text), None, "{text}");
+            assert_eq!(convert_to_escape_strings(text), None, "{text}");
         }
     }
 }

@@ -15,8 +15,8 @@ pub struct GivenValue<'t> {
 
 /// Returns the string literals and parameters of `text`, which must have at least one token.
 #[must_use]
-pub fn given_values(text: &str) -> Option<Vec<GivenValue<'_>>> {
-    limits::check(text).ok()?;
+pub fn find_literals_and_parameters(text: &str) -> Option<Vec<GivenValue<'_>>> {
+    limits::check_and_estimate_depth(text).ok()?;
     let tokens = pg_query::scan_tokens(text).ok()?;
     let piece = |token: &ScanToken| {
         super::redact::token_span(token).and_then(|(start, end)| text.get(start..end))

@@ -6,7 +6,7 @@ use super::template::normalized_words;
 /// Returns each setting's name and the words of its value, in lower case and without quotes. Returns `None` unless
 /// the query string does nothing but assign constants.
 #[must_use]
-pub fn literal_settings(text: &str) -> Option<Vec<(String, Vec<String>)>> {
+pub fn parse_constant_settings(text: &str) -> Option<Vec<(String, Vec<String>)>> {
     let mut found = Vec::new();
     for statement in normalize_statements(text).ok()? {
         let words = statement.words.to_ascii_lowercase();

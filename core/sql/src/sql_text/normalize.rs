@@ -41,8 +41,9 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Stri
     let mut found = Vec::with_capacity(ranges.len());
     for range in ranges {
         let (mut words, mut first, mut last) = (String::new(), None, range.start);
-        while let Some(token) = tokens.next_if(|token| to_offset(token.start) < range.end) {
-            let (start, end) = (to_offset(token.start), to_offset(token.end));
+        while let Some(token) = tokens.next_if(|token| location_to_offset(token.start) < range.end)
+        {
+            let (start, end) = (location_to_offset(token.start), location_to_offset(token.end));
             let is_comment = matches!(token.token(), Token::SqlComment | Token::CComment);
             if start < range.start || is_comment {
                 continue;
@@ -117,7 +118,7 @@ pub fn may_return_rows(text: &str) -> bool {
     parse::with_enough_stack(text, 0, any).unwrap_or(true)
 }
 
-fn to_offset(at: i32) -> usize {
+fn location_to_offset(at: i32) -> usize {
     usize::try_from(at).unwrap_or_default()
 }
 

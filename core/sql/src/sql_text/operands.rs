@@ -23,7 +23,7 @@ pub(super) const OPERAND_CAST_TYPES: [&str; 11] = [
 ];
 
 /// Returns the byte offsets of the operands in `text`. With `assignments`, integers that are assigned to a column count too.
-pub(crate) fn find_offsets(text: &str, assignments: bool) -> Vec<usize> {
+pub(crate) fn find_literal_operand_offsets(text: &str, assignments: bool) -> Vec<usize> {
     let operands = || {
         let tree = parse::parse(text)?;
         let mut found = OperandFinder { text: text.as_bytes(), assignments, offsets: Vec::new() };
@@ -137,7 +137,7 @@ impl OperandFinder<'_> {
         match operand.and_then(|o| o.node.as_ref()) {
             Some(NodeEnum::AConst(constant)) => self.collect_constant(constant),
             Some(NodeEnum::TypeCast(cast))
-                if cast.type_name.as_ref().is_some_and(is_value_type) =>
+                if cast.type_name.as_ref().is_some_and(is_allowed_operand_cast) =>
             {
                 self.collect_operand(cast.arg.as_deref());
             }
@@ -164,7 +164,7 @@ fn is_pg_settings(item: &Node) -> bool {
     matches!(&item.node, Some(NodeEnum::RangeVar(relation)) if relation.relname == "pg_settings")
 }
 
-fn is_value_type(type_name: &pb::TypeName) -> bool {
+fn is_allowed_operand_cast(type_name: &pb::TypeName) -> bool {
     let is_listed = |name: &String| OPERAND_CAST_TYPES.contains(&name.as_str());
     type_name.array_bounds.is_empty()
         && parse::strings(&type_name.names).last().is_some_and(is_listed)

@@ -28,7 +28,7 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
         return Some(text.to_owned());
     }
     // The C scanner is quadratic in what the limits bound.
-    limits::check(text).ok()?;
+    limits::check_and_estimate_depth(text).ok()?;
     let tokens = pg_query::scan_tokens(text).ok()?;
     let reads_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
     let mut seen = TokenContext::default();
@@ -44,10 +44,10 @@ fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
         match kind {
             Token::SqlComment => out.push_str("-- …"),
             Token::CComment => out.push_str("/* … */"),
-            Token::Iconst if seen.is_count_or_position() => out.push_str(piece),
+            Token::Iconst if seen.expects_row_count_or_ordinal() => out.push_str(piece),
             Token::Sconst if reads_code && seen.expects_code_string() && piece.starts_with('$') => {
                 out.push_str(
-                    &redact_quoted_code(piece, depth + 1)
+                    &redact_dollar_quoted_code(piece, depth + 1)
                         .unwrap_or_else(|| LITERAL_PLACEHOLDER.to_owned()),
                 );
             }
@@ -87,7 +87,7 @@ fn push_placeholder(out: &mut String) {
 }
 
 /// Redacts the code inside `$tag$ … $tag$`.
-fn redact_quoted_code(quoted: &str, depth: usize) -> Option<String> {
+fn redact_dollar_quoted_code(quoted: &str, depth: usize) -> Option<String> {
     let tag_end = quoted.get(1..)?.find('$')? + 2;
     let (tag, rest) = quoted.split_at_checked(tag_end)?;
     let inside = rest.strip_suffix(tag)?;
@@ -136,7 +136,7 @@ impl TokenContext {
     }
 
     /// Returns true if an integer here is a row count or an output column position.
-    fn is_count_or_position(&self) -> bool {
+    fn expects_row_count_or_ordinal(&self) -> bool {
         use Token as T;
         self.in_position_list
             || matches!(self.last, Some(T::Limit | T::Offset | T::FirstP | T::Next))

@@ -24,7 +24,7 @@ enum LiteralClass {
 
 impl LiteralClass {
     /// Returns a literal of this class that stands for literal number `n` while a template is made.
-    fn marker(self, n: usize) -> String {
+    fn marker_literal(self, n: usize) -> String {
         match self {
             Self::Integer => format!("{}", 1_987_650_000 + n),
             Self::Long => format!("198765{n:08}"),
@@ -77,7 +77,7 @@ impl StatementShape {
         self.literals.iter().any(|(class, _)| *class == LiteralClass::String)
     }
 
-    fn literal<'t>(&self, text: &'t str, n: usize) -> Option<&'t str> {
+    fn nth_literal<'t>(&self, text: &'t str, n: usize) -> Option<&'t str> {
         text.get(self.literals.get(n)?.1.clone())
     }
 }
@@ -161,15 +161,16 @@ impl ShapeTemplate {
         probe: impl FnOnce(&str) -> Option<Option<String>>,
     ) -> Option<Self> {
         let mut shape = StatementShape::default();
-        let operands =
-            shape.scan(text.as_bytes()).then(|| operands::find_offsets(text, assignments))?;
+        let operands = shape
+            .scan(text.as_bytes())
+            .then(|| operands::find_literal_operand_offsets(text, assignments))?;
         let (mut fixed, mut markers) = (Vec::new(), Vec::new());
         let (mut marked, mut copied) = (String::new(), 0);
         for (n, (class, range)) in shape.literals.iter().enumerate() {
             if operands.contains(&range.start) {
                 marked.push_str(text.get(copied..range.start)?);
-                marked.push_str(&class.marker(n));
-                markers.push((class.marker(n), n));
+                marked.push_str(&class.marker_literal(n));
+                markers.push((class.marker_literal(n), n));
                 copied = range.end;
             } else {
                 fixed.push((n, text.get(range.clone())?.into()));
@@ -195,7 +196,7 @@ impl ShapeTemplate {
     #[must_use]
     #[inline]
     pub fn apply(&self, shape: &StatementShape, text: &str) -> Option<Option<String>> {
-        if self.fixed.iter().any(|(n, literal)| shape.literal(text, *n) != Some(literal)) {
+        if self.fixed.iter().any(|(n, literal)| shape.nth_literal(text, *n) != Some(literal)) {
             return None;
         }
         let Some((pieces, last)) = &self.rewrite else { return Some(None) };
@@ -204,7 +205,7 @@ impl ShapeTemplate {
         let mut sql = String::with_capacity(bytes + last.len());
         for (piece, n) in pieces {
             sql.push_str(piece);
-            sql.push_str(shape.literal(text, *n)?);
+            sql.push_str(shape.nth_literal(text, *n)?);
         }
         sql.push_str(last);
         Some(Some(sql))

@@ -65,7 +65,7 @@ pub(crate) fn normalized_words(text: &str) -> Option<Vec<String>> {
 /// Returns true if a statement uses a column, a function or a type for dates or times. Its triggers are
 /// not examined.
 #[must_use]
-pub fn may_use_time(text: &str, facts: &StatementFacts, catalog: &Catalog) -> bool {
+pub fn may_use_date_or_time(text: &str, facts: &StatementFacts, catalog: &Catalog) -> bool {
     let is_of_time = |name: &str| {
         ["date", "time", "interval", "tsrange", "tstz", "now", "epoch"]
             .iter()
@@ -138,7 +138,7 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
 }
 
 /// Returns for each token whether it is in a list in which an integer means a column's position.
-fn in_positional_lists(tokens: &[SqlToken]) -> Vec<bool> {
+fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
     const ENDS: [&str; 8] =
         ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
     let (mut depth, mut list, mut before) = (0_i32, None, "");
@@ -165,7 +165,7 @@ fn in_positional_lists(tokens: &[SqlToken]) -> Vec<bool> {
 /// change its structure.
 pub fn check_template(template: &str, count: usize) -> Result<(), String> {
     let tokens = tokenize(template).ok_or("the template has no valid SQL")?;
-    let is_positional = in_positional_lists(&tokens);
+    let is_positional = flag_column_ordinal_contexts(&tokens);
     if tokens.iter().zip(is_positional).any(|(token, is_in)| is_in && token.kind == Token::Param) {
         return Err(
             "a parameter in ORDER BY, GROUP BY or DISTINCT ON could select a column".to_owned()

@@ -26,7 +26,7 @@ struct OpenTransaction {
 
 /// Returns a remark for each query whose explicit transaction did not commit, by its position. `queries` are in order.
 #[must_use]
-pub fn uncommitted_queries<'r>(
+pub fn annotate_uncommitted_queries<'r>(
     queries: impl Iterator<Item = RecordedQuery<'r>>,
 ) -> BTreeMap<usize, &'static str> {
     let (mut open, mut undone) = (BTreeMap::<&str, OpenTransaction>::new(), Vec::new());
@@ -110,7 +110,7 @@ mod tests {
                 sqlstate: "",
             });
             assert_eq!(
-                uncommitted_queries(queries.into_iter()),
+                annotate_uncommitted_queries(queries.into_iter()),
                 [(1, "rolled back")].into(),
                 "{removal}"
             );
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn a_failed_query_with_a_commit_in_the_middle_is_flagged_as_uncertain() {
         let failed = |text| {
-            uncommitted_queries(
+            annotate_uncommitted_queries(
                 [RecordedQuery { session: "a", text, command_tag: "", sqlstate: "22012" }]
                     .into_iter(),
             )
@@ -150,7 +150,7 @@ mod tests {
             sqlstate: "",
         });
         assert_eq!(
-            uncommitted_queries(queries.into_iter()),
+            annotate_uncommitted_queries(queries.into_iter()),
             [(0, "no commit seen"), (3, "rolled back")].into()
         );
     }

@@ -13,7 +13,7 @@ use crate::names::scope::{RangeEntry, RangeSource, all_columns};
 use crate::names::search_path::ResolvedRelation;
 use crate::statements::persisted_reads;
 use crate::statements::write_extent::WriteAction;
-use crate::syntax_tree::nodes::{alias_and_columns, assigned_columns, is_single_value};
+use crate::syntax_tree::nodes::{alias_and_columns, assigned_columns, is_non_star_item};
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::Children;
 
@@ -46,7 +46,7 @@ impl DmlAnalyzer<'_, '_> {
             }
         }
         if self.walk.rewriter.masks.is_some() {
-            self.walk.resolver.expand_returning(clause, target);
+            self.walk.resolver.expand_returning_stars(clause, target);
         }
         let before = std::mem::replace(&mut self.walk.clause.returning, true);
         clause.exprs.children(self.walk);
@@ -65,7 +65,11 @@ impl DmlAnalyzer<'_, '_> {
             let Some(relation) = insert.relation.as_ref() else { return };
             walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
             if insert.on_conflict_clause.is_some() && insert.returning_clause.is_some() {
-                walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+                walk.script.record_created_relation_read(
+                    relation,
+                    &walk.resolver,
+                    &mut walk.collector,
+                );
             }
             let (found, entry) = walk.collector.resolve_write_target(
                 relation,
@@ -76,7 +80,7 @@ impl DmlAnalyzer<'_, '_> {
             let mut columns = assigned_columns(&insert.cols);
             if columns.is_empty() {
                 // Columns without a value at the end of the list get their defaults.
-                walk.code.record_defaults_use();
+                walk.code.record_column_defaults_use();
                 columns = all_columns(found.as_ref());
                 // Columns without a value take their default.
                 columns.truncate(max_values_per_row(insert.select_stmt.as_deref()));
@@ -114,7 +118,7 @@ impl DmlAnalyzer<'_, '_> {
                 }
             }
             walk.dml().record_target_write(found.as_ref(), &entry, &columns);
-            walk.dml().guard_inserted_masks(insert, found.as_ref());
+            walk.dml().guard_against_inserting_masks(insert, found.as_ref());
             walk.dml().analyze_returning(insert.returning_clause.as_mut(), &entry);
         });
     }
@@ -150,7 +154,7 @@ impl DmlAnalyzer<'_, '_> {
         self.walk.with_query_level(|walk| {
             walk.analyze_ctes(update.with_clause.as_mut());
             let Some(relation) = update.relation.as_ref() else { return };
-            walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+            walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
             let (found, entry) = walk.collector.resolve_write_target(
                 relation,
                 &mut walk.resolver,
@@ -160,14 +164,21 @@ impl DmlAnalyzer<'_, '_> {
             let condition = update.where_clause.as_deref();
             let set = assigned_columns(&update.target_list);
             let does = WriteAction::Sets(&set);
-            walk.dml().record_where_extent(condition, relation, (found.as_ref(), &entry), does);
+            walk.dml().record_update_or_delete_extent(
+                condition,
+                relation,
+                (found.as_ref(), &entry),
+                does,
+            );
             walk.dml().record_target_write(found.as_ref(), &entry, &set);
             let alone = update.from_clause.is_empty();
             let kept = persisted_reads::set_list_copies_data(&mut update.target_list, alone);
             walk.collector.record_persisted_rows(kept, &walk.clause);
             walk.resolver.push_entry(entry.clone());
-            walk.dml()
-                .analyze_write_sources(&mut update.from_clause, update.where_clause.as_deref_mut());
+            walk.dml().analyze_from_or_using_list(
+                &mut update.from_clause,
+                update.where_clause.as_deref_mut(),
+            );
             walk.dml().analyze_set_list(
                 &mut update.target_list,
                 (found.as_ref(), &entry),
@@ -187,7 +198,7 @@ impl DmlAnalyzer<'_, '_> {
         self.walk.with_query_level(|walk| {
             walk.analyze_ctes(delete.with_clause.as_mut());
             let Some(relation) = delete.relation.as_ref() else { return };
-            walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+            walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
             let (found, entry) = walk.collector.resolve_write_target(
                 relation,
                 &mut walk.resolver,
@@ -196,12 +207,17 @@ impl DmlAnalyzer<'_, '_> {
             );
             let condition = delete.where_clause.as_deref();
             let target = (found.as_ref(), &entry);
-            walk.dml().record_where_extent(condition, relation, target, WriteAction::Deletes);
+            walk.dml().record_update_or_delete_extent(
+                condition,
+                relation,
+                target,
+                WriteAction::Deletes,
+            );
             let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
             walk.dml().record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.clause.deletes_rows = before;
             walk.resolver.push_entry(entry.clone());
-            walk.dml().analyze_write_sources(
+            walk.dml().analyze_from_or_using_list(
                 &mut delete.using_clause,
                 delete.where_clause.as_deref_mut(),
             );
@@ -235,7 +251,7 @@ impl DmlAnalyzer<'_, '_> {
         self.walk.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
-            walk.script.record_created_read(relation, &walk.resolver, &mut walk.collector);
+            walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
             let (found, entry) = walk.collector.resolve_write_target(
                 relation,
                 &mut walk.resolver,
@@ -293,7 +309,7 @@ impl FactCollector {
     ) -> (Option<Relation>, RangeEntry) {
         let (alias, _) = alias_and_columns(relation.alias.as_ref());
         let name = if alias.is_empty() { &relation.relname } else { alias };
-        match self.resolve(relation, resolver, script, clause) {
+        match self.resolve_relation(relation, resolver, script, clause) {
             ResolvedRelation::Relation(found) => {
                 let mut entry = RangeEntry::relation(resolver.catalog, found, alias, !relation.inh);
                 entry.target = true;
@@ -320,7 +336,7 @@ impl FactCollector {
     ) -> (Option<Relation>, RangeEntry) {
         let target = self.resolve_target(relation, resolver, script, clause);
         if target.0.is_none() {
-            script.record_created_write(relation, resolver, self);
+            script.record_created_relation_write(relation, resolver, self);
         }
         target
     }
@@ -329,7 +345,7 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Expands `*` in RETURNING, so that each column can be replaced by its mask. Gives columns
     /// explicit output names, so that masking does not rename them.
-    fn expand_returning(&self, clause: &mut pb::ReturningClause, target: &RangeEntry) {
+    fn expand_returning_stars(&self, clause: &mut pb::ReturningClause, target: &RangeEntry) {
         let RangeSource::Relation { columns: Some(columns), .. } = &target.source else { return };
         let alone = self
             .levels
@@ -385,7 +401,7 @@ fn max_values_per_row(query: Option<&Node>) -> usize {
         Some(Some(NodeEnum::List(row))) => row.items.iter().map(Some).collect(),
         _ => select.target_list.iter().map(target_value).collect(),
     };
-    let known = !row.is_empty() && row.iter().all(|value| value.is_some_and(is_single_value));
+    let known = !row.is_empty() && row.iter().all(|value| value.is_some_and(is_non_star_item));
     if known { row.len() } else { usize::MAX }
 }
 

@@ -17,7 +17,7 @@ use crate::syntax_tree::parse;
 const CURSOR_OPT_HOLD: i32 = 0x0020;
 
 /// Returns true if the setting `name`, in lower case, controls whether transactions are read-only.
-pub(crate) fn is_access_mode(name: &str) -> bool {
+pub(crate) fn is_read_only_mode_setting(name: &str) -> bool {
     matches!(name, "transaction_read_only" | "default_transaction_read_only")
 }
 
@@ -33,15 +33,18 @@ pub(crate) fn record_facts(
         GuardrailPass { catalog, names, facts, counted_writes: 0, names_changed: false };
     for raw in &tree.stmts {
         guard.visit_statement(raw.stmt.as_deref());
-        guard.names_changed |=
-            raw.stmt.as_deref().and_then(|s| s.node.as_ref()).is_none_or(may_change_resolution);
+        guard.names_changed |= raw
+            .stmt
+            .as_deref()
+            .and_then(|s| s.node.as_ref())
+            .is_none_or(may_change_name_resolution);
     }
     guard.counted_writes
 }
 
 /// Returns true if a statement may change how the next one resolves unqualified names. Any function
 /// call may do so.
-fn may_change_resolution(statement: &NodeEnum) -> bool {
+fn may_change_name_resolution(statement: &NodeEnum) -> bool {
     use pb::TransactionStmtKind as K;
     match statement {
         NodeEnum::CreateStmt(create) => {
@@ -116,8 +119,9 @@ impl GuardrailPass<'_> {
         let name = set.name.to_ascii_lowercase();
         match set.kind() {
             pb::VariableSetKind::VarSetMulti => self.check_transaction_modes(&set.args),
-            _ if !is_access_mode(&name) => {}
-            pb::VariableSetKind::VarSetValue if set.args.len() == 1 && is_on(set.args.first()) => {}
+            _ if !is_read_only_mode_setting(&name) => {}
+            pb::VariableSetKind::VarSetValue
+                if set.args.len() == 1 && is_true_constant(set.args.first()) => {}
             // Back to what the connection started with, which the edge chose.
             pb::VariableSetKind::VarSetDefault | pb::VariableSetKind::VarReset
                 if name == "default_transaction_read_only" => {}
@@ -129,8 +133,8 @@ impl GuardrailPass<'_> {
     fn check_transaction_modes(&mut self, options: &[Node]) {
         for option in options {
             if let Some(NodeEnum::DefElem(option)) = &option.node
-                && is_access_mode(&option.defname)
-                && !is_on(option.arg.as_deref())
+                && is_read_only_mode_setting(&option.defname)
+                && !is_true_constant(option.arg.as_deref())
             {
                 self.record_read_write_mode();
             }
@@ -299,7 +303,7 @@ impl GuardrailPass<'_> {
         let schema = match parts {
             [] => None,
             [_] if self.names_changed => None,
-            [name] => match self.names.resolve(self.catalog.into(), "", name) {
+            [name] => match self.names.resolve_relation_name(self.catalog.into(), "", name) {
                 ResolvedRelation::Relation(found) => Some(found.schema.clone()),
                 ResolvedRelation::System(schema) => Some(schema.to_owned()),
                 ResolvedRelation::Temporary => Some("pg_temp".to_owned()),
@@ -321,7 +325,7 @@ impl GuardrailPass<'_> {
 }
 
 /// Returns true for a constant that PostgreSQL reads as `on`.
-fn is_on(value: Option<&Node>) -> bool {
+fn is_true_constant(value: Option<&Node>) -> bool {
     use pb::a_const::Val;
     match value.and_then(|v| v.node.as_ref()) {
         Some(NodeEnum::AConst(constant)) => match &constant.val {

@@ -11,7 +11,7 @@ use crate::analyzer::{ClauseContext, FactCollector};
 use crate::masking::client_values;
 use crate::syntax_tree::nodes::{is_const_or_param, visit_clauses};
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::visitor::{Children, Visitor, visit_node_children};
 
 impl FactCollector {
     /// Records that the statement persists rows that it reads, if `kept` is true.
@@ -49,7 +49,7 @@ impl Visitor for CopySourceFinder<'_> {
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(NodeEnum::RangeVar(_)) => self.found = true,
             // The analyser reports unknown nodes as opaque.
-            Some(inner) => drop(descend(inner, self)),
+            Some(inner) => drop(visit_node_children(inner, self)),
         }
     }
 
@@ -66,7 +66,9 @@ impl Visitor for CopySourceFinder<'_> {
 /// Returns true if an INSERT copies data from existing rows.
 pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
     let reads_values_list = match rows.as_ref().and_then(|rows| rows.node.as_ref()) {
-        Some(NodeEnum::SelectStmt(select)) => client_values::wrapped_values_list(select).is_some(),
+        Some(NodeEnum::SelectStmt(select)) => {
+            client_values::as_select_from_values(select).is_some()
+        }
         _ => false,
     };
     let mut sources = CopySourceFinder { assigned_column: None, reads_values_list, found: false };
@@ -89,5 +91,6 @@ pub(crate) fn set_list_copies_data(targets: &mut [Node], alone: bool) -> bool {
 
 /// Returns true if a call leaves row data where it can be read later.
 pub(crate) fn call_persists_data(name: &str, arguments: &[Node]) -> bool {
-    crate::builtin_functions::exposes_arguments(name) && !arguments.iter().all(is_const_or_param)
+    crate::builtin_functions::exposes_args_to_other_sessions(name)
+        && !arguments.iter().all(is_const_or_param)
 }

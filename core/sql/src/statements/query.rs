@@ -27,11 +27,11 @@ impl Analyzer<'_> {
         let Self { resolver, collector, .. } = self;
         resolver.ctes.truncate(ctes);
         if let Some(level) = resolver.levels.pop().filter(|level| level.locks) {
-            collector.propagate_subquery_locks(level.correlated, resolver);
+            collector.propagate_advisory_locks(level.correlated, resolver);
         }
     }
 
-    pub(crate) fn with_outputs_visible(&mut self, work: impl FnOnce(&mut Self)) {
+    pub(crate) fn with_output_columns_in_scope(&mut self, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
             if let Some(level) = walk.resolver.levels.last_mut() {
                 level.outputs_visible = on;
@@ -45,11 +45,11 @@ impl Analyzer<'_> {
     /// Analyses one query.
     pub(crate) fn analyze_select(&mut self, select: &mut pb::SelectStmt) {
         if !select.locking_clause.is_empty() {
-            self.collector.add_effect(SessionEffect::RowLocks);
+            self.collector.add_session_effect(SessionEffect::RowLocks);
         }
         self.with_query_level(|walk| {
             walk.analyze_ctes(select.with_clause.as_mut());
-            let pinned = walk.collector.selected_setting_name(
+            let pinned = walk.collector.pg_settings_filter_name(
                 select,
                 &mut walk.resolver,
                 &walk.script,
@@ -73,7 +73,11 @@ impl Analyzer<'_> {
             }
             walk.rewriter.system_columns = around;
             walk.rewriter.expand_stars(select, &mut walk.resolver, &mut walk.collector);
-            walk.rewriter.group_dependent_columns(select, &mut walk.resolver, &mut walk.collector);
+            walk.rewriter.add_key_dependent_group_columns(
+                select,
+                &mut walk.resolver,
+                &mut walk.collector,
+            );
             walk.rewriter.push_down_filters(
                 &mut select.where_clause,
                 &mut select.from_clause,
@@ -88,7 +92,7 @@ impl Analyzer<'_> {
             // In a long chain of set operations, finding the names for every arm would be
             // quadratic.
             let plain = lists.iter().all(|list| list.is_empty());
-            let names = if plain { Vec::new() } else { output_names::known_outputs(select) }
+            let names = if plain { Vec::new() } else { output_names::known_output_names(select) }
                 .into_iter()
                 .collect();
             walk.analyze_sort_items(&mut select.distinct_clause, &names);
@@ -157,23 +161,24 @@ impl Analyzer<'_> {
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
                 let lateral = subselect.lateral;
-                let columns = output_names::known_node_outputs(subselect.subquery.as_deref());
-                self.with_level_hidden(!lateral, |walk| subselect.subquery.children(walk));
-                self.resolver.push_derived(subselect.alias.as_ref(), "", columns);
+                let columns =
+                    output_names::known_statement_output_names(subselect.subquery.as_deref());
+                self.with_query_level_hidden(!lateral, |walk| subselect.subquery.children(walk));
+                self.resolver.push_derived_entry(subselect.alias.as_ref(), "", columns);
             }
             Some(NodeEnum::RangeFunction(function)) => {
                 function.functions.children(self);
                 function.coldeflist.children(self);
-                let name = function_name(&function.functions);
-                self.resolver.push_derived(function.alias.as_ref(), &name, Vec::new());
+                let name = from_function_default_alias(&function.functions);
+                self.resolver.push_derived_entry(function.alias.as_ref(), &name, Vec::new());
             }
             Some(NodeEnum::RangeTableFunc(table)) => {
                 table.children(self);
-                self.resolver.push_derived(table.alias.as_ref(), "xmltable", Vec::new());
+                self.resolver.push_derived_entry(table.alias.as_ref(), "xmltable", Vec::new());
             }
             Some(NodeEnum::JsonTable(table)) => {
                 table.children(self);
-                self.resolver.push_derived(table.alias.as_ref(), "json_table", Vec::new());
+                self.resolver.push_derived_entry(table.alias.as_ref(), "json_table", Vec::new());
             }
             Some(NodeEnum::RangeTableSample(sample)) => {
                 if let Some(relation) = sample.relation.as_mut() {
@@ -198,7 +203,7 @@ impl Analyzer<'_> {
         }
     }
 
-    fn with_level_hidden(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
+    fn with_query_level_hidden(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
             walk.resolver.levels.last_mut().map(|level| std::mem::replace(&mut level.hidden, on))
         };
@@ -222,7 +227,7 @@ impl Analyzer<'_> {
             self.analyze_from_item(right);
         }
         let Self { resolver, collector, rewriter, .. } = self;
-        if !resolver.charge_name_lookup(collector, rewriter) {
+        if !resolver.charge_budget_for_lookup(collector, rewriter) {
             return;
         }
         resolver.clear_nullable_tableoids(join.jointype(), start, middle);
@@ -244,7 +249,7 @@ impl Analyzer<'_> {
             self.record_join_column(right, &column);
         }
         if join.is_natural || !join.using_clause.is_empty() {
-            self.implicit().record_bare_operator("=");
+            self.implicit().record_unqualified_operator("=");
         }
         if join.is_natural {
             if left.iter().chain(right).any(|entry| !entry.system_columns.is_empty()) {
@@ -315,11 +320,11 @@ impl Analyzer<'_> {
         let cte = resolver.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
         if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
             resolver.charge_budget(columns.len(), collector, rewriter);
-            resolver.push_derived(relation.alias.as_ref(), &name, columns);
+            resolver.push_derived_entry(relation.alias.as_ref(), &name, columns);
             return None;
         }
         let mut replacement = None;
-        let mut entry = match self.collector.resolve(
+        let mut entry = match self.collector.resolve_relation(
             relation,
             &mut self.resolver,
             &self.script,
@@ -328,17 +333,17 @@ impl Analyzer<'_> {
             ResolvedRelation::Relation(found) => {
                 let Self { resolver, collector, clause, .. } = self;
                 let only = !relation.inh;
-                if resolver.in_view() {
+                if resolver.is_inside_view() {
                     relation.schemaname.clone_from(&found.schema);
                 }
                 collector.record_read(found, &[], only, resolver, clause);
-                replacement = self.masking_subselect(found, relation);
+                replacement = self.build_masking_subselect(found, relation);
                 if self.rewriter.masks.is_none() {
                     self.record_view_reads(found);
                 }
                 // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
                 let target = self.rewriter.masks.is_some()
-                    && self.clause.retention.is_definition()
+                    && self.clause.retention.is_inside_definition()
                     && found.kind != RelationKind::View;
                 RangeEntry {
                     target,
@@ -346,12 +351,16 @@ impl Analyzer<'_> {
                 }
             }
             ResolvedRelation::System(schema) => {
-                self.rewriter.refuse_masked_system(schema, &relation.relname);
+                self.rewriter.refuse_masked_system_relation(schema, &relation.relname);
                 RangeEntry::system(schema, &relation.relname, &alias)
             }
             found @ (ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
                 if found == ResolvedRelation::Temporary {
-                    self.script.record_created_read(relation, &self.resolver, &mut self.collector);
+                    self.script.record_created_relation_read(
+                        relation,
+                        &self.resolver,
+                        &mut self.collector,
+                    );
                 }
                 RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
             }
@@ -361,7 +370,7 @@ impl Analyzer<'_> {
         entry.replaced = replacement.is_some();
         if let Some(replacement) = &replacement {
             rewriter.is_changed = true;
-            if !resolver.in_view() {
+            if !resolver.is_inside_view() {
                 rewriter.splices.extend(Splice::new(relation, replacement));
             }
             if let RangeSource::Relation { schema, name, .. } = &entry.source
@@ -389,11 +398,15 @@ impl Analyzer<'_> {
 
     /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
     /// replaced.
-    fn masking_subselect(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
+    fn build_masking_subselect(
+        &mut self,
+        found: &Relation,
+        relation: &pb::RangeVar,
+    ) -> Option<NodeEnum> {
         let Self { resolver, collector, code, rewriter, clause, .. } = self;
         let masks = rewriter.masks?;
         let only = !relation.inh;
-        let masked = mask::for_relation(resolver.catalog, masks, found, only);
+        let masked = mask::effective_column_masks(resolver.catalog, masks, found, only);
         // A limited role cannot read every view, so it reads through their definitions.
         let reaches = found.definition.is_some()
             && !found.is_system()
@@ -402,9 +415,9 @@ impl Analyzer<'_> {
         if masked.is_empty() && !reaches {
             return None;
         }
-        if clause.retention.is_definition() {
+        if clause.retention.is_inside_definition() {
             let is_guarded = !reaches && found.kind != RelationKind::View;
-            if !is_guarded && !collector.record_masked_definition(found, clause) {
+            if !is_guarded && !collector.record_ddl_over_masked_columns(found, clause) {
                 let why = "the definition would store its masked data";
                 rewriter.refuse_rewrite(format!("{}.{}: {why}", found.schema, found.name));
             }
@@ -442,10 +455,12 @@ impl Analyzer<'_> {
         };
         let computed =
             masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
-        let named =
-            rewriter.named_columns.as_ref().filter(|_| !resolver.in_view() && !found.is_system());
+        let named = rewriter
+            .named_columns
+            .as_ref()
+            .filter(|_| !resolver.is_inside_view() && !found.is_system());
         let source = MaskedSource {
-            selected: named.and_then(|it| it.usable_from(relation, found)),
+            selected: named.and_then(|it| it.columns_needed_from(relation, found)),
             relation: found,
             masked: &masked,
             only,
@@ -470,7 +485,7 @@ impl NameResolver<'_> {
 
     /// Adds a derived entry. `columns` are the names that it is known to have, unless its alias
     /// renames them.
-    fn push_derived(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
+    fn push_derived_entry(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
         let (alias, renames) = alias_and_columns(alias);
         let sure = if renames.is_empty() { columns } else { renames };
         let name = if alias.is_empty() { name } else { alias };
@@ -517,7 +532,7 @@ impl NameResolver<'_> {
 }
 
 impl MaskRewriter<'_> {
-    fn refuse_masked_system(&mut self, schema: &str, name: &str) {
+    fn refuse_masked_system_relation(&mut self, schema: &str, name: &str) {
         if self.masks.is_some_and(|m| m.masks_of_relation(schema, name).is_some()) {
             self.refuse_rewrite(format!(
                 "{schema}.{name}: its columns are missing from the catalog snapshot"
@@ -529,10 +544,14 @@ impl MaskRewriter<'_> {
 /// Returns the columns that a CTE is known to have.
 fn cte_columns(cte: &pb::CommonTableExpr) -> Vec<String> {
     let named = parse::strings(&cte.aliascolnames);
-    if named.is_empty() { output_names::known_node_outputs(cte.ctequery.as_deref()) } else { named }
+    if named.is_empty() {
+        output_names::known_statement_output_names(cte.ctequery.as_deref())
+    } else {
+        named
+    }
 }
 
-fn function_name(functions: &[Node]) -> String {
+fn from_function_default_alias(functions: &[Node]) -> String {
     let call = functions.first().and_then(|f| match &f.node {
         Some(NodeEnum::List(list)) => list.items.first(),
         _ => Some(f),

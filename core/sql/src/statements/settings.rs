@@ -6,7 +6,7 @@ use writ_model::{OpaqueReason, StatementKind};
 
 use crate::analyzer::{ClauseContext, FactCollector, MaskRewriter, NameResolver};
 use crate::charset::Charset;
-use crate::hints::is_valid_name;
+use crate::hints::is_valid_setting_name;
 use crate::masking::client_values;
 use crate::names::scope::{RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
@@ -67,7 +67,7 @@ pub(crate) fn classify_setting(name: &str) -> SettingEffect {
         // The grammar's names for SET TRANSACTION and SET SESSION CHARACTERISTICS.
         "transaction" | "transaction snapshot" | "session characteristics" => SettingEffect::Harmless,
         // No setting has such a name, so fail closed.
-        _ if !is_valid_name(name) => SettingEffect::Server,
+        _ if !is_valid_setting_name(name) => SettingEffect::Server,
         _ if DEBUG_OUTPUT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => SettingEffect::Server,
         _ => SettingEffect::Harmless,
     }
@@ -114,7 +114,7 @@ fn is_parameter(value: &Node) -> bool {
 impl FactCollector {
     /// Marks a change of one of the gateway's own settings as opaque. They hold the mask key and
     /// the principal's identity, so a client must not choose them. `name` must be in lower case.
-    pub(crate) fn guard_gateway_setting(&mut self, name: &str) {
+    pub(crate) fn refuse_gateway_setting_change(&mut self, name: &str) {
         if name.starts_with(GATEWAY_SETTINGS_PREFIX) {
             self.mark_opaque(OpaqueReason::Session(format!("only the gateway sets {name}")));
         }
@@ -122,7 +122,7 @@ impl FactCollector {
 
     /// Marks a switch to an unsupported client encoding as opaque, because later SQL could not be
     /// analysed (E1). `value` is the new value if it is a constant.
-    pub(crate) fn guard_charset(&mut self, setting: &str, value: Option<&str>) {
+    pub(crate) fn refuse_unsupported_encoding(&mut self, setting: &str, value: Option<&str>) {
         if setting.eq_ignore_ascii_case("client_encoding")
             && let Some(name) =
                 value.and_then(Charset::from_name).and_then(Charset::unsupported_name)
@@ -136,7 +136,7 @@ impl FactCollector {
 
     /// Marks a read of the mask key settings as opaque. The principal's identity may be read.
     /// `name` must be in lower case.
-    pub(crate) fn guard_mask_key_read(&mut self, name: &str) {
+    pub(crate) fn refuse_mask_key_read(&mut self, name: &str) {
         if name.starts_with(MASK_KEY_PREFIX) {
             self.mark_opaque(OpaqueReason::Session(format!("only the gateway reads {name}")));
         }
@@ -144,7 +144,7 @@ impl FactCollector {
 
     /// Analyses `current_setting(name)` like SHOW. If the name is a parameter, the rewrite makes
     /// PostgreSQL check it at execution time.
-    pub(crate) fn analyze_current_setting(
+    pub(crate) fn analyze_current_setting_call(
         &mut self,
         args: &mut [Node],
         resolver: &mut NameResolver<'_>,
@@ -156,11 +156,11 @@ impl FactCollector {
             return self.mark_opaque(OpaqueReason::Session(why));
         };
         match constant_setting_name(name) {
-            Some(name) => self.guard_mask_key_read(&name),
+            Some(name) => self.refuse_mask_key_read(&name),
             // The gateway's own settings are not listed in `pg_settings`.
-            None if resolver.is_pg_settings_name(name) => {}
+            None if resolver.is_pg_settings_name_column_ref(name) => {}
             // A view or a function body cannot be rewritten.
-            None if clause.in_body || resolver.in_view() || !is_parameter(name) => {
+            None if clause.in_body || resolver.is_inside_view() || !is_parameter(name) => {
                 let why = "current_setting with a setting name that is not a constant".to_owned();
                 self.mark_opaque(OpaqueReason::Session(why));
             }
@@ -195,7 +195,7 @@ impl FactCollector {
     ) {
         if let Some(set) = set {
             let name = set.name.to_ascii_lowercase();
-            self.guard_gateway_setting(&name);
+            self.refuse_gateway_setting_change(&name);
             // Later sessions or calls would switch role without a decision.
             if classify_setting(&name) == SettingEffect::Role {
                 self.add_kind(StatementKind::SetRole, clause);
@@ -236,7 +236,7 @@ impl FactCollector {
 
 impl NameResolver<'_> {
     /// Returns true if `node` is `pg_settings.name`, as in psql's `\dconfig`.
-    fn is_pg_settings_name(&mut self, node: &Node) -> bool {
+    fn is_pg_settings_name_column_ref(&mut self, node: &Node) -> bool {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
         let fields = parse::strings(&column.fields);
         let [alias, name] = fields.as_slice() else { return false };
@@ -245,7 +245,7 @@ impl NameResolver<'_> {
                 && matches!(&entry.source, RangeSource::Relation { schema, name, .. }
                     if schema == "pg_catalog" && name == "pg_settings")
         };
-        let entries = self.entries_named(None, alias);
+        let entries = self.find_entries_and_mark_correlated(None, alias);
         name == "name" && !entries.likely.is_empty() && entries.all().all(listed)
     }
 }

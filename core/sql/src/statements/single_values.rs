@@ -6,7 +6,7 @@ use writ_model::catalog::FIRST_USER_OID;
 use crate::masking::client_values;
 use crate::names::overlay::CatalogOverlay;
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::syntax_tree::visitor::{Visitor, visit_node_children};
 
 /// Built-in functions that are common in upserts and return one value per row. Any other function
 /// may return a set.
@@ -80,7 +80,9 @@ impl Visitor for SetReturningFinder<'_> {
             // A subquery in an expression is one value, or an error.
             None | Some(NodeEnum::SelectStmt(_)) => {}
             Some(NodeEnum::ColumnRef(column))
-                if self.columns.is_some_and(|known| client_values::is_column(column, known)) => {}
+                if self
+                    .columns
+                    .is_some_and(|known| client_values::is_known_column(column, known)) => {}
             Some(inner) => {
                 self.may_be_many |= !yields_single_value(inner, self.catalog);
                 if let NodeEnum::FuncCall(call) = inner {
@@ -94,7 +96,7 @@ impl Visitor for SetReturningFinder<'_> {
                         && !self.catalog.functions_named(&name).any(of_users);
                     self.may_be_many |= !is_one;
                 }
-                self.may_be_many |= descend(inner, self).is_err();
+                self.may_be_many |= visit_node_children(inner, self).is_err();
             }
         }
     }

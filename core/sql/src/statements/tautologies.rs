@@ -9,7 +9,7 @@ use writ_model::Relation;
 use crate::names::scope::SYSTEM_COLUMNS;
 use crate::syntax_tree::nodes::visit_clauses;
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::syntax_tree::visitor::{Visitor, visit_node_children};
 
 /// The maximum number of OR arms that are compared with each other.
 const OR_OPERANDS_MAX: usize = 64;
@@ -58,7 +58,7 @@ impl Visitor for TargetRowFinder<'_> {
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
                 // The analyser reports unknown nodes as opaque. Here they are just not columns.
-                let _ = descend(inner, self);
+                let _ = visit_node_children(inner, self);
             }
             None => {}
         }
@@ -71,7 +71,7 @@ impl Visitor for TargetRowFinder<'_> {
     }
 }
 
-fn depends_on_rows(node: &Node, target: WriteTarget<'_>) -> bool {
+fn depends_on_target_row(node: &Node, target: WriteTarget<'_>) -> bool {
     let mut rows = TargetRowFinder { target, found: false };
     rows.node(&mut node.clone());
     rows.found
@@ -79,7 +79,7 @@ fn depends_on_rows(node: &Node, target: WriteTarget<'_>) -> bool {
 
 fn is_tautology(node: &Node, target: WriteTarget<'_>) -> bool {
     let Some(inner) = node.node.as_ref() else { return true };
-    if !depends_on_rows(node, target) {
+    if !depends_on_target_row(node, target) {
         // `true`, `1 = 1`, `now() > …`, `EXISTS (SELECT 1)`: the same for every row.
         return true;
     }
@@ -102,14 +102,14 @@ fn is_boolean_tautology(expression: &pb::BoolExpr, target: WriteTarget<'_>) -> b
         pb::BoolExprType::AndExpr => expression.args.iter().all(|a| is_tautology(a, target)),
         pb::BoolExprType::OrExpr => {
             expression.args.iter().any(|a| is_tautology(a, target))
-                || has_complementary_arms(&expression.args)
+                || has_condition_and_its_negation(&expression.args)
         }
         _ => false,
     }
 }
 
 /// Returns true if two of the arms are a condition and its negation.
-fn has_complementary_arms(arms: &[Node]) -> bool {
+fn has_condition_and_its_negation(arms: &[Node]) -> bool {
     let arms = arms.get(..OR_OPERANDS_MAX).unwrap_or(arms);
     let pairs =
         arms.iter().enumerate().flat_map(|(at, a)| arms.iter().skip(at + 1).map(move |b| (a, b)));
@@ -122,7 +122,7 @@ fn is_negation_of(a: &Node, b: &Node) -> bool {
             a.nulltesttype != b.nulltesttype && is_same_expr(a.arg.as_deref(), b.arg.as_deref())
         }
         (_, Some(NodeEnum::BoolExpr(not))) if not.boolop() == pb::BoolExprType::NotExpr => {
-            not.args.first().is_some_and(|inner| parse::same_expression(a, inner))
+            not.args.first().is_some_and(|inner| parse::are_expressions_equal(a, inner))
         }
         (Some(NodeEnum::AExpr(a)), Some(NodeEnum::AExpr(b))) => {
             let ops = (operator_name(a), operator_name(b));
@@ -140,7 +140,7 @@ fn operator_name(expression: &pb::AExpr) -> Option<&str> {
 }
 
 fn is_same_expr(a: Option<&Node>, b: Option<&Node>) -> bool {
-    matches!((a, b), (Some(a), Some(b)) if parse::same_expression(a, b))
+    matches!((a, b), (Some(a), Some(b)) if parse::are_expressions_equal(a, b))
 }
 
 fn is_comparison_tautology(expression: &pb::AExpr) -> bool {

@@ -25,7 +25,7 @@ fn analyze_execute(walk: &mut Analyzer<'_>, execute: &mut pb::ExecuteStmt) {
     if !is_told {
         walk.collector.facts.executes.insert(execute.name.clone());
     }
-    if walk.script.has_stale_resolution(&walk.resolver) {
+    if walk.script.is_name_resolution_stale(&walk.resolver) {
         // PostgreSQL plans the statement again with the current names.
         walk.collector.record_stale_name(&execute.name);
     }
@@ -52,7 +52,7 @@ impl Analyzer<'_> {
                 collector.add_kind(Kind::Prepare, clause);
                 collector.facts.prepares.insert(prepare.name.clone());
                 prepare.argtypes.children(self);
-                self.analyze_nested(prepare.query.as_deref_mut());
+                self.analyze_nested_statement(prepare.query.as_deref_mut());
             }
             NodeEnum::ExecuteStmt(execute) => analyze_execute(self, execute),
             NodeEnum::DeallocateStmt(deallocate) => {
@@ -61,7 +61,7 @@ impl Analyzer<'_> {
             NodeEnum::DeclareCursorStmt(cursor) => {
                 collector.add_kind(Kind::Cursor, clause);
                 collector.record_persisted_rows(true, clause);
-                self.analyze_nested(cursor.query.as_deref_mut());
+                self.analyze_nested_statement(cursor.query.as_deref_mut());
             }
             NodeEnum::ClosePortalStmt(_) | NodeEnum::FetchStmt(_) => {
                 collector.add_kind(Kind::Cursor, clause)
@@ -72,7 +72,7 @@ impl Analyzer<'_> {
             NodeEnum::VariableSetStmt(set) => collector.analyze_set(set, resolver, script, clause),
             NodeEnum::VariableShowStmt(show) => {
                 collector.add_kind(Kind::Set, clause);
-                collector.guard_mask_key_read(&show.name.to_ascii_lowercase());
+                collector.refuse_mask_key_read(&show.name.to_ascii_lowercase());
             }
             NodeEnum::ConstraintsSetStmt(_) => collector.add_kind(Kind::Set, clause),
             NodeEnum::DiscardStmt(discard) => collector.analyze_discard(discard, script, clause),
@@ -82,7 +82,7 @@ impl Analyzer<'_> {
             NodeEnum::LockStmt(lock) => {
                 collector.add_kind(Kind::Lock, clause);
                 collector.record_relation_uses(&lock.relations, resolver, script, clause);
-                adapt_lock_for_writer(resolver, lock, rewriter);
+                adapt_lock_mode_for_writer_role(resolver, lock, rewriter);
             }
             NodeEnum::DoStmt(block) => {
                 if !self.analyze_do_block(block) {
@@ -101,7 +101,7 @@ impl Analyzer<'_> {
         }
     }
 
-    fn analyze_nested(&mut self, query: Option<&mut Node>) {
+    fn analyze_nested_statement(&mut self, query: Option<&mut Node>) {
         match query {
             Some(query) => self.analyze_statement(query),
             None => self.collector.mark_opaque(OpaqueReason::UnknownNode("no query".into())),
@@ -113,7 +113,7 @@ impl Analyzer<'_> {
         collector.add_kind(Kind::Explain, clause);
         let before = clause.is_plan_only;
         clause.is_plan_only |= !is_explain_analyze(explain);
-        self.analyze_nested(explain.query.as_deref_mut());
+        self.analyze_nested_statement(explain.query.as_deref_mut());
         self.clause.is_plan_only = before;
     }
 
@@ -121,22 +121,34 @@ impl Analyzer<'_> {
         let Self { resolver, script, collector, clause, .. } = self;
         let cascades = truncate.behavior() == pb::DropBehavior::DropCascade;
         if cascades
-            || !script.record_temp_truncate(&truncate.relations, resolver, collector, clause)
+            || !script.record_temp_truncate_as_delete(
+                &truncate.relations,
+                resolver,
+                collector,
+                clause,
+            )
         {
             collector.add_kind(Kind::Truncate, clause);
         }
         for node in &truncate.relations {
             let Some(NodeEnum::RangeVar(relation)) = &node.node else { continue };
-            match self.collector.resolve(relation, &mut self.resolver, &self.script, &self.clause) {
+            match self.collector.resolve_relation(
+                relation,
+                &mut self.resolver,
+                &self.script,
+                &self.clause,
+            ) {
                 ResolvedRelation::Relation(found) => {
                     self.record_write(found, &all_columns(Some(found)), !relation.inh);
                     if cascades {
                         self.record_truncate_cascade(found.oid);
                     }
                 }
-                ResolvedRelation::Temporary => {
-                    self.script.record_created_write(relation, &self.resolver, &mut self.collector)
-                }
+                ResolvedRelation::Temporary => self.script.record_created_relation_write(
+                    relation,
+                    &self.resolver,
+                    &mut self.collector,
+                ),
                 ResolvedRelation::System(_) | ResolvedRelation::Unknown => {}
             }
         }
@@ -151,7 +163,7 @@ impl Analyzer<'_> {
             let foreign = |key: &&RelationConstraint| {
                 key.kind == RelationConstraintKind::Foreign && key.referenced == oid
             };
-            for key in catalog.keys(oid).filter(foreign) {
+            for key in catalog.relation_constraints(oid).filter(foreign) {
                 if emptied.insert(key.relation)
                     && let Some(referring) = catalog.relation_by_oid(key.relation)
                 {
@@ -185,7 +197,12 @@ impl Analyzer<'_> {
             walk.resolver.push_entry(RangeEntry::derived(&relation.relname));
             copy.where_clause.children(walk);
         });
-        match self.collector.resolve(&relation, &mut self.resolver, &self.script, &self.clause) {
+        match self.collector.resolve_relation(
+            &relation,
+            &mut self.resolver,
+            &self.script,
+            &self.clause,
+        ) {
             ResolvedRelation::Relation(found) if copy.is_from => {
                 let all = named.is_empty();
                 let columns = if all { all_columns(Some(found)) } else { named };
@@ -207,12 +224,14 @@ impl Analyzer<'_> {
                 let name = format!("{schema}.{}", relation.relname);
                 self.collector.mark_opaque(OpaqueReason::UnknownRelation(name));
             }
-            ResolvedRelation::Temporary if copy.is_from => {
-                self.script.record_created_write(&relation, &self.resolver, &mut self.collector)
-            }
-            ResolvedRelation::Temporary => {
-                self.script.record_created_read(&relation, &self.resolver, &mut self.collector)
-            }
+            ResolvedRelation::Temporary if copy.is_from => self
+                .script
+                .record_created_relation_write(&relation, &self.resolver, &mut self.collector),
+            ResolvedRelation::Temporary => self.script.record_created_relation_read(
+                &relation,
+                &self.resolver,
+                &mut self.collector,
+            ),
             ResolvedRelation::Unknown => {}
         }
     }
@@ -228,7 +247,7 @@ impl Analyzer<'_> {
         // COPY of a table leaves its children out.
         collector.record_read(found, &columns, true, resolver, clause);
         let Some(masks) = rewriter.masks else { return self.record_view_reads(found) };
-        if mask::for_relation(resolver.catalog, masks, found, true).is_empty()
+        if mask::effective_column_masks(resolver.catalog, masks, found, true).is_empty()
             && found.definition.is_none()
         {
             return;
@@ -274,7 +293,7 @@ impl Analyzer<'_> {
                         }
                     }
                     None => {
-                        self.collector.record_global_reorder();
+                        self.collector.record_reorder_of_any_table();
                         self.implicit().record_global_reindex();
                     }
                 }
@@ -294,7 +313,7 @@ impl Analyzer<'_> {
                     None => self.implicit().record_global_reindex(),
                 }
             }
-            Some(NodeEnum::RefreshMatViewStmt(refresh)) => self.analyze_refresh(refresh),
+            Some(NodeEnum::RefreshMatViewStmt(refresh)) => self.analyze_refresh_matview(refresh),
             Some(NodeEnum::LoadStmt(_)) => self.collector.add_kind(Kind::Server, &self.clause),
             Some(alter @ NodeEnum::AlterSystemStmt(_)) => {
                 let Self { collector, clause, .. } = self;
@@ -308,7 +327,7 @@ impl Analyzer<'_> {
         }
     }
 
-    fn analyze_refresh(&mut self, refresh: &pb::RefreshMatViewStmt) {
+    fn analyze_refresh_matview(&mut self, refresh: &pb::RefreshMatViewStmt) {
         let Self { collector, code, clause, .. } = self;
         collector.add_kind(Kind::Maintenance, clause);
         if refresh.skip_data {
@@ -317,17 +336,21 @@ impl Analyzer<'_> {
         }
         code.record_ddl_event();
         // CONCURRENTLY makes the session's temporary schema.
-        collector.add_effect(SessionEffect::Names);
+        collector.add_session_effect(SessionEffect::Names);
         if let Some(relation) = &refresh.relation
-            && let ResolvedRelation::Relation(found) =
-                self.collector.resolve(relation, &mut self.resolver, &self.script, &self.clause)
+            && let ResolvedRelation::Relation(found) = self.collector.resolve_relation(
+                relation,
+                &mut self.resolver,
+                &self.script,
+                &self.clause,
+            )
         {
             let found = found.clone();
             self.record_write(&found, &all_columns(Some(&found)), true);
             if self.rewriter.masks.is_none() {
                 // The query runs again; its rows stay in the server.
                 self.record_view_reads(&found);
-                crate::masking::ordering_leaks::record_refresh_filters(
+                crate::masking::ordering_leaks::record_matview_filter_columns(
                     &mut self.collector,
                     &found,
                     &self.resolver,
@@ -357,7 +380,7 @@ impl FactCollector {
             // The only DISCARD that ends cursors.
             self.facts.cursors.insert(CursorUse::Close(None));
         }
-        self.invalidate_names(script);
+        self.invalidate_name_resolution(script);
     }
 
     /// Records that the statement runs code that cannot be analysed.
@@ -368,9 +391,9 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         self.mark_opaque(OpaqueReason::DynamicSql(what.to_owned()));
-        self.invalidate_names(script);
+        self.invalidate_name_resolution(script);
         script.invalidate_catalog(self, clause);
-        self.add_effect(SessionEffect::TransactionEnd);
+        self.add_session_effect(SessionEffect::TransactionEnd);
     }
 
     fn analyze_transaction(
@@ -389,7 +412,7 @@ impl FactCollector {
             _ => self.record_transaction_end(resolver, script),
         }
         if matches!(transaction.kind(), K::TransStmtRollback | K::TransStmtRollbackTo) {
-            self.add_effect(SessionEffect::Undo);
+            self.add_session_effect(SessionEffect::Undo);
         }
         let prepared =
             [K::TransStmtPrepare, K::TransStmtCommitPrepared, K::TransStmtRollbackPrepared];
@@ -413,19 +436,19 @@ impl FactCollector {
         match set.kind() {
             pb::VariableSetKind::VarResetAll => {
                 self.add_kind(Kind::Set, clause);
-                self.invalidate_names(script);
+                self.invalidate_name_resolution(script);
             }
             pb::VariableSetKind::VarSetMulti => {
                 self.add_kind(Kind::Set, clause);
                 self.record_session_defaults(set);
             }
-            _ if set.name == "role" && resolver.sets_current_role(set, script) => {
+            _ if set.name == "role" && resolver.is_set_role_to_current_role(set, script) => {
                 self.add_kind(Kind::Set, clause)
             }
             _ => {
                 self.record_setting_change(&set.name.to_ascii_lowercase(), script, clause);
                 if let [value] = set.args.as_slice() {
-                    self.guard_charset(&set.name, parse::string_constant(value));
+                    self.refuse_unsupported_encoding(&set.name, parse::string_constant(value));
                 }
             }
         }
@@ -450,7 +473,7 @@ impl FactCollector {
     /// query string's own changes are not tracked past it, because other sessions can then modify
     /// the new objects.
     fn record_transaction_end(&mut self, resolver: &NameResolver<'_>, script: &mut ScriptEffects) {
-        self.add_effect(SessionEffect::TransactionEnd);
+        self.add_session_effect(SessionEffect::TransactionEnd);
         script.names_changing |= self.facts.session.contains(&SessionEffect::Names);
         script.definitions_changed |= script.has_earlier_ddl(resolver);
     }
@@ -487,7 +510,7 @@ impl FactCollector {
         script: &ScriptEffects,
         clause: &ClauseContext,
     ) -> Option<Relation> {
-        match self.resolve(relation, resolver, script, clause) {
+        match self.resolve_relation(relation, resolver, script, clause) {
             ResolvedRelation::Relation(found) => {
                 self.record_read(found, &[], !relation.inh, resolver, clause);
                 Some(found.clone())
@@ -499,7 +522,11 @@ impl FactCollector {
 
 impl NameResolver<'_> {
     /// Returns true if SET ROLE names the session's current role, as tools do after a migration.
-    fn sets_current_role(&self, set: &pb::VariableSetStmt, script: &ScriptEffects) -> bool {
+    fn is_set_role_to_current_role(
+        &self,
+        set: &pb::VariableSetStmt,
+        script: &ScriptEffects,
+    ) -> bool {
         let given = match set.args.as_slice() {
             [role] => parse::string_constant(role),
             _ => None,
@@ -530,7 +557,7 @@ pub(crate) fn is_option_off(option: &pb::DefElem) -> bool {
 
 /// Lets the writer role lock a table as pg_dump does. Before PostgreSQL 16, ACCESS SHARE requires SELECT on
 /// the whole table. ROW EXCLUSIVE is the weakest mode that the right to change rows permits.
-fn adapt_lock_for_writer(
+fn adapt_lock_mode_for_writer_role(
     resolver: &NameResolver<'_>,
     lock: &mut pb::LockStmt,
     rewriter: &mut MaskRewriter<'_>,
@@ -539,7 +566,7 @@ fn adapt_lock_for_writer(
     const ROW_EXCLUSIVE: i32 = 3;
     if lock.mode == ACCESS_SHARE
         && rewriter.masks.is_some_and(writ_model::ColumnMasks::is_for_limited_role)
-        && resolver.catalog.base().server_version_num < 160_000
+        && resolver.catalog.base_catalog().server_version_num < 160_000
     {
         lock.mode = ROW_EXCLUSIVE;
         rewriter.is_changed = true;

@@ -17,7 +17,7 @@ use crate::analyzer::{
 };
 use crate::masking::{client_values, equality_filters};
 use crate::names::overlay::CatalogOverlay;
-use crate::names::scope::{ColumnLookup, RangeEntry, inheritance_family};
+use crate::names::scope::{ColumnLookup, RangeEntry, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::statements::single_values::SetReturningFinder;
 use crate::statements::tautologies::{self, WriteTarget};
@@ -40,7 +40,7 @@ pub(crate) enum WriteAction<'c> {
 
 impl DmlAnalyzer<'_, '_> {
     /// Records the extent of an UPDATE or a DELETE.
-    pub(crate) fn record_where_extent(
+    pub(crate) fn record_update_or_delete_extent(
         &mut self,
         condition: Option<&Node>,
         relation: &pb::RangeVar,
@@ -49,13 +49,13 @@ impl DmlAnalyzer<'_, '_> {
     ) {
         let Analyzer { resolver, script, collector, clause, .. } = self.walk;
         let target = WriteTarget { alias: &entry.alias, relation: found };
-        let along = collector.along(found, does, resolver, script, clause);
+        let along = collector.max_cascaded_rows_per_row(found, does, resolver, script, clause);
         let few = script.is_temporary_target(relation, resolver)
             || resolver.selects_few_rows(condition, found, entry, along, script);
         let extent = if few {
             WriteExtent::Bounded
         } else if condition.is_some_and(|c| tautologies::can_exclude_rows(c, target))
-            || found.is_some_and(|it| has_one_row(resolver.catalog, it))
+            || found.is_some_and(|it| statistics_show_one_row(resolver.catalog, it))
         {
             WriteExtent::Filtered
         } else {
@@ -88,7 +88,7 @@ impl DmlAnalyzer<'_, '_> {
             let set = assigned_columns(&clause.target_list);
             let deletes = clause.command_type() == CmdType::CmdDelete;
             let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
-            along = along.max(self.walk.collector.along(
+            along = along.max(self.walk.collector.max_cascaded_rows_per_row(
                 found,
                 does,
                 &mut self.walk.resolver,
@@ -132,7 +132,7 @@ impl FactCollector {
 
     /// Returns the maximum number of rows that foreign key actions change, transitively, for one
     /// row of `relation`. A self-referencing key is followed once.
-    fn along(
+    fn max_cascaded_rows_per_row(
         &mut self,
         relation: Option<&Relation>,
         does: WriteAction<'_>,
@@ -146,12 +146,22 @@ impl FactCollector {
                 return 0;
             };
             return match does {
-                WriteAction::Deletes => {
-                    self.along(Some(&below.base), does, resolver, script, clause)
-                }
+                WriteAction::Deletes => self.max_cascaded_rows_per_row(
+                    Some(&below.base),
+                    does,
+                    resolver,
+                    script,
+                    clause,
+                ),
                 WriteAction::Sets(names) => {
                     let set = below.base_columns(relation, names);
-                    self.along(Some(&below.base), WriteAction::Sets(&set), resolver, script, clause)
+                    self.max_cascaded_rows_per_row(
+                        Some(&below.base),
+                        WriteAction::Sets(&set),
+                        resolver,
+                        script,
+                        clause,
+                    )
                 }
             };
         }
@@ -166,7 +176,7 @@ impl FactCollector {
         let members = |oid: u32| {
             let found = resolver.catalog.relation_by_oid(oid);
             found
-                .map(|found| inheritance_family(resolver.catalog, found, false))
+                .map(|found| relatives_sharing_rows(resolver.catalog, found, false))
                 .unwrap_or_default()
         };
         let (mut sum, mut seen) = (0_u32, BTreeSet::from([relation.oid]));
@@ -174,7 +184,7 @@ impl FactCollector {
         while let Some((oid, rows)) = next.pop() {
             for member in members(oid) {
                 let acts = |key: &&RelationConstraint| key.acts && key.referenced == member.oid;
-                for key in resolver.catalog.keys(member.oid).filter(acts) {
+                for key in resolver.catalog.relation_constraints(member.oid).filter(acts) {
                     let set = key.referenced_columns.iter().any(|n| is_set(member, n));
                     if oid == relation.oid && !set {
                         continue;
@@ -207,12 +217,19 @@ impl FactCollector {
             .as_ref()
             .is_some_and(|relation| script.is_temporary_target(relation, resolver));
         let relation = insert.relation.as_ref().filter(|_| replaces && !is_own);
-        let found =
-            relation.map(|r| resolver.names.resolve(resolver.catalog, &r.schemaname, &r.relname));
+        let found = relation.map(|r| {
+            resolver.names.resolve_relation_name(resolver.catalog, &r.schemaname, &r.relname)
+        });
         let along = match found {
             Some(ResolvedRelation::Relation(found)) => {
                 let set = conflict.map(|c| assigned_columns(&c.target_list)).unwrap_or_default();
-                self.along(Some(found), WriteAction::Sets(&set), resolver, script, clause)
+                self.max_cascaded_rows_per_row(
+                    Some(found),
+                    WriteAction::Sets(&set),
+                    resolver,
+                    script,
+                    clause,
+                )
             }
             _ => 0,
         };
@@ -226,7 +243,7 @@ impl FactCollector {
                 // The bulk insert of ORMs. One error gives one answer however long the arrays are,
                 // so charge it like the longest list.
                 Some(Some(NodeEnum::SelectStmt(select)))
-                    if resolver.unnests_given_arrays(select) =>
+                    if resolver.is_unnest_of_consts_or_params(select) =>
                 {
                     Some(BOUNDED_WRITE_ROWS_MAX)
                 }
@@ -240,7 +257,7 @@ impl FactCollector {
         let bounded = !replaces
             || is_own
             || is_one
-            || rows.is_some_and(|rows| rows <= bounded_row_limit(along));
+            || rows.is_some_and(|rows| rows <= bounded_write_row_limit(along));
         self.record_extent(
             if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered },
             along,
@@ -252,7 +269,7 @@ impl FactCollector {
 impl NameResolver<'_> {
     /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
     /// element.
-    fn unnests_given_arrays(&self, select: &pb::SelectStmt) -> bool {
+    fn is_unnest_of_consts_or_params(&self, select: &pb::SelectStmt) -> bool {
         let [Node { node: Some(NodeEnum::RangeFunction(range)) }] = select.from_clause.as_slice()
         else {
             return false;
@@ -288,7 +305,7 @@ impl NameResolver<'_> {
             calls.node(&mut part.clone());
             !calls.may_be_many
         };
-        let (rows, one_each) = match client_values::wrapped_values_list(select) {
+        let (rows, one_each) = match client_values::as_select_from_values(select) {
             None => (&select.values_lists, true),
             Some((alias, list)) => {
                 let columns = parse::strings(&alias.colnames);
@@ -319,7 +336,7 @@ impl NameResolver<'_> {
             catalog: self.catalog,
             entry,
             relation,
-            rows_max: bounded_row_limit(along),
+            rows_max: bounded_write_row_limit(along),
         }
         .matches_few_rows(condition)
     }
@@ -327,7 +344,7 @@ impl NameResolver<'_> {
 
 /// Returns true if the server's statistics show exactly one row. They can be out of date, so a write to such a
 /// table counts as filtered, not as bounded.
-fn has_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
+fn statistics_show_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
     relation.kind == RelationKind::Table
         && catalog.has_no_inheritance(relation)
         && (1.0..2.0).contains(&relation.row_estimate)
@@ -335,7 +352,7 @@ fn has_one_row(catalog: CatalogOverlay<'_>, relation: &Relation) -> bool {
 
 /// Returns the row limit of a bounded write if foreign key actions change `along` more rows for
 /// each.
-fn bounded_row_limit(along: u32) -> usize {
+fn bounded_write_row_limit(along: u32) -> usize {
     let along = usize::try_from(along).unwrap_or(usize::MAX);
     BOUNDED_WRITE_ROWS_MAX / along.saturating_add(1)
 }
@@ -373,7 +390,7 @@ impl BoundedWriteCheck<'_> {
             key.kind == RelationConstraintKind::Primary && key.relation == oid
         };
         (alone || self.relation.kind == RelationKind::PartitionedTable)
-            && self.catalog.keys(oid).filter(|key| is_key(key)).any(|key| {
+            && self.catalog.relation_constraints(oid).filter(|key| is_key(key)).any(|key| {
                 max_matching_rows(key, &pinned).is_some_and(|rows| rows <= self.rows_max)
             })
     }
@@ -420,8 +437,9 @@ impl BoundedWriteCheck<'_> {
                 .then_some(ColumnRestriction::Place(values.len())),
             ColumnLookup::Column(real) => {
                 let column = self.relation.column(&real)?;
-                let exact =
-                    |value: &Node| equality_filters::is_exact_operand(&column.type_name, value);
+                let exact = |value: &Node| {
+                    equality_filters::is_builtin_equality_operand(&column.type_name, value)
+                };
                 values
                     .iter()
                     .all(exact)

@@ -55,7 +55,7 @@ fn limit_error<T>(text: String) -> Result<T, OpaqueReason> {
 /// Checks `text` against every limit in this module. Returns a conservative estimate of the depth
 /// of its parse tree, which is used to choose a stack. Parsing separately enforces the depth that
 /// the chosen stack can hold.
-pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
+pub(crate) fn check_and_estimate_depth(text: &str) -> Result<usize, OpaqueReason> {
     if text.len() > TEXT_BYTES_MAX {
         return limit_error(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
     }
@@ -64,14 +64,14 @@ pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
         scan.scan_token()?;
     }
     while !scan.outer_groups.is_empty() {
-        scan.close_group();
+        scan.close_nesting_group();
         scan.count_token()?;
     }
     Ok(scan.longest)
 }
 
 /// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large for another reason.
-pub(crate) fn without_inserts(text: &str) -> String {
+pub(crate) fn strip_insert_statements(text: &str) -> String {
     let (mut scan, mut kept) = (LimitScanner::new(text), String::new());
     let (mut start, mut is_insert) = (0, None);
     while let Some(byte) = scan.peek(0) {
@@ -125,7 +125,7 @@ impl<'a> LimitScanner<'a> {
     }
 
     /// Closes the current group, whose contents are nested below whatever follows.
-    fn close_group(&mut self) {
+    fn close_nesting_group(&mut self) {
         if let Some(around) = self.outer_groups.pop() {
             self.group = NestingGroup { inner: around.inner.max(self.group.depth()), ..around };
         }
@@ -162,7 +162,7 @@ impl<'a> LimitScanner<'a> {
             }
             b')' | b']' => {
                 self.at += 1;
-                self.close_group();
+                self.close_nesting_group();
             }
             b',' | b';' => return self.scan_separator(byte),
             _ if is_word_byte(byte) => self.scan_word(),
@@ -258,7 +258,7 @@ impl<'a> LimitScanner<'a> {
                     break;
                 }
             }
-            if !escapes || !self.skip_to_continuation() {
+            if !escapes || !self.skip_if_string_continues() {
                 return;
             }
         }
@@ -266,7 +266,7 @@ impl<'a> LimitScanner<'a> {
 
     /// Returns true if the string continues in another quoted part after white space, in the same
     /// escape mode, and advances to that part.
-    fn skip_to_continuation(&mut self) -> bool {
+    fn skip_if_string_continues(&mut self) -> bool {
         let end = self.at;
         loop {
             self.skip_while(|b| b.is_ascii_whitespace() || b == 0x0b);
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     fn exceeds_limits(text: &str) -> bool {
-        check(text).is_err()
+        check_and_estimate_depth(text).is_err()
     }
 
     #[test]
@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn union_chains_count_toward_the_depth_limit_across_commas() {
         let unions = |count| format!("SELECT 1,1{}", " UNION SELECT 1,1".repeat(count));
-        assert!(check(&unions(5_000)).is_ok_and(|depth| depth > 5_000));
+        assert!(check_and_estimate_depth(&unions(5_000)).is_ok_and(|depth| depth > 5_000));
         assert!(exceeds_limits(&unions(CHAIN_TOKENS_MAX)));
         assert!(
             !exceeds_limits(&format!("{};", unions(5_000)).repeat(3)),

@@ -7,7 +7,7 @@ use crate::syntax_tree::visitor::{Children, Visitor};
 
 /// Returns true if a list item is a single value, and not a `*` that expands to any number of
 /// values.
-pub(crate) fn is_single_value(value: &Node) -> bool {
+pub(crate) fn is_non_star_item(value: &Node) -> bool {
     match &value.node {
         Some(NodeEnum::ColumnRef(column)) => {
             column.fields.last().and_then(parse::as_string).is_some()
@@ -40,7 +40,7 @@ pub(crate) fn is_const_or_param(node: &Node) -> bool {
 }
 
 /// Returns the body of a DO block, after the offset of its constant, if its language is PL/pgSQL.
-pub(crate) fn block_body(block: &pb::DoStmt) -> Option<(usize, &str)> {
+pub(crate) fn plpgsql_do_block_body(block: &pb::DoStmt) -> Option<(usize, &str)> {
     let mut body = None;
     for argument in &block.args {
         let Some(NodeEnum::DefElem(argument)) = &argument.node else { return None };
@@ -54,7 +54,7 @@ pub(crate) fn block_body(block: &pb::DoStmt) -> Option<(usize, &str)> {
     body
 }
 
-pub(crate) fn is_relation(kind: pb::ObjectType) -> bool {
+pub(crate) fn is_relation_kind(kind: pb::ObjectType) -> bool {
     matches!(
         kind,
         pb::ObjectType::ObjectTable

@@ -33,7 +33,7 @@ pub(crate) fn with_enough_stack<T: Send>(
     more: usize,
     work: impl Fn() -> Result<Option<T>, OpaqueReason> + Sync,
 ) -> Result<T, OpaqueReason> {
-    let levels = limits::check(text)?;
+    let levels = limits::check_and_estimate_depth(text)?;
     if fits_on_stack(levels + more)
         && let Some(done) = work()?
     {
@@ -92,7 +92,7 @@ pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
     })?;
     let again = parse(&text)
         .map_err(|e| failed(format!("the rewritten SQL does not parse: {}", e.detail())))?;
-    if same_statements(tree, again) {
+    if are_trees_equal(tree, again) {
         Ok(text)
     } else {
         Err(failed("the rewritten SQL does not parse back to the same statement".into()))
@@ -100,13 +100,13 @@ pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
 }
 
 /// Returns true if two trees are equal apart from source locations.
-pub(crate) fn same_statements(mut a: pb::ParseResult, mut b: pb::ParseResult) -> bool {
+pub(crate) fn are_trees_equal(mut a: pb::ParseResult, mut b: pb::ParseResult) -> bool {
     a.stmts.iter_mut().chain(&mut b.stmts).for_each(|it| it.clear_locations(&mut |_| {}));
     a.stmts == b.stmts
 }
 
 /// Returns true if two expressions are equal apart from source locations.
-pub(crate) fn same_expression(a: &Node, b: &Node) -> bool {
+pub(crate) fn are_expressions_equal(a: &Node, b: &Node) -> bool {
     let (mut a, mut b) = (a.clone(), b.clone());
     a.clear_locations(&mut |_| {});
     b.clear_locations(&mut |_| {});

@@ -175,7 +175,7 @@ macro_rules! descend {
     ) => {
         /// Visits the direct children of `node`. Fails with the node's name if such a node cannot
         /// occur in an expression of a raw parse tree.
-        pub(crate) fn descend(
+        pub(crate) fn visit_node_children(
             node: &mut NodeEnum,
             visitor: &mut dyn Visitor,
         ) -> Result<(), &'static str> {

@@ -2,7 +2,9 @@
 
 use writ_model::facts::WriteExtent;
 use writ_model::{Catalog, StatementFacts, StatementKind as Kind};
-use writ_sql::{NameContext, ParameterValues, StatementHints, analyze, setting_name};
+use writ_sql::{
+    NameContext, ParameterValues, StatementHints, analyze, setting_name_from_bind_value,
+};
 
 use crate::shop;
 
@@ -81,7 +83,7 @@ fn a_write_to_a_table_with_one_row_counts_as_filtered() {
 #[test]
 fn a_bound_setting_name_is_analysed_like_a_constant() {
     let bound = |name: &str| StatementHints {
-        parameters: ParameterValues::Bound(vec![setting_name(name.as_bytes())]),
+        parameters: ParameterValues::Bound(vec![setting_name_from_bind_value(name.as_bytes())]),
         ..StatementHints::default()
     };
     for name in [

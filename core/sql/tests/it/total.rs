@@ -251,7 +251,7 @@ proptest! {
         let text = format!("{start}{}", words.join(" "));
         let (catalog, masks, names) = (catalog(), masks(), NameContext::default());
         let analysis = analyze(&text, &catalog, &names);
-        if analysis.touches_masked(&catalog, &masks) {
+        if analysis.reads_masked_columns(&catalog, &masks) {
             // What reads a masked column is rewritten or refused.
             let passed = analysis.rewrite(&catalog, &names, &masks) == Ok(Rewrite::Unchanged);
             prop_assert!(!passed, "{}", text);

@@ -51,7 +51,8 @@ fn activity_masks(catalog: &Catalog) -> ColumnMasks {
 /// Returns the reasons for refusing `text` to a principal with `masks`, formatted as `why detail`.
 fn refusal_reasons(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> Vec<String> {
     let analysis = analyze(text, catalog, &NameContext::default());
-    let all = analysis.facts().opaque.iter().cloned().chain(analysis.mask_oracles(catalog, masks));
+    let all =
+        analysis.facts().opaque.iter().cloned().chain(analysis.mask_oracle_reasons(catalog, masks));
     all.map(|why: OpaqueReason| format!("{} {}", why.as_str(), why.detail())).collect()
 }
 

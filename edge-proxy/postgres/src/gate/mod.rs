@@ -13,7 +13,7 @@ use writ_enforcement::{Budgets, DecisionVersion, EngineDecision, StatementDecisi
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{BasisDigest, Decision, DurationMs, StatementFacts, Timestamp};
-use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, position_before_qualifying};
+use writ_sql::{MaskWriteBack, ParameterValues, StatementHints, original_error_position};
 
 use crate::catalog::NameResolutionRow;
 use crate::gate::approval_support::ApprovalSupport;
@@ -218,7 +218,7 @@ impl PostgresDecision {
         let before = if self.rewritten.is_some() {
             position_before_rewrite
         } else {
-            position_before_qualifying
+            original_error_position
         };
         let texts = std::str::from_utf8(&self.text).ok().zip(std::str::from_utf8(sent).ok());
         texts

@@ -120,7 +120,7 @@ impl ApprovalSupport for PolicyGate {
             )
             .verdict
         {
-            Verdict::Allow => Ok(scope.obstacles()),
+            Verdict::Allow => Ok(scope.obstacles_to_check()),
             _ => Err("its counts would reveal rows that the requester may not read".to_owned()),
         }
     }
@@ -142,7 +142,7 @@ impl ApprovalSupport for PolicyGate {
     }
 
     fn may_use_time_settings(&self, decision: &PostgresDecision) -> bool {
-        writ_sql::may_use_time(
+        writ_sql::may_use_date_or_time(
             &String::from_utf8_lossy(&decision.text),
             &decision.facts,
             self.evaluator.catalog(),

@@ -104,7 +104,7 @@ impl StatementEvaluator {
         facts.reads.iter().any(|read| {
             let relation = self.catalog().relation_by_oid(read.oid);
             relation.is_some_and(|relation| {
-                let masked = writ_sql::masks_of(self.catalog(), masks, relation);
+                let masked = writ_sql::relation_masks(self.catalog(), masks, relation);
                 masked.keys().any(|column| read.columns.contains(column))
             })
         })

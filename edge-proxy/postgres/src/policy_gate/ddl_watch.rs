@@ -52,7 +52,7 @@ impl StatementEvaluator {
         let Ok(masks) = &self.scope.masks else { return true };
         match relation.columns.iter().find(|known| known.number == column) {
             Some(known) => {
-                writ_sql::masks_of(self.catalog(), masks, relation).contains_key(&known.name)
+                writ_sql::relation_masks(self.catalog(), masks, relation).contains_key(&known.name)
             }
             // A whole-row reference has number 0, and system columns have negative numbers.
             None => column > 0,

@@ -390,7 +390,7 @@ impl Gate for PolicyGate {
     }
 
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
-        writ_sql::function_call_text(self.evaluator.catalog(), oid, arguments)
+        writ_sql::function_call_as_select(self.evaluator.catalog(), oid, arguments)
     }
 
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<PostgresDecision> {
@@ -406,8 +406,12 @@ impl Gate for PolicyGate {
     fn must_redact_rows(&self, schema: &str, relation: &str) -> bool {
         match &self.evaluator.scope.masks {
             Ok(masks) => {
-                writ_sql::rows_are_masked(self.evaluator.catalog(), masks, schema, relation)
-                    || self.evaluator.forbids_whole_row(schema, relation, masks)
+                writ_sql::row_may_hold_masked_value(
+                    self.evaluator.catalog(),
+                    masks,
+                    schema,
+                    relation,
+                ) || self.evaluator.forbids_whole_row(schema, relation, masks)
             }
             Err(_) => true,
         }

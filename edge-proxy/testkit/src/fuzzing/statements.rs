@@ -39,7 +39,7 @@ pub fn statements(data: &[u8]) {
     let analysis = analyze(&text, catalog, &names);
     assert_eq!(analysis, analyze(&text, catalog, &names));
     let _ = analysis.lineage(catalog, &names);
-    let _ = analysis.mask_oracles(catalog, &masks);
+    let _ = analysis.mask_oracle_reasons(catalog, &masks);
     if let Ok(Rewrite::Text(rewritten)) = analysis.rewrite(catalog, &names, &masks) {
         let again = analyze(&rewritten, catalog, &names);
         let unreadable = |why: &OpaqueReason| matches!(why, OpaqueReason::Syntax(_));

@@ -13,20 +13,20 @@ use super::{
 use crate::analyzer::DmlAnalyzer;
 use crate::mask_sql::mask::{always_true_where, quote_ident};
 use crate::mask_sql::mask_expressions::{self, quote_literal};
-use crate::masking::client_values::{fill_placeholders, placeholder_number, wrapped_values_list};
+use crate::masking::client_values::{as_select_from_values, fill_placeholders, placeholder_number};
 use crate::syntax_tree::nodes::assigned_columns;
 use crate::syntax_tree::parse;
 
 impl DmlAnalyzer<'_, '_> {
     /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
     /// values.
-    pub(crate) fn guard_inserted_masks(
+    pub(crate) fn guard_against_inserting_masks(
         &mut self,
         insert: &mut pb::InsertStmt,
         relation: Option<&Relation>,
     ) {
         let Some(relation) = relation else { return };
-        let masked = self.masks_of_target(relation);
+        let masked = self.write_target_masks(relation);
         let named = assigned_columns(&insert.cols);
         let columns: Vec<String> = match named.is_empty() {
             true => relation.columns.iter().map(|c| c.name.clone()).collect(),
@@ -44,13 +44,18 @@ impl DmlAnalyzer<'_, '_> {
         };
         let is_readable = self.walk.rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
         let mut row_of = |cells: &[Node]| {
-            let (at, text, values) =
-                build_row_check(relation, (&masked, is_readable), &columns, &keys, cells)?;
+            let (at, text, values) = build_mask_row_insert_guard(
+                relation,
+                (&masked, is_readable),
+                &columns,
+                &keys,
+                cells,
+            )?;
             let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
             self.walk.rewriter.is_changed = true;
             Some((at, expression))
         };
-        if let Some(cells) = wrapped_values_outputs(select) {
+        if let Some(cells) = select_list_over_values(select) {
             if let Some((at, expression)) = row_of(&cells)
                 && let Some(Some(NodeEnum::ResTarget(target))) =
                     select.target_list.get_mut(at).map(|target| &mut target.node)
@@ -71,8 +76,8 @@ impl DmlAnalyzer<'_, '_> {
 }
 
 /// Returns the select list of a query that reads its rows from a VALUES subquery.
-fn wrapped_values_outputs(select: &pb::SelectStmt) -> Option<Vec<Node>> {
-    wrapped_values_list(select)?;
+fn select_list_over_values(select: &pb::SelectStmt) -> Option<Vec<Node>> {
+    as_select_from_values(select)?;
     let cell = |target: &Node| {
         let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
         let value = Node::clone(target.val.as_deref()?);
@@ -110,7 +115,7 @@ fn may_equal_mask(text: &str, mask: &str) -> bool {
 
 /// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
 /// the SQL that replaces it, and the values of its placeholders.
-fn build_row_check(
+fn build_mask_row_insert_guard(
     relation: &Relation,
     (masked, is_readable): (&BTreeMap<String, ColumnMask>, bool),
     columns: &[String],
@@ -127,7 +132,7 @@ fn build_row_check(
         let back = MaskedAssignment { index, column: column.clone(), mask, site, unreadable_in };
         let shown =
             mask_expressions::redacted_text(column, mask).filter(|_| mask.kind == MaskKind::Redact);
-        let (Some(shown), false) = (shown, back.is_mask_ordinary_value()) else { continue };
+        let (Some(shown), false) = (shown, back.could_mask_be_real_value()) else { continue };
         let may_be = match strip_casts(cell) {
             Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
             _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, &shown)),

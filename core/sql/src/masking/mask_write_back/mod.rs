@@ -26,7 +26,7 @@ use crate::mask_sql::write_back::MaskWriteBack;
 use crate::masking::client_values::{self, fill_placeholders, placeholder_number};
 use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource};
 use crate::syntax_tree::parse;
-use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::syntax_tree::visitor::{Visitor, visit_node_children};
 
 /// The text in PostgreSQL's invalid-value error when it rejects a new row that consists of masks.
 pub const MASK_INSERT_ERROR: &str = "writ: masks would be stored as data";
@@ -98,11 +98,11 @@ impl MaskedAssignment<'_> {
         format!("(({typed}){as_text} IS NOT DISTINCT FROM ({shown}){as_text})")
     }
 
-    fn is_mask_ordinary_value(&self) -> bool {
+    fn could_mask_be_real_value(&self) -> bool {
         match self.mask.kind {
             MaskKind::Null | MaskKind::Bucket(_) => true,
             MaskKind::Redact => mask_expressions::redacted_text(&self.column, self.mask)
-                .is_none_or(|text| mask_expressions::is_ordinary_value(&text)),
+                .is_none_or(|text| mask_expressions::could_be_real_value(&text)),
             _ => false,
         }
     }
@@ -118,7 +118,7 @@ impl MaskedAssignment<'_> {
         })
     }
 
-    fn to_write_back(&self, value: &Node) -> Option<MaskWriteBack> {
+    fn as_possible_write_back(&self, value: &Node) -> Option<MaskWriteBack> {
         let mask = match self.mask.kind {
             MaskKind::Redact => mask_expressions::redacted_text(&self.column, self.mask),
             _ => None,
@@ -132,7 +132,7 @@ impl MaskedAssignment<'_> {
             }
             _ => return None,
         };
-        let (column, ordinary) = (self.column.name.clone(), self.is_mask_ordinary_value());
+        let (column, ordinary) = (self.column.name.clone(), self.could_mask_be_real_value());
         Some(MaskWriteBack { column, parameter, mask, ordinary, omission: None })
     }
 }
@@ -164,7 +164,7 @@ fn strip_type_modifier(type_name: &str) -> String {
     if let Some(element) = type_name.strip_suffix("[]") {
         return format!("{}[]", strip_type_modifier(element));
     }
-    match mask_expressions::split_type(type_name).0 {
+    match mask_expressions::split_type_and_length(type_name).0 {
         "character" => "bpchar".to_owned(),
         // Keep the extension's schema.
         "citext" => type_name.to_owned(),
@@ -181,7 +181,7 @@ fn is_user_defined_type(type_name: &str) -> bool {
 
 /// Returns the cast, if any, that lets values of a type be compared with built-in equality.
 fn comparison_cast(type_name: &str) -> &'static str {
-    let base = mask_expressions::split_type(type_name.trim_end_matches("[]")).0;
+    let base = mask_expressions::split_type_and_length(type_name.trim_end_matches("[]")).0;
     let has_equality =
         !type_name.contains('.') && !matches!(base, "json" | "xml" | "point" | "citext");
     if has_equality { "" } else { "::pg_catalog.text" }
@@ -197,7 +197,7 @@ impl Visitor for ColumnRefCollector {
             Some(NodeEnum::ColumnRef(column)) => self.0.push(parse::strings(&column.fields)),
             // A subquery has its own scope.
             None | Some(NodeEnum::SelectStmt(_)) => {}
-            Some(inner) => drop(descend(inner, self)),
+            Some(inner) => drop(visit_node_children(inner, self)),
         }
     }
 
@@ -224,7 +224,7 @@ pub(crate) fn writes_masked_columns(
 impl DmlAnalyzer<'_, '_> {
     /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. If the
     /// session's role cannot read the column, such a statement fails instead.
-    pub(crate) fn guard_set_list(
+    pub(crate) fn guard_set_list_write_back(
         &mut self,
         targets: &mut [Node],
         (relation, entry): (&Relation, &RangeEntry),
@@ -245,7 +245,9 @@ impl DmlAnalyzer<'_, '_> {
         let is_saved_row = extent == SetListExtent::WholeRow;
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
-            let Some(text) = guarded_value_sql(&backs, n, &entry.alias, extent) else { continue };
+            let Some(text) = write_back_guard_sql(&backs, n, &entry.alias, extent) else {
+                continue;
+            };
             match back.site {
                 EvaluationSite::Anywhere => {
                     rewriter.replace_assigned_value(targets, back.index, &text, &values)
@@ -264,13 +266,13 @@ impl DmlAnalyzer<'_, '_> {
                 }
             }
             let value = values.get(n).filter(|_| is_readable);
-            let written = value.and_then(|value| back.to_write_back(value));
+            let written = value.and_then(|value| back.as_possible_write_back(value));
             rewriter.write_backs.extend(
                 written.map(|it| MaskWriteBack { ordinary: it.ordinary && !is_saved_row, ..it }),
             );
         }
         for (first, texts) in rows {
-            rewriter.guard_row_assignment(targets, first, &texts, &values);
+            rewriter.guard_multi_column_assignment(targets, first, &texts, &values);
         }
     }
 }
@@ -278,7 +280,7 @@ impl DmlAnalyzer<'_, '_> {
 impl MaskRewriter<'_> {
     /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target
     /// `first`.
-    fn guard_row_assignment(
+    fn guard_multi_column_assignment(
         &mut self,
         targets: &mut [Node],
         first: usize,
@@ -298,7 +300,10 @@ impl MaskRewriter<'_> {
                     names.join(", ")
                 );
                 let mut looked_at = fill_placeholders(&text, values)?;
-                client_values::replace_from_subquery(&mut looked_at, part.source.as_deref()?)?;
+                client_values::replace_from_clause_subquery(
+                    &mut looked_at,
+                    part.source.as_deref()?,
+                )?;
                 Some((looked_at, usize::try_from(part.ncolumns).ok()?))
             });
         let Some((source, count)) = source else {
@@ -363,7 +368,7 @@ impl MaskRewriter<'_> {
                             ColumnLookup::Column(real),
                         ) => {
                             let found = resolver.catalog.relation(schema, name)?;
-                            mask::for_relation(resolver.catalog, masks, found, *only)
+                            mask::effective_column_masks(resolver.catalog, masks, found, *only)
                                 .contains_key(&real)
                                 .then(|| format!("{name}.{real}"))
                         }
@@ -395,7 +400,7 @@ enum SetListExtent {
 impl SetListExtent {
     fn from_set_list(walk: &Analyzer<'_>, targets: &[Node], relation: &Relation) -> Self {
         let assigned = crate::syntax_tree::nodes::assigned_columns(targets);
-        let mut keys = walk.resolver.catalog.base().constraints(relation.oid);
+        let mut keys = walk.resolver.catalog.base_catalog().constraints(relation.oid);
         let key =
             keys.find(|it| it.kind == writ_model::implicit_code::RelationConstraintKind::Primary);
         let is_covered = |it: &Column| {
@@ -437,7 +442,7 @@ fn masked_assignments<'m>(
         let site = match &value.node {
             Some(NodeEnum::SetToDefault(_)) => return None,
             Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
-            _ if client_values::is_safe_to_repeat(value) => EvaluationSite::Anywhere,
+            _ if client_values::is_safe_to_evaluate_twice(value) => EvaluationSite::Anywhere,
             // `now()` cannot be a mask that the client was shown.
             _ if !client_values::contains_input_value(value) => return None,
             _ => EvaluationSite::Once,
@@ -455,7 +460,7 @@ fn masked_assignments<'m>(
 const COMPARED_COLUMNS_MAX: usize = 8;
 
 /// Returns the expression that replaces value `n`, or `None` if the value is always taken as intended.
-fn guarded_value_sql(
+fn write_back_guard_sql(
     backs: &[MaskedAssignment<'_>],
     n: usize,
     alias: &str,
@@ -464,20 +469,20 @@ fn guarded_value_sql(
     let back = backs.get(n)?;
     let seen = back.value_sql(n, back)?;
     let (own, value) = (back.equals_mask_sql(&seen, alias), back.cast_to_column_type(&seen));
-    if back.is_mask_ordinary_value() && extent == SetListExtent::OneColumn {
+    if back.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
         return None;
     }
     if back.unreadable_in.is_some() {
         return Some(raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value));
     }
     let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
-    if !back.is_mask_ordinary_value() || extent == SetListExtent::WholeRow {
+    if !back.could_mask_be_real_value() || extent == SetListExtent::WholeRow {
         return Some(format!("CASE WHEN {own} THEN {name} ELSE {value} END"));
     }
     let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
     // A mask that is not an ordinary value is the strongest evidence.
     let (ordinary, telling): (Vec<_>, Vec<_>) =
-        others.partition(|(_, b)| b.is_mask_ordinary_value());
+        others.partition(|(_, b)| b.could_mask_be_real_value());
     let others = telling.into_iter().chain(ordinary).take(COMPARED_COLUMNS_MAX);
     let others = others
         .filter_map(|(n, other)| Some(other.equals_mask_sql(&other.value_sql(n, back)?, alias)));

@@ -83,7 +83,7 @@ pub(crate) fn omit_mask_assignments(
     (relation, entry): (&Relation, &RangeEntry),
     with: &mut Option<pb::WithClause>,
 ) {
-    let masked = walk.dml().masks_of_target(relation);
+    let masked = walk.dml().write_target_masks(relation);
     let (mut omitted, mut candidates) = (Vec::new(), Vec::new());
     for (index, target) in targets.iter_mut().enumerate() {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
@@ -99,7 +99,8 @@ pub(crate) fn omit_mask_assignments(
             omitted.push(index);
         } else {
             let Analyzer { resolver, rewriter, .. } = walk;
-            let found = examine_assignment(rewriter, index, (column, mask), value, entry, resolver);
+            let found =
+                prepare_omission_candidate(rewriter, index, (column, mask), value, entry, resolver);
             let Some(found) = found else { continue };
             if found.is_unchanged && found.is_coalesce_update() {
                 // It is omitted below, and must not make another value look like a mask.
@@ -108,7 +109,7 @@ pub(crate) fn omit_mask_assignments(
             candidates.push(found);
         }
     }
-    walk.dml().guard_set_list(targets, (relation, entry), &masked);
+    walk.dml().guard_set_list_write_back(targets, (relation, entry), &masked);
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
     let is_whole_row =
         SetListExtent::from_set_list(walk, targets, relation) == SetListExtent::WholeRow;
@@ -135,17 +136,17 @@ pub(crate) fn omit_mask_assignments(
         // The statement must still lock its rows, fire its triggers and report its count.
         let is_plain = |it: &&Column| !it.generated && !masked.contains_key(&it.name);
         targets.extend(
-            relation.columns.iter().rfind(is_plain).and_then(|it| self_assignment(it, entry)),
+            relation.columns.iter().rfind(is_plain).and_then(|it| build_self_assignment(it, entry)),
         );
     }
-    if targets.is_empty() || add_parameter_cte(&parameters, with).is_none() {
+    if targets.is_empty() || add_cte_for_unused_parameters(&parameters, with).is_none() {
         walk.rewriter
             .refuse_rewrite("the statement only assigns masks, so it would change nothing");
     }
 }
 
 /// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.
-fn examine_assignment(
+fn prepare_omission_candidate(
     rewriter: &mut MaskRewriter<'_>,
     index: usize,
     (column, mask): (&Column, &ColumnMask),
@@ -164,7 +165,7 @@ fn examine_assignment(
         // A NULL that the edge does not see, as in EXECUTE, becomes the mask and is rejected.
         let (first, text) = (first.clone(), mask_expressions::redacted_text(column, mask)?);
         let constant = format!("{}::{}", mask_expressions::quote_literal(&text), column.type_name);
-        (mask.kind == MaskKind::Redact && !mask_expressions::is_ordinary_value(&text))
+        (mask.kind == MaskKind::Redact && !mask_expressions::could_be_real_value(&text))
             .then_some(())?;
         let args = vec![first, Node { node: Some(parse_expression(&constant)?) }];
         value.node =
@@ -184,7 +185,7 @@ fn examine_assignment(
     let write_back = MaskWriteBack {
         column: column.name.clone(),
         parameter,
-        ordinary: text.as_deref().is_none_or(mask_expressions::is_ordinary_value),
+        ordinary: text.as_deref().is_none_or(mask_expressions::could_be_real_value),
         mask: text,
         omission: Some(OmissionRule {
             is_text: mask_expressions::is_text(&column.type_name),
@@ -206,7 +207,7 @@ fn examine_assignment(
     Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
 }
 
-fn self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {
+fn build_self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {
     let value =
         parse_expression(&format!("{}.{}", quote_ident(&entry.alias), quote_ident(&column.name)))?;
     let val = Some(Box::new(Node { node: Some(value) }));
@@ -215,7 +216,10 @@ fn self_assignment(column: &Column, entry: &RangeEntry) -> Option<Node> {
 }
 
 /// Adds a CTE that never runs. PostgreSQL rejects a parameter that the statement does not mention.
-fn add_parameter_cte(parameters: &[String], with: &mut Option<pb::WithClause>) -> Option<()> {
+fn add_cte_for_unused_parameters(
+    parameters: &[String],
+    with: &mut Option<pb::WithClause>,
+) -> Option<()> {
     if !parameters.is_empty() {
         let ctes = &mut with.get_or_insert_default().ctes;
         let text = format!(
@@ -243,7 +247,7 @@ pub(crate) fn inline_excluded_values(
     };
     let Some(NodeEnum::SelectStmt(select)) = query.and_then(|it| it.node.as_ref()) else { return };
     let [Node { node: Some(NodeEnum::List(row)) }] = select.values_lists.as_slice() else { return };
-    let masked = walk.dml().masks_of_target(relation);
+    let masked = walk.dml().write_target_masks(relation);
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(NodeEnum::ColumnRef(named)) =
@@ -260,7 +264,7 @@ pub(crate) fn inline_excluded_values(
         if let Some(cell) = cell.filter(|_| {
             is_excluded
                 && masked.contains_key(&target.name)
-                && !trigger_may_change(&walk.resolver, relation, &target.name)
+                && !trigger_may_change_column(&walk.resolver, relation, &target.name)
         }) {
             target.val = Some(Box::new(cell.clone()));
             walk.rewriter.is_changed = true;
@@ -269,8 +273,12 @@ pub(crate) fn inline_excluded_values(
 }
 
 /// Returns true if a trigger may change the proposed value of a column.
-fn trigger_may_change(resolver: &NameResolver<'_>, relation: &Relation, column: &str) -> bool {
-    let catalog = resolver.catalog.base();
+fn trigger_may_change_column(
+    resolver: &NameResolver<'_>,
+    relation: &Relation,
+    column: &str,
+) -> bool {
+    let catalog = resolver.catalog.base_catalog();
     let triggers = catalog
         .relation_hooks(relation.oid)
         .filter(|it| it.event == writ_model::implicit_code::HookEvent::Trigger);

@@ -34,7 +34,7 @@ pub(in crate::session) fn drops_no_data<G: Gate>(
     cx: &mut StepContext<'_>,
 ) -> Option<bool> {
     let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
-    let Some(query) = gate.destroyed_data(decision).map(|it| it.has_data_query()) else {
+    let Some(query) = gate.destroyed_data(decision).map(|it| it.data_exists_sql()) else {
         return Some(false);
     };
     if freshness.probe.is_some() || !protocol.replies.poll_drained(cx) {

@@ -189,7 +189,7 @@ impl SettingChange {
     /// Classifies `text`, which changes the setting `name`.
     fn from_statement(name: &str, text: &str) -> Self {
         let values =
-            writ_sql::literal_settings(text).into_iter().flatten().filter(|it| it.0 == name);
+            writ_sql::parse_constant_settings(text).into_iter().flatten().filter(|it| it.0 == name);
         values
             .map(|it| Self::from_value(name, &it.1.join(" ")))
             .max()
@@ -344,7 +344,7 @@ impl MeaningfulSettings {
     pub(crate) fn digest(&self) -> Option<[u8; 32]> {
         // The value of any other statement may come from a table.
         let is_literal = |it: &SettingStatement| {
-            writ_sql::literal_settings(&it.text).is_some_and(|it| !it.is_empty())
+            writ_sql::parse_constant_settings(&it.text).is_some_and(|it| !it.is_empty())
         };
         let is_complete = !self.is_truncated && self.statements.iter().all(is_literal);
         is_complete

@@ -63,7 +63,8 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
         };
         reaches && looks_screened(value)
     };
-    writ_sql::given_values(&text).is_none_or(|values| values.into_iter().any(is_screened))
+    writ_sql::find_literals_and_parameters(&text)
+        .is_none_or(|values| values.into_iter().any(is_screened))
 }
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.

@@ -66,7 +66,9 @@ pub(crate) fn decide_at_bind(
         return None;
     }
     let mut names = Vec::new();
-    frame::walk_values(bind, |_, value| names.push(value.and_then(writ_sql::setting_name)));
+    frame::walk_values(bind, |_, value| {
+        names.push(value.and_then(writ_sql::setting_name_from_bind_value))
+    });
     let hints =
         StatementHints { parameters: ParameterValues::Bound(names), ..StatementHints::default() };
     let bound = gate.decide_with_hints(&decision.text, hints, now);

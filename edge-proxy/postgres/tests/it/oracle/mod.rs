@@ -14,7 +14,7 @@ use writ_edge_postgres::policy_gate::hardening::{ReadableColumns, RolePlan, priv
 use writ_model::config::LoginKind;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{NameContext, Rewrite, analyze, with_escape_strings};
+use writ_sql::{NameContext, Rewrite, analyze, convert_to_escape_strings};
 use writ_testkit::PostgresServer;
 
 const SCHEMA: &str = "
@@ -108,15 +108,15 @@ impl World {
         let rewrite = analysis.rewrite(catalog, names, &self.masks).ok();
         let is_opaque = !analysis.facts().opaque.is_empty()
             || analysis
-                .stored_code()
-                .chain(analysis.mask_oracles(catalog, &self.masks))
+                .stored_code_reasons()
+                .chain(analysis.mask_oracle_reasons(catalog, &self.masks))
                 .next()
                 .is_some();
         let sql = match rewrite.filter(|_| !is_opaque)? {
             Rewrite::Unchanged => analysis.qualified_sql(text).unwrap_or_else(|| text.to_owned()),
             Rewrite::Text(sql) => sql,
         };
-        Some(with_escape_strings(&sql).unwrap_or(sql))
+        Some(convert_to_escape_strings(&sql).unwrap_or(sql))
     }
 
     /// Runs each statement as `role` and rolls it back. Returns the SQLSTATEs of those that fail, by their index.

@@ -31,8 +31,8 @@ fn leaks(world: &World, defenses: Defenses, setting: &str) -> Vec<String> {
     let names = NameContext { search_path: vec!["mine".into()], ..NameContext::default() };
     let session = |n: usize| {
         let (ddl, run) = generator.stored_setting(setting);
-        let is_held =
-            defenses.holds_code && analyze(&ddl, &catalog, &names).stored_code().next().is_some();
+        let is_held = defenses.holds_code
+            && analyze(&ddl, &catalog, &names).stored_code_reasons().next().is_some();
         let stored = if is_held { String::new() } else { format!("{ddl}; {run};") };
         let text = match setting {
             STRINGS => WITH_BACKSLASH[n % WITH_BACKSLASH.len()].to_owned(),

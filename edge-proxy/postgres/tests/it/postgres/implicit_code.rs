@@ -59,7 +59,7 @@ fn constraints_that_can_leak_masked_values_are_detected() {
         let names = asked.iter().filter_map(|name| name.rsplit('.').next());
         assert_eq!(names.collect::<Vec<_>>(), *want, "{text}");
         // What answers about single rows is counted, and no question of policy.
-        let oracles = analysis.mask_oracles(&catalog, &masks);
+        let oracles = analysis.mask_oracle_reasons(&catalog, &masks);
         let silent = text.contains("DO UPDATE") || text.starts_with("COPY");
         assert_eq!(!oracles.is_empty(), silent && !want.is_empty(), "{text}");
     }
@@ -67,7 +67,7 @@ fn constraints_that_can_leak_masked_values_are_detected() {
     let open = ColumnMasks::default();
     assert!(
         analyze(PROBES[0].0, &catalog, &NameContext::default())
-            .mask_oracles(&catalog, &open)
+            .mask_oracle_reasons(&catalog, &open)
             .is_empty()
     );
 }

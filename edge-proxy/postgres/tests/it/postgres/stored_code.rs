@@ -202,7 +202,8 @@ fn a_masked_author_cannot_point_a_foreign_table_elsewhere() {
     let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.x".parse().expect("a tag") };
     masks.insert("public", "customers", "ssn", mask);
     let is_held = |text: &str, masks: &ColumnMasks| {
-        let found = analyze(text, &catalog, &NameContext::default()).mask_oracles(&catalog, masks);
+        let found =
+            analyze(text, &catalog, &NameContext::default()).mask_oracle_reasons(&catalog, masks);
         found.iter().any(|reason| reason.as_str() == "replacement")
     };
     for text in REMOTE {
