@@ -29,9 +29,9 @@ fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     generate_bindings(&library, &out);
     let nodes = fields::read_schema(&library);
-    fs::write(out.join("convert.rs"), generate::converters_source(&nodes))
+    fs::write(out.join("convert.rs"), generate::generate_converters(&nodes))
         .expect("OUT_DIR can be written");
-    fs::write(out.join("encode.rs"), generate::encoders_source(&nodes))
+    fs::write(out.join("encode.rs"), generate::generate_encoders(&nodes))
         .expect("OUT_DIR can be written");
 }
 

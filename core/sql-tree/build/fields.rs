@@ -59,8 +59,8 @@ pub(crate) fn read_schema(library: &Path) -> ParserSchema {
         let path = library.join(name);
         fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
-    let messages = parse_messages(&file("protobuf/pg_query.proto"));
-    let mut nodes = parse_nodes(&file("src/include/pg_query_outfuncs_defs.c"));
+    let messages = parse_proto_messages(&file("protobuf/pg_query.proto"));
+    let mut nodes = parse_node_specs(&file("src/include/pg_query_outfuncs_defs.c"));
     for node in &mut nodes {
         let known = messages.get(&node.message).expect("each node has a message");
         for (name, _) in known {
@@ -83,12 +83,12 @@ fn text_between<'a>(line: &'a str, open: &str, close: &str) -> Option<&'a str> {
     line.split_once(open)?.1.split_once(close).map(|(inside, _)| inside)
 }
 
-fn macro_arguments(line: &str) -> Vec<&str> {
+fn parse_macro_arguments(line: &str) -> Vec<&str> {
     text_between(line, "(", ")").unwrap_or_default().split(',').map(str::trim).collect()
 }
 
 /// Message names with the names and numbers of their fields.
-fn parse_messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
+fn parse_proto_messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
     let mut all: BTreeMap<String, Vec<(String, u32)>> = BTreeMap::new();
     let mut current = None;
     for line in proto.lines().map(str::trim) {
@@ -110,7 +110,7 @@ fn parse_messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
 }
 
 /// Parses the bodies `_outX(OUT_TYPE(Message, …) out, const CType *node) { WRITE_…; }`.
-fn parse_nodes(source: &str) -> Vec<NodeSpec> {
+fn parse_node_specs(source: &str) -> Vec<NodeSpec> {
     let mut all: Vec<NodeSpec> = Vec::new();
     for line in source.lines().map(str::trim) {
         if line.starts_with("_out") {
@@ -128,7 +128,7 @@ fn parse_nodes(source: &str) -> Vec<NodeSpec> {
 
 fn parse_field(line: &str) -> FieldSpec {
     let (macro_name, _) = line.split_once('(').expect("a macro has arguments");
-    let arguments = macro_arguments(line);
+    let arguments = parse_macro_arguments(line);
     let argument = |at: usize| (*arguments.get(at).expect("an argument")).to_owned();
     // The message comes first, then what sort of thing it is, then three names of the field.
     let (name, kind) = match macro_name {
@@ -159,7 +159,7 @@ fn parse_tag_arms(source: &str) -> Vec<TagArm> {
         if let Some(name) = line.strip_prefix("case ") {
             tag = Some(name.trim_end_matches(':').to_owned());
         } else if line.starts_with("OUT_NODE(") {
-            let arguments = macro_arguments(line);
+            let arguments = parse_macro_arguments(line);
             all.push(TagArm {
                 tag: tag.take().expect("a tag before each node"),
                 message: arguments[0].to_owned(),

@@ -23,7 +23,7 @@ const HAND_CONVERTED_NODES: &[&str] = &[
     "A_Const",
 ];
 
-pub(crate) fn converters_source(library: &ParserSchema) -> String {
+pub(crate) fn generate_converters(library: &ParserSchema) -> String {
     let mut out = String::new();
     for (name, values) in &library.enums {
         write_enum_converter(&mut out, name, values);
@@ -76,7 +76,7 @@ fn write_node_converter(out: &mut String, node: &NodeSpec) {
             out,
             "        {}: {},",
             escape_keyword(&field.name, "r#"),
-            field_conversion(field)
+            field_conversion_code(field)
         );
     }
     let _ = writeln!(out, "    }} }})\n}}\n");
@@ -86,7 +86,7 @@ fn escape_keyword(name: &str, mark: &str) -> String {
     if RUST_KEYWORDS.contains(&name) { format!("{mark}{name}") } else { name.to_owned() }
 }
 
-fn field_conversion(field: &FieldSpec) -> String {
+fn field_conversion_code(field: &FieldSpec) -> String {
     // The binding generator puts an underscore after a keyword.
     let name = match RUST_KEYWORDS.contains(&field.c_name.as_str()) {
         true => format!("node.{}_", field.c_name),
@@ -138,7 +138,7 @@ fn write_dispatch_table(out: &mut String, library: &ParserSchema) {
 }
 
 /// Generates the protobuf encoder of each message.
-pub(crate) fn encoders_source(library: &ParserSchema) -> String {
+pub(crate) fn generate_encoders(library: &ParserSchema) -> String {
     let mut out = String::new();
     let nodes = library.nodes.iter().map(|node| node.message.as_str());
     // A constant has one of several fields, and is written by hand.

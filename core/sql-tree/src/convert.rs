@@ -56,7 +56,7 @@ mod generated {
 
     include!(concat!(env!("OUT_DIR"), "/convert.rs"));
 
-    pub(super) fn converter_of(tag: c::NodeTag) -> Option<Converter> {
+    pub(super) fn converter_for_tag(tag: c::NodeTag) -> Option<Converter> {
         converter(tag)
     }
 
@@ -124,7 +124,7 @@ unsafe fn list(list: *const c::List) -> Result<Vec<pb::Node>, Odd> {
 unsafe fn node(node: *const c::Node, slot: &mut Slot) -> Result<(), Odd> {
     // SAFETY: null or a node, whose first field is its tag.
     let Some(tag) = (unsafe { node.as_ref() }).map(|n| n.type_) else { return Ok(()) };
-    let convert = generated::converter_of(tag).ok_or(Odd("node"))?;
+    let convert = generated::converter_for_tag(tag).ok_or(Odd("node"))?;
     // SAFETY: the converter is that of the node's own tag.
     unsafe { convert(node, slot) }
 }

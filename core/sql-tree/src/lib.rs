@@ -96,11 +96,11 @@ impl Drop for ParserMemory {
 /// The caller bounds the text's size and nesting: the parser is quadratic in some things, and the
 /// conversion recurses as deep as the tree.
 pub fn parse(text: &str) -> Result<pb::ParseResult, ParseError> {
-    parse_within(text, usize::MAX)
+    parse_with_depth_limit(text, usize::MAX)
 }
 
 /// Like [`parse`], but fails if a path from the root to a leaf has more than `depth_max` nodes.
-pub fn parse_within(text: &str, depth_max: usize) -> Result<pb::ParseResult, ParseError> {
+pub fn parse_with_depth_limit(text: &str, depth_max: usize) -> Result<pb::ParseResult, ParseError> {
     let text = CString::new(text).map_err(|_| ParseError::ZeroByte)?;
     let memory = ParserMemory::enter();
     // SAFETY: `text` ends with a zero byte and outlives the call; the library turns its own long jumps

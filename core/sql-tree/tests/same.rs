@@ -45,7 +45,7 @@ fn trees_survive_encoding_and_print_like_the_pg_query_crate() {
 fn parsing_fails_beyond_the_depth_limit() {
     for link in [" + 1", " UNION SELECT 1, 1", "::int"] {
         let chain = |links: usize| {
-            writ_sql_tree::parse_within(&format!("SELECT 1{}", link.repeat(links)), 50)
+            writ_sql_tree::parse_with_depth_limit(&format!("SELECT 1{}", link.repeat(links)), 50)
         };
         assert!(chain(40).is_ok(), "{link}");
         assert_eq!(chain(50), Err(ParseError::TooDeep), "{link}");

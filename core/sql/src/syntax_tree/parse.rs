@@ -64,7 +64,7 @@ pub(crate) fn on_large_stack<T: Send>(work: impl Fn() -> T + Sync) -> Result<T, 
 pub(crate) fn parse(text: &str) -> Result<pb::ParseResult, OpaqueReason> {
     let depth_max =
         stacker::remaining_stack().unwrap_or(STACK_RESERVE_BYTES) / STACK_BYTES_PER_NODE;
-    writ_sql_tree::parse_within(text, depth_max).map_err(|error| match error {
+    writ_sql_tree::parse_with_depth_limit(text, depth_max).map_err(|error| match error {
         writ_sql_tree::ParseError::TooDeep => OpaqueReason::Limit(error.to_string()),
         _ => OpaqueReason::Syntax(error.to_string()),
     })
