@@ -178,7 +178,7 @@ impl RunningEdge {
 
     /// Waits until another process has taken over and the last session has ended. The caller should
     /// then call [`RunningEdge::shutdown`].
-    pub async fn wait_retired(&mut self) {
+    pub async fn wait_for_takeover_and_drain(&mut self) {
         if self.retired.wait_for(|retired| *retired).await.is_err() {
             // Nothing can take over any more.
             std::future::pending().await
@@ -204,17 +204,23 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     };
     let mut holdings = HandoverDescriptors::new(serving);
     let listener =
-        inherit_or_bind(&mut offered, &mut holdings, ListenerRole::Clients, config.listen).await?;
+        inherit_or_bind_listener(&mut offered, &mut holdings, ListenerRole::Clients, config.listen)
+            .await?;
     let metrics_listener = match config.metrics_listen {
         Some(address) => Some(
-            inherit_or_bind(&mut offered, &mut holdings, ListenerRole::Metrics, address).await?,
+            inherit_or_bind_listener(&mut offered, &mut holdings, ListenerRole::Metrics, address)
+                .await?,
         ),
         None => None,
     };
     let mcp_listener = match &config.mcp {
         Some(mcp) => {
-            let socket =
-                inherit_or_bind(&mut offered, &mut holdings, ListenerRole::Mcp, mcp.http.listen);
+            let socket = inherit_or_bind_listener(
+                &mut offered,
+                &mut holdings,
+                ListenerRole::Mcp,
+                mcp.http.listen,
+            );
             Some(McpListener::new(socket.await?, mcp)?)
         }
         None => None,
@@ -235,10 +241,10 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         bytes_max: config.spool_bytes_max,
         segment_bytes: SEGMENT_BYTES.min(config.spool_bytes_max / 4),
     };
-    let (spool, recovered) = spools.open_unlocked()?;
+    let (spool, recovered) = spools.open_first_unlocked_spool()?;
     let mut lone_id = [0; UNNUMBERED_ID_BYTES];
     (ports.random)(&mut lone_id);
-    let (telemetry, traces) = start_traces(&config, &ports, &metrics)?;
+    let (telemetry, traces) = start_trace_exporter(&config, &ports, &metrics)?;
     let journal = SpoolJournal::new(spool.clone(), Arc::clone(&metrics), telemetry);
     if recovered.torn_bytes > 0 {
         tracing::warn!(
@@ -260,10 +266,10 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         Handle::current(),
         Arc::clone(&clock),
     ));
-    databases.set_bindings_dir(&config.data_dir);
-    databases.enable_census(
+    databases.set_override_bindings_dir(&config.data_dir);
+    databases.enable_session_census(
         CensusPorts {
-            records: journal.server_record_sink(&clock),
+            records: journal.database_server_record_sink(&clock),
             process_since: clock(),
             interval: config.watching.census_every,
         },
@@ -284,10 +290,10 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         ),
     )?;
     let config_seen = followed.config.clone();
-    databases.record_contact(*followed.last_contact.borrow());
+    databases.note_control_plane_contact(*followed.last_contact.borrow());
     // Apply a known removal before any client is accepted. A later removal takes the same path.
     if let Some(removal) = *followed.removed.borrow() {
-        drain.handle_removal(removal);
+        drain.handle_removal_from_fleet(removal);
     }
     let process = process_name(config.name.as_str(), (ports.new_session_id)().as_str());
     let usage =
@@ -359,12 +365,13 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         let journal = journal.clone();
         let environment = config.environment.to_string();
         let clock = Arc::clone(&clock);
-        move || journal.record_start(clock(), &environment, &recovered)
+        move || journal.record_process_start(clock(), &environment, &recovered)
     };
     let ours = spools.clone();
     match config.lake_ingest {
         Some(lake) => {
-            let route = shipper::lake_route(identity_seen, config_seen, format!("https://{lake}"));
+            let route =
+                shipper::mtls_route_to_lake(identity_seen, config_seen, format!("https://{lake}"));
             tasks.spawn(directories::ship_orphaned_spools(
                 spools,
                 route.clone(),
@@ -400,7 +407,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         && let Some(before) = offered.complete_takeover(|| health.takeover_readiness()).await?
     {
         let cancels = Arc::clone(&cancels);
-        tasks.spawn(async move { cancels.forward_to_predecessor(before).await });
+        tasks.spawn(async move { cancels.forward_cancels_to_predecessor(before).await });
     }
     if let Some(listener) = metrics_listener {
         let router = metrics::router(metrics, Arc::clone(&health) as Arc<dyn HealthSource>);
@@ -445,7 +452,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
 }
 
 /// Starts the trace exporter if a collector is configured.
-fn start_traces(
+fn start_trace_exporter(
     config: &EdgeProcessConfig,
     ports: &EdgePorts,
     metrics: &EdgeMetrics,
@@ -476,7 +483,7 @@ fn control_socket_error(data_dir: &std::path::Path, source: std::io::Error) -> S
 
 /// Returns a listener for `address`: the one inherited from the running process if there is one,
 /// otherwise a new one. Keeps a duplicate in `holdings` for the next takeover.
-async fn inherit_or_bind(
+async fn inherit_or_bind_listener(
     offered: &mut Option<TakeoverOffer>,
     holdings: &mut HandoverDescriptors,
     role: ListenerRole,
@@ -509,7 +516,10 @@ fn node_config(config: &EdgeProcessConfig) -> NodeConfig {
 }
 
 /// Returns a function that gives the time at which the loss of audit records was last noticed, or 0.
-fn last_gap_micros(metrics: Arc<EdgeMetrics>, clock: writ_node::Clock) -> impl Fn() -> i64 {
+fn last_audit_gap_time_getter(
+    metrics: Arc<EdgeMetrics>,
+    clock: writ_node::Clock,
+) -> impl Fn() -> i64 {
     let noticed = parking_lot::Mutex::new((0, 0));
     move || {
         let losses = metrics.records_lost.get() + metrics.spool_losses.get();
@@ -534,7 +544,7 @@ fn build_follower_ports(
     let (databases, served) = (Arc::clone(databases), Arc::clone(databases));
     let sessions = Arc::clone(sessions);
     let (metrics, spool, swept) = (Arc::clone(metrics), spool.clone(), Arc::clone(&sessions));
-    let last_gap = last_gap_micros(Arc::clone(&metrics), Arc::clone(&ports.clock));
+    let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
     let (lag, clock) = (backlog::LagMeter::default(), Arc::clone(&ports.clock));
     FollowPorts {
         clock: Arc::clone(&ports.clock),
@@ -554,8 +564,8 @@ fn build_follower_ports(
                 sessions: sessions.count() as u64,
                 spool_bytes: stats.bytes_used,
                 held: metrics.held.get(),
-                draining: drain.refusal_reason().is_some(),
-                diverged: shipping.borrow().divergence(),
+                draining: drain.new_session_refusal_reason().is_some(),
+                diverged: shipping.borrow().divergence_description(),
                 epoch,
                 database_errors: database_errors(&served, &unreached),
                 behind_pooler: databases_behind_pooler(&served, &unreached),

@@ -78,7 +78,7 @@ impl DrainController {
     }
 
     /// Applies a drain or resume order from the control plane.
-    pub fn apply_directive(self: &Arc<Self>, said: v1::Drain) {
+    pub fn apply_drain_or_resume(self: &Arc<Self>, said: v1::Drain) {
         let v1::Drain { draining, ends_in_ms, by, reason } = said;
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
@@ -123,7 +123,7 @@ impl DrainController {
 
     /// Handles removal from the fleet. Terminates all sessions, and refuses new ones until the edge
     /// restarts with a new join token.
-    pub fn handle_removal(&self, removal: NodeRemoval) {
+    pub fn handle_removal_from_fleet(&self, removal: NodeRemoval) {
         let killed = Arc::new(TerminationNotice {
             by: "the control plane".to_owned(),
             reason: format!("this edge is out of service: {removal}"),
@@ -139,14 +139,14 @@ impl DrainController {
     pub async fn drain_for_shutdown(&self, patience: Duration) {
         self.state.send_modify(|state| state.shutting_down = true);
         self.sessions.broadcast(|| SessionEvent::Drain);
-        if tokio::time::timeout(patience, self.wait_until_empty()).await.is_err() {
+        if tokio::time::timeout(patience, self.wait_until_no_sessions()).await.is_err() {
             self.sessions.broadcast(|| SessionEvent::Kill);
-            let _ = tokio::time::timeout(TERMINATION_GRACE, self.wait_until_empty()).await;
+            let _ = tokio::time::timeout(TERMINATION_GRACE, self.wait_until_no_sessions()).await;
         }
     }
 
     /// Waits until no session is open.
-    pub(crate) async fn wait_until_empty(&self) {
+    pub(crate) async fn wait_until_no_sessions(&self) {
         while self.sessions.count() > 0 {
             tokio::time::sleep(SESSION_POLL_INTERVAL).await;
         }
@@ -159,15 +159,15 @@ impl DrainController {
     }
 
     /// Returns the drain or removal event that a newly registered session may have missed.
-    pub(crate) fn missed_event(&self) -> Option<SessionEvent> {
+    pub(crate) fn current_drain_or_removal_event(&self) -> Option<SessionEvent> {
         let removed = self.state.borrow().removed.clone();
-        let drained = || self.refusal_reason().map(|_| SessionEvent::Drain);
+        let drained = || self.new_session_refusal_reason().map(|_| SessionEvent::Drain);
         removed.map(SessionEvent::Killed).or_else(drained)
     }
 
     /// Returns the reason that new sessions are refused, or `None` if they are accepted.
     #[must_use]
-    pub fn refusal_reason(&self) -> Option<String> {
+    pub fn new_session_refusal_reason(&self) -> Option<String> {
         let DrainStatus { directive, shutting_down, removed } = &*self.state.borrow();
         if let Some(killed) = removed {
             return Some(killed.reason.clone());
@@ -182,13 +182,13 @@ impl DrainController {
     }
 
     /// Returns an error if the edge is not accepting new sessions.
-    pub(crate) fn check_accepting(&self) -> Result<(), ClientRefusal> {
+    pub(crate) fn check_accepting_sessions(&self) -> Result<(), ClientRefusal> {
         let hint = match self.removal_reason() {
             Some(_) => EDGE_REMOVED_HINT,
             None => "connect to another edge, or try again when this one is back in service",
         };
         let refused = |reason| ClientRefusal::new(sqlstate::CANNOT_CONNECT_NOW, reason, hint);
-        self.refusal_reason().map_or(Ok(()), |reason| Err(refused(reason)))
+        self.new_session_refusal_reason().map_or(Ok(()), |reason| Err(refused(reason)))
     }
 }
 
@@ -213,20 +213,20 @@ mod tests {
     async fn drain_persists_across_restarts_until_resumed() {
         let dir = tempfile::tempdir().expect("a directory");
         let (first, _) = drain(dir.path());
-        assert!(first.check_accepting().is_ok(), "control");
-        first.apply_directive(directive(true, 60_000));
-        let refused = first.check_accepting().expect_err("drained");
+        assert!(first.check_accepting_sessions().is_ok(), "control");
+        first.apply_drain_or_resume(directive(true, 60_000));
+        let refused = first.check_accepting_sessions().expect_err("drained");
         assert_eq!(refused.code, sqlstate::CANNOT_CONNECT_NOW);
         assert_eq!(refused.reason, "this edge is being drained");
         let (restarted, sessions) = drain(dir.path());
-        assert!(restarted.check_accepting().is_err(), "the file says so");
+        assert!(restarted.check_accepting_sessions().is_err(), "the file says so");
         let (_place, mut events) = register_session(&sessions, "user:dana", "s");
-        restarted.apply_directive(directive(false, 0));
-        assert!(restarted.check_accepting().is_ok());
+        restarted.apply_drain_or_resume(directive(false, 0));
+        assert!(restarted.check_accepting_sessions().is_ok());
         assert!(matches!(events.try_recv(), Some(SessionEvent::Resume)));
-        restarted.apply_directive(directive(false, 0));
+        restarted.apply_drain_or_resume(directive(false, 0));
         assert!(events.try_recv().is_none(), "nothing new");
-        assert!(drain(dir.path()).0.check_accepting().is_ok());
+        assert!(drain(dir.path()).0.check_accepting_sessions().is_ok());
     }
 
     #[tokio::test]
@@ -234,18 +234,21 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (drain, sessions) = drain(dir.path());
         let (_place, mut events) = register_session(&sessions, "user:dana", "s");
-        assert!(drain.missed_event().is_none() && drain.removal_reason().is_none(), "control");
-        drain.handle_removal(NodeRemoval { event: 57, replaced: false });
+        assert!(
+            drain.current_drain_or_removal_event().is_none() && drain.removal_reason().is_none(),
+            "control"
+        );
+        drain.handle_removal_from_fleet(NodeRemoval { event: 57, replaced: false });
         let Some(SessionEvent::Killed(killed)) = events.try_recv() else { panic!("not told") };
         assert_eq!(killed.event, Some(57));
         assert!(killed.reason.contains("removed from the fleet"), "{}", killed.reason);
         assert!(
-            matches!(drain.missed_event(), Some(SessionEvent::Killed(_))),
+            matches!(drain.current_drain_or_removal_event(), Some(SessionEvent::Killed(_))),
             "whoever just came in"
         );
         // An operator who resumes it does not bring it back.
-        drain.apply_directive(directive(false, 0));
-        let refused = drain.check_accepting().expect_err("removed");
+        drain.apply_drain_or_resume(directive(false, 0));
+        let refused = drain.check_accepting_sessions().expect_err("removed");
         assert_eq!(refused.code, sqlstate::CANNOT_CONNECT_NOW);
         assert_eq!(Some(refused.reason), drain.removal_reason());
     }
@@ -254,7 +257,7 @@ mod tests {
     async fn corrupt_drain_file_counts_as_drained() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join(DRAIN_STATE_FILE), b"{").expect("written");
-        assert!(drain(dir.path()).0.check_accepting().is_err());
+        assert!(drain(dir.path()).0.check_accepting_sessions().is_err());
     }
 
     #[tokio::test]
@@ -263,13 +266,13 @@ mod tests {
         let (drain, sessions) = drain(dir.path());
         let (_place, mut events) = register_session(&sessions, "user:dana", "s");
         let began = Instant::now();
-        drain.apply_directive(directive(true, 300));
+        drain.apply_drain_or_resume(directive(true, 300));
         assert!(matches!(events.recv().await, Some(SessionEvent::Drain)));
         assert!(matches!(events.recv().await, Some(SessionEvent::Kill)));
         assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
-        drain.apply_directive(directive(true, 60_000));
+        drain.apply_drain_or_resume(directive(true, 60_000));
         let timer = drain.deadline.lock().as_ref().map(JoinHandle::abort_handle);
-        drain.apply_directive(directive(false, 0));
+        drain.apply_drain_or_resume(directive(false, 0));
         assert!(matches!(events.recv().await, Some(SessionEvent::Drain)));
         assert!(matches!(events.recv().await, Some(SessionEvent::Resume)));
         let timer = timer.expect("a deadline");
@@ -298,7 +301,7 @@ mod tests {
         assert!(matches!(events.try_recv(), Some(SessionEvent::Drain)));
         assert!(matches!(events.try_recv(), Some(SessionEvent::Kill)), "its time was over");
         // An operator who resumes it does not stop a process that ends.
-        drain.apply_directive(directive(false, 0));
-        assert!(drain.check_accepting().is_err());
+        drain.apply_drain_or_resume(directive(false, 0));
+        assert!(drain.check_accepting_sessions().is_err());
     }
 }

@@ -39,7 +39,8 @@ pub(crate) fn databases_behind_pooler(
     names: &[String],
 ) -> Vec<String> {
     let served = |name: &str| databases.get(&name.parse().ok()?);
-    let is_behind = |name: &&String| served(name).is_some_and(|one| one.watch().is_behind_pooler());
+    let is_behind =
+        |name: &&String| served(name).is_some_and(|one| one.catalog_watcher().is_behind_pooler());
     names.iter().filter(is_behind).cloned().collect()
 }
 
@@ -49,7 +50,7 @@ pub(crate) fn database_errors(
     names: &[String],
 ) -> std::collections::BTreeMap<String, String> {
     let error = |name: &String| {
-        Some((name.clone(), databases.get(&name.parse().ok()?)?.watch().last_error()?))
+        Some((name.clone(), databases.get(&name.parse().ok()?)?.catalog_watcher().last_error()?))
     };
     names.iter().take(100).filter_map(error).collect()
 }
@@ -59,7 +60,7 @@ impl EdgeHealth {
     /// comparison during a takeover.
     pub(crate) fn takeover_readiness(&self) -> EdgeReadiness {
         let (epoch, unready) = unready_databases(&self.databases);
-        let last_heard = self.databases.last_contact((self.clock)());
+        let last_heard = self.databases.last_control_plane_contact((self.clock)());
         EdgeReadiness { epoch, last_heard_micros: last_heard.0, unready }
     }
 }
@@ -69,7 +70,7 @@ impl HealthSource for EdgeHealth {
         let stats = self.spool.stats();
         let epoch = self.databases.config().map_or(0, |c| c.epoch.0);
         let now = (self.clock)();
-        let behind = now.since(self.databases.last_contact(now)).0;
+        let behind = now.since(self.databases.last_control_plane_contact(now)).0;
         vec![
             ("epoch", "The configuration's epoch", epoch),
             ("behind_milliseconds", "Time since the last contact with the control plane", behind),
@@ -78,12 +79,12 @@ impl HealthSource for EdgeHealth {
             (
                 "draining",
                 "1 if the edge refuses new sessions",
-                u64::from(self.drain.refusal_reason().is_some()),
+                u64::from(self.drain.new_session_refusal_reason().is_some()),
             ),
             (
                 "buffer_bytes",
                 "Bytes in sessions' buffers",
-                self.limits.buffers().used_bytes() as u64,
+                self.limits.buffer_budget().used_bytes() as u64,
             ),
             (
                 "records_unshipped",
@@ -97,7 +98,7 @@ impl HealthSource for EdgeHealth {
         if let Some(reason) = self.drain.removal_reason() {
             return Some(format!("{reason}; see the edge's log for how to enroll it again"));
         }
-        if let Some(reason) = self.drain.refusal_reason() {
+        if let Some(reason) = self.drain.new_session_refusal_reason() {
             let left = self.sessions.count();
             return Some(format!("draining: {reason}; {left} sessions are left"));
         }

@@ -152,7 +152,7 @@ impl ResourceLimiter {
 
     /// Counts a new session of `principal`. Fails if the principal is at its session limit or the
     /// buffer budget is exhausted.
-    pub fn acquire_slot(
+    pub fn acquire_session_slot(
         &self,
         principal: &PrincipalId,
     ) -> Result<SessionSlot, (LimitKind, ClientRefusal)> {
@@ -195,7 +195,7 @@ impl ResourceLimiter {
 
     /// Counts a session against its database, which can have `available` sessions. Unless a limit is configured, one principal
     /// gets three quarters of them, so that a DBA can still connect when an application leaks connections.
-    pub fn reserve_in_database(
+    pub fn reserve_database_session_slot(
         &self,
         seat: &mut SessionSlot,
         principal: &PrincipalId,
@@ -225,13 +225,13 @@ impl ResourceLimiter {
 
     /// Returns the buffer budget that all sessions share.
     #[must_use]
-    pub fn buffers(&self) -> &Arc<BufferBudget> {
+    pub fn buffer_budget(&self) -> &Arc<BufferBudget> {
         &self.buffers
     }
 
     /// Returns false if `address` recently sent too many invalid cancel requests.
     #[must_use]
-    pub fn accepts_cancel(&self, address: IpAddr, now: Timestamp) -> bool {
+    pub fn accepts_cancel_from(&self, address: IpAddr, now: Timestamp) -> bool {
         self.invalid_cancels.lock().get(&address).is_none_or(|rate| rate.has_token(now))
     }
 
@@ -365,32 +365,38 @@ mod tests {
         };
         let limits = ResourceLimiter::new(config);
         let ada = id("user:ada");
-        let first = limits.acquire_slot(&ada).expect("a place");
-        let _second = limits.acquire_slot(&ada).expect("a place");
+        let first = limits.acquire_session_slot(&ada).expect("a place");
+        let _second = limits.acquire_session_slot(&ada).expect("a place");
         assert_eq!(
-            exceeded_limit(limits.acquire_slot(&ada)),
+            exceeded_limit(limits.acquire_session_slot(&ada)),
             (LimitKind::PrincipalSessions, "53300")
         );
-        let _other = limits.acquire_slot(&id("user:bob")).expect("control: another principal");
-        let _agent = limits.acquire_slot(&id("agent:a")).expect("a place");
+        let _other =
+            limits.acquire_session_slot(&id("user:bob")).expect("control: another principal");
+        let _agent = limits.acquire_session_slot(&id("agent:a")).expect("a place");
         assert_eq!(
-            exceeded_limit(limits.acquire_slot(&id("agent:a"))),
+            exceeded_limit(limits.acquire_session_slot(&id("agent:a"))),
             (LimitKind::PrincipalSessions, "53300")
         );
         drop(first);
-        let _third = limits.acquire_slot(&ada).expect("a place that became free");
+        let _third = limits.acquire_session_slot(&ada).expect("a place that became free");
         let unlimited =
             ResourceLimiter::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
-        let all: Vec<_> = (0..1_000).map(|_| unlimited.acquire_slot(&ada)).collect();
+        let all: Vec<_> = (0..1_000).map(|_| unlimited.acquire_session_slot(&ada)).collect();
         assert!(all.iter().all(Result::is_ok), "control: no limit");
     }
 
     #[test]
     fn by_default_one_principal_leaves_a_quarter_of_a_database_to_others() {
         let open = |limits: &ResourceLimiter, who: &str, database: &str| {
-            let mut seat = limits.acquire_slot(&id(who))?;
+            let mut seat = limits.acquire_session_slot(&id(who))?;
             limits
-                .reserve_in_database(&mut seat, &id(who), &database.parse().expect("a name"), 8)
+                .reserve_database_session_slot(
+                    &mut seat,
+                    &id(who),
+                    &database.parse().expect("a name"),
+                    8,
+                )
                 .map(|()| seat)
         };
         let limits = ResourceLimiter::new(LimitsConfig::default());
@@ -414,19 +420,21 @@ mod tests {
     fn reconnecting_does_not_reset_the_rate_limit() {
         let limits = ResourceLimiter::new(LimitsConfig::default());
         let agent = id("agent:a");
-        let rate = || limits.acquire_slot(&agent).expect("a place").rate_limiter().expect("a rate");
+        let rate = || {
+            limits.acquire_session_slot(&agent).expect("a place").rate_limiter().expect("a rate")
+        };
         while rate().take_now(NOW) {}
         assert!(!rate().take_now(NOW), "a new session has the old bucket");
         assert!(
             limits
-                .acquire_slot(&id("agent:b"))
+                .acquire_session_slot(&id("agent:b"))
                 .expect("a place")
                 .rate_limiter()
                 .expect("a rate")
                 .take_now(NOW)
         );
         assert!(
-            limits.acquire_slot(&id("user:ada")).expect("a place").rate_limiter().is_none(),
+            limits.acquire_session_slot(&id("user:ada")).expect("a place").rate_limiter().is_none(),
             "users have none"
         );
     }
@@ -438,26 +446,26 @@ mod tests {
             ..LimitsConfig::default()
         };
         let limits = ResourceLimiter::new(config);
-        let mut small = BufferShare::new(limits.buffers());
+        let mut small = BufferShare::new(limits.buffer_budget());
         assert!(
             !small.set_size(BUFFER_ACCOUNTING_UNIT_BYTES - 1),
             "a short statement is not counted"
         );
         assert!(small.set_size(3 * BUFFER_ACCOUNTING_UNIT_BYTES));
         assert!(!small.set_size(3 * BUFFER_ACCOUNTING_UNIT_BYTES + 1), "the same again");
-        let mut large = BufferShare::new(limits.buffers());
+        let mut large = BufferShare::new(limits.buffer_budget());
         assert!(!large.budget().is_full());
         assert!(large.set_size(BUFFER_ACCOUNTING_UNIT_BYTES));
         assert!(large.budget().is_full(), "all that they may");
         assert_eq!(
-            exceeded_limit(limits.acquire_slot(&id("user:ada"))),
+            exceeded_limit(limits.acquire_session_slot(&id("user:ada"))),
             (LimitKind::Buffers, "53200")
         );
         assert!(!small.set_size(0));
-        assert_eq!(limits.buffers().used_bytes(), BUFFER_ACCOUNTING_UNIT_BYTES);
+        assert_eq!(limits.buffer_budget().used_bytes(), BUFFER_ACCOUNTING_UNIT_BYTES);
         drop((small, large));
-        assert_eq!(limits.buffers().used_bytes(), 0);
-        limits.acquire_slot(&id("user:ada")).expect("control: room again");
+        assert_eq!(limits.buffer_budget().used_bytes(), 0);
+        limits.acquire_session_slot(&id("user:ada")).expect("control: room again");
     }
 
     #[test]
@@ -465,12 +473,12 @@ mod tests {
         let limits = ResourceLimiter::new(LimitsConfig::default());
         let (guesser, other) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
         for _ in 0..CANCELS_PER_SECOND {
-            assert!(limits.accepts_cancel(guesser, NOW));
+            assert!(limits.accepts_cancel_from(guesser, NOW));
             limits.record_invalid_cancel(guesser, NOW);
         }
-        assert!(!limits.accepts_cancel(guesser, NOW));
-        assert!(limits.accepts_cancel(other, NOW), "control: another address");
-        assert!(limits.accepts_cancel(guesser, Timestamp(NOW.0 + 100_000)), "a while later");
+        assert!(!limits.accepts_cancel_from(guesser, NOW));
+        assert!(limits.accepts_cancel_from(other, NOW), "control: another address");
+        assert!(limits.accepts_cancel_from(guesser, Timestamp(NOW.0 + 100_000)), "a while later");
     }
 
     #[test]

@@ -86,12 +86,12 @@ impl MaskKey {
     /// masked columns.
     pub fn startup_parameters(&self, hides: bool) -> impl Iterator<Item = (String, String)> + '_ {
         let key = self.settings.iter().map(|(n, value)| ((*n).to_owned(), value.expose().clone()));
-        key.chain(Self::planner_parameters(hides))
+        key.chain(Self::planner_settings_for_masking(hides))
     }
 
     /// Returns the planner settings alone, without the key. E3: index-only scans are disabled for
     /// masked sessions, because their row order reveals the order of the indexed values.
-    pub fn planner_parameters(hides: bool) -> impl Iterator<Item = (String, String)> {
+    pub fn planner_settings_for_masking(hides: bool) -> impl Iterator<Item = (String, String)> {
         hides.then(|| ("enable_indexonlyscan".to_owned(), "off".to_owned())).into_iter()
     }
 }

@@ -34,7 +34,7 @@ impl RunningPlane {
             }
             #[cfg(feature = "edge")]
             Self::Edge(running) => {
-                running.wait_retired().await;
+                running.wait_for_takeover_and_drain().await;
                 Ok(())
             }
             #[cfg(feature = "lake")]

@@ -22,7 +22,7 @@ use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns true if somebody's temporary membership of a group ends during `period`.
-fn access_ends_in(config: &EdgeConfig, period: &RangeInclusive<Timestamp>) -> bool {
+fn any_membership_expires_during(config: &EdgeConfig, period: &RangeInclusive<Timestamp>) -> bool {
     let mut memberships = config.principals.values().flat_map(|principal| &principal.temporary);
     memberships.any(|membership| period.contains(&membership.until))
 }
@@ -47,24 +47,24 @@ pub(crate) async fn run_command_loop(
         tokio::select! {
             () = usage.urgent.notified() => tell.reset_immediately(),
             _ = tell.tick() => {
-                if let Some(report) = usage.save_and_report() {
+                if let Some(report) = usage.save_and_build_report() {
                     followed.replies.send_usage(report);
                 }
             }
             _ = expiry.tick() => {
                 let period = std::mem::replace(&mut checked_at, databases.now())..=checked_at;
-                if databases.config().is_some_and(|config| access_ends_in(&config, &period)) {
+                if databases.config().is_some_and(|config| any_membership_expires_during(&config, &period)) {
                     sessions.broadcast(|| SessionEvent::Recheck);
                 }
             }
             changed = followed.last_contact.changed() => {
                 if changed.is_err() { return; }
-                databases.record_contact(*followed.last_contact.borrow_and_update());
+                databases.note_control_plane_contact(*followed.last_contact.borrow_and_update());
             }
             changed = followed.removed.changed() => {
                 if changed.is_err() { return; }
                 if let Some(removal) = *followed.removed.borrow_and_update() {
-                    drain.handle_removal(removal);
+                    drain.handle_removal_from_fleet(removal);
                     // The lake no longer accepts this edge's records, so they stay in the spool.
                     shipping.cancel();
                 }
@@ -74,16 +74,16 @@ pub(crate) async fn run_command_loop(
                 identity.send_replace(Arc::clone(&followed.identity.borrow_and_update()));
             }
             command = followed.commands.recv() => match command {
-                Some(NodeCommand::EndSessions(principal)) => sessions.revoke(&principal),
+                Some(NodeCommand::EndSessions(principal)) => sessions.end_sessions_depending_on(&principal),
                 Some(NodeCommand::Revoke(revocation)) => {
-                    sessions.apply_early_revocation(revocation, &|| databases.config());
+                    sessions.apply_revocation_before_config(revocation, &|| databases.config());
                 }
                 Some(NodeCommand::ListSessions(ask)) => {
                     // Run in a separate task, so that listing sessions cannot delay a revocation.
                     let (sessions, answers) = (Arc::clone(&sessions), followed.replies.clone());
                     asked.spawn(async move { answers.send_sessions(listing::list_sessions(&sessions, ask).await) });
                 }
-                Some(NodeCommand::Drain(said)) => drain.apply_directive(said),
+                Some(NodeCommand::Drain(said)) => drain.apply_drain_or_resume(said),
                 Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
                 Some(NodeCommand::Changes(changes)) => databases.set_approved_changes(changes),
                 Some(NodeCommand::EndSession(order)) => {

@@ -77,7 +77,7 @@ impl SharedUsage {
 
     /// Saves new local counts to disk, and returns those that the control plane may not have yet.
     /// Returns `None` if there are none.
-    pub(crate) fn save_and_report(&self) -> Option<v1::UsageReport> {
+    pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
         let counts = self.ledger.local_usage(now).into_iter().flat_map(|(principal, of, steps)| {
             let wire = |step| count_to_wire(&self.process, &principal, &of, step);
@@ -135,11 +135,11 @@ mod tests {
             (account.leaked_bits(NOW), account.budget_usage(&budget, NOW).rows)
         };
         let (shared, ledger) = open(dir.path(), "one");
-        assert_eq!(shared.save_and_report(), None);
+        assert_eq!(shared.save_and_build_report(), None);
         ledger.account(&who, NOW).charge_bits(NOW, 900);
         ledger.account(&who, NOW).charge_budget(&budget, NOW, 70, 0);
-        let report = shared.save_and_report().expect("counts");
-        assert_eq!(shared.save_and_report(), None, "told once");
+        let report = shared.save_and_build_report().expect("counts");
+        assert_eq!(shared.save_and_build_report(), None, "told once");
         assert_eq!(told(&ledger), (900, 70));
         drop(shared);
 

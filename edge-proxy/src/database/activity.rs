@@ -20,7 +20,7 @@ pub struct WatchSettings {
 }
 
 impl WatchSettings {
-    pub(super) fn idle_after(&self, database: &DatabaseName) -> Option<Duration> {
+    pub(super) fn idle_timeout_for(&self, database: &DatabaseName) -> Option<Duration> {
         let is_exempt = self.always_watched.iter().any(|it| it == database.as_str());
         Some(self.idle_after.unwrap_or(DEFAULT_IDLE_TIMEOUT))
             .filter(|it| !it.is_zero() && !is_exempt)
@@ -88,7 +88,7 @@ impl DatabaseActivity {
     }
 
     /// Notes that the watcher is current. Returns true if the database has had no client for `idle_after`, and is now idle.
-    pub(super) fn mark_caught_up(&self, idle_after: Option<Duration>) -> bool {
+    pub(super) fn mark_caught_up_and_check_idle(&self, idle_after: Option<Duration>) -> bool {
         let mut is_idle = false;
         self.0.send_modify(|it| {
             is_idle =

@@ -14,12 +14,12 @@ use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_node::Clock;
 
-use super::{DatabaseReadError, run_query, single_text};
+use super::{DatabaseReadError, expect_single_text_value, run_query};
 use crate::database::census::{CensusPorts, ServerCensus};
 use crate::database::sampler_task::TableSamplerHandle;
 use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
 use crate::database::{
-    ColumnClassifierFn, DatabaseView, READER_CONNECT_LIMITS, grants, open_internal,
+    ColumnClassifierFn, DatabaseView, READER_CONNECT_LIMITS, grants, open_internal_connection,
 };
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, UpstreamConnection};
 
@@ -38,20 +38,20 @@ pub(super) async fn read_catalog(
 ) -> Result<ParsedCatalog, DatabaseReadError> {
     let mut left_out = DefinitionOids::default();
     if !unread.is_empty() {
-        left_out = locked_definitions(upstream).await?;
+        left_out = query_locked_definitions(upstream).await?;
     }
     let mut tries = 0;
     let json = loop {
         let without = (tries < READ_ATTEMPTS_MAX).then_some(&left_out);
         match run_query(upstream, &catalog_query_without(without)).await {
-            Ok(rows) => break single_text(rows)?,
+            Ok(rows) => break expect_single_text_value(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
             Err(DatabaseReadError::Query(error))
                 if tries < READ_ATTEMPTS_MAX && error.connection_is_usable() =>
             {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
                 tries = if is_timeout(&error) { READ_ATTEMPTS_MAX } else { tries + 1 };
-                left_out.extend(locked_definitions(upstream).await?);
+                left_out.extend(query_locked_definitions(upstream).await?);
             }
             Err(error) => return Err(error),
         }
@@ -63,10 +63,12 @@ pub(super) async fn read_catalog(
 }
 
 /// Returns the definitions that reference objects locked by other sessions.
-pub(super) async fn locked_definitions(
+pub(super) async fn query_locked_definitions(
     upstream: &mut UpstreamConnection,
 ) -> Result<DefinitionOids, DatabaseReadError> {
-    Ok(parse_definitions(&single_text(run_query(upstream, LOCKED_DEFINITIONS_QUERY).await?)?)?)
+    Ok(parse_definitions(&expect_single_text_value(
+        run_query(upstream, LOCKED_DEFINITIONS_QUERY).await?,
+    )?)?)
 }
 
 fn is_timeout(error: &QueryError) -> bool {
@@ -112,9 +114,9 @@ struct PostgresCatalogSource {
 
 impl PostgresCatalogSource {
     /// Returns the current view, reloading it if the database has changed.
-    async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    async fn refresh_catalog_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         if let Some(upstream) = self.connection.take() {
-            match self.poll_database(upstream).await {
+            match self.poll_catalog_and_census(upstream).await {
                 // A restart or a failover ended the connection since the last poll. A session may be
                 // waiting for this catalog, so connect again now.
                 Err(DatabaseReadError::Query(error)) if !error.connection_is_usable() => {}
@@ -122,10 +124,10 @@ impl PostgresCatalogSource {
             }
         }
         let upstream = self.connect().await?;
-        self.poll_database(upstream).await
+        self.poll_catalog_and_census(upstream).await
     }
 
-    async fn poll_database(
+    async fn poll_catalog_and_census(
         &mut self,
         mut upstream: UpstreamConnection,
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
@@ -145,11 +147,13 @@ impl PostgresCatalogSource {
 
     async fn connect(&self) -> Result<UpstreamConnection, DatabaseReadError> {
         let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
-        let opened = open_internal(target, &READER_CONNECT_LIMITS, CATALOG_TIMEOUT).await;
+        let opened =
+            open_internal_connection(target, &READER_CONNECT_LIMITS, CATALOG_TIMEOUT).await;
         let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
         self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;
-        let connections = single_text(run_query(&mut upstream, CONNECTION_LIMIT_QUERY).await?)?;
+        let connections =
+            expect_single_text_value(run_query(&mut upstream, CONNECTION_LIMIT_QUERY).await?)?;
         let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
         self.observed.connections_max.store(connections, Ordering::Relaxed);
         Ok(upstream)
@@ -161,7 +165,8 @@ impl PostgresCatalogSource {
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         // Before the catalog: a change in between then shows as a new fingerprint next time.
         let asked = (self.clock)();
-        let mut fingerprint = single_text(run_query(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
+        let mut fingerprint =
+            expect_single_text_value(run_query(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
         fingerprint += &grants::roles_fingerprint(upstream, &self.database).await?;
         // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
         let took = (self.clock)().0.saturating_sub(asked.0);
@@ -173,7 +178,7 @@ impl PostgresCatalogSource {
             None => self.reload_catalog(upstream, known.as_deref()).await?,
         };
         self.fingerprint = fingerprint;
-        Ok(self.publish_view(known, catalog))
+        Ok(self.publish_catalog_view(known, catalog))
     }
 
     /// Reloads the catalog after the database has changed.
@@ -191,7 +196,7 @@ impl PostgresCatalogSource {
         let has_new_code =
             known.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
         if has_new_code && self.observed.ddl.is_catalog_current() {
-            drop(self.observed.ddl.mark_ending());
+            drop(self.observed.ddl.mark_transaction_ending());
         }
         self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.omitted;
@@ -207,7 +212,9 @@ impl PostgresCatalogSource {
         upstream: &mut UpstreamConnection,
         catalog: &Arc<Catalog>,
     ) -> Result<Arc<Catalog>, DatabaseReadError> {
-        if self.unread.is_empty() || self.unread.is_subset(&locked_definitions(upstream).await?) {
+        if self.unread.is_empty()
+            || self.unread.is_subset(&query_locked_definitions(upstream).await?)
+        {
             return Ok(Arc::clone(catalog));
         }
         let reading = read_catalog(upstream, Some(Arc::clone(catalog)), &self.unread).await?;
@@ -222,7 +229,7 @@ impl PostgresCatalogSource {
 
     /// Publishes a view of `catalog` with the current findings. Returns the previous view if
     /// nothing has changed.
-    fn publish_view(
+    fn publish_catalog_view(
         &mut self,
         known: Option<Arc<DatabaseView>>,
         catalog: Arc<Catalog>,
@@ -287,7 +294,7 @@ impl DatabaseWatch {
 
 impl CatalogSource for PostgresCatalogSource {
     async fn current_view(&mut self) -> Result<Arc<DatabaseView>, String> {
-        self.refresh_view().await.map_err(|error| error.to_string())
+        self.refresh_catalog_view().await.map_err(|error| error.to_string())
     }
 
     async fn wait_for_findings(&mut self) {
@@ -295,14 +302,14 @@ impl CatalogSource for PostgresCatalogSource {
     }
 
     fn is_sampled(&self) -> bool {
-        self.sampler.is_done()
+        self.sampler.has_sampled_catalog()
     }
 
     async fn disconnect(&mut self) {
         self.sampler.disconnect();
         if let Some(mut upstream) = self.connection.take() {
             if let Some(census) = &mut self.census {
-                census.record_before_idle(&mut upstream, (self.clock)()).await;
+                census.record_census_before_disconnect(&mut upstream, (self.clock)()).await;
             }
             upstream.close().await;
         }

@@ -84,12 +84,12 @@ impl ServerCensus {
         upstream: &mut UpstreamConnection,
         now: Timestamp,
     ) -> Result<(), DatabaseReadError> {
-        let place = server_database(
+        let place = census_target(
             &self.database,
             &opened_name(&upstream.cancel_key.server, &self.database.dbname),
         );
         let count = self.credentials.connection_counts.counter_for(&place.server);
-        self.opened_history.push_back((now, count.opened()));
+        self.opened_history.push_back((now, count.opened_lower_bound()));
         while self
             .opened_history
             .get(1)
@@ -108,18 +108,18 @@ impl ServerCensus {
             counted_since: row.and_then(|row| timestamp_column(row, 1)),
             process_since: self.ports.process_since,
             opened: self.opened_history.front().map_or(0, |(_, opened)| *opened),
-            opened_max: count.opened_max(),
+            opened_max: count.opened_upper_bound(),
             is_last: false,
         };
         if (self.ports.records)(RecordBody::ServerSessions(sessions)) {
             self.last_polled = Some(now);
-            self.record_roles(upstream, place, now).await?;
+            self.record_login_roles(upstream, place, now).await?;
         }
         Ok(())
     }
 
     /// Records a last reading before the edge disconnects, so that its silence is not taken for a crash.
-    pub(super) async fn record_before_idle(
+    pub(super) async fn record_census_before_disconnect(
         &mut self,
         upstream: &mut UpstreamConnection,
         now: Timestamp,
@@ -131,7 +131,7 @@ impl ServerCensus {
         record_census_end(&self.ports, &self.database, &self.credentials);
     }
 
-    async fn record_roles(
+    async fn record_login_roles(
         &mut self,
         upstream: &mut UpstreamConnection,
         target: ServerDatabase,
@@ -168,7 +168,7 @@ impl ServerCensus {
     }
 }
 
-fn server_database(database: &Database, server: &str) -> ServerDatabase {
+fn census_target(database: &Database, server: &str) -> ServerDatabase {
     ServerDatabase {
         database: database.name.clone(),
         environment: database.environment.clone(),
@@ -183,15 +183,15 @@ pub(crate) fn record_census_end(
     credentials: &CredentialSources,
 ) {
     for server in database.servers().unwrap_or_default() {
-        let place = server_database(database, &opened_name(&server, &database.dbname));
+        let place = census_target(database, &opened_name(&server, &database.dbname));
         let count = credentials.connection_counts.counter_for(&place.server);
         (ports.records)(RecordBody::ServerSessions(ServerSessions {
             place,
             counted: None,
             counted_since: None,
             process_since: ports.process_since,
-            opened: count.opened(),
-            opened_max: count.opened_max(),
+            opened: count.opened_lower_bound(),
+            opened_max: count.opened_upper_bound(),
             is_last: true,
         }));
     }

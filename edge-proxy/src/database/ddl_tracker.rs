@@ -39,20 +39,20 @@ impl DdlTracker {
 
     /// Marks a DDL transaction as ending, until the guard is dropped.
     #[must_use]
-    pub fn mark_ending(self: &Arc<Self>) -> DdlGuard {
+    pub fn mark_transaction_ending(self: &Arc<Self>) -> DdlGuard {
         self.ending.fetch_add(1, Ordering::AcqRel);
         DdlGuard(Arc::clone(self))
     }
 
     /// Returns the number of finished DDL transactions. Call this before loading the catalog, and
-    /// pass the result to [`DdlTracker::mark_loaded`] afterwards.
+    /// pass the result to [`DdlTracker::mark_catalog_loaded`] afterwards.
     #[must_use]
-    pub fn finished_count(&self) -> u64 {
+    pub fn finished_transaction_count(&self) -> u64 {
         self.finished.load(Ordering::Acquire)
     }
 
     /// Records that the cached catalog reflects the first `changed` DDL transactions.
-    pub fn mark_loaded(&self, changed: u64) {
+    pub fn mark_catalog_loaded(&self, changed: u64) {
         self.loaded.fetch_max(changed, Ordering::AcqRel);
     }
 }
@@ -77,19 +77,19 @@ mod tests {
     fn catalog_is_fresh_only_if_loaded_after_the_ddl_finished() {
         let all = Arc::new(DdlTracker::default());
         assert_eq!(all.freshness(false), CatalogFreshness::Known);
-        let (one, other) = (all.mark_ending(), all.mark_ending());
+        let (one, other) = (all.mark_transaction_ending(), all.mark_transaction_ending());
         assert_eq!(all.freshness(false), CatalogFreshness::Changing);
         assert_eq!(all.freshness(true), CatalogFreshness::Changing, "the other one's");
-        let before = all.finished_count();
+        let before = all.finished_transaction_count();
         drop(one);
         // This reading began too early.
-        all.mark_loaded(before);
+        all.mark_catalog_loaded(before);
         assert_eq!(all.freshness(false), CatalogFreshness::Changed);
-        all.mark_loaded(all.finished_count());
+        all.mark_catalog_loaded(all.finished_transaction_count());
         assert_eq!(all.freshness(false), CatalogFreshness::Changing);
         assert_eq!(all.freshness(true), CatalogFreshness::Known, "one's own");
         drop(other);
-        all.mark_loaded(all.finished_count());
+        all.mark_catalog_loaded(all.finished_transaction_count());
         assert_eq!(all.freshness(false), CatalogFreshness::Known);
     }
 }

@@ -16,8 +16,8 @@ use writ_model::approval::impact::{DryRunResult, RowCounts};
 use writ_model::text::format_thousands;
 use writ_model::{Catalog, JointDigest, PrincipalId};
 
-use super::estimate::{EstimateRequest, planned_rows, session_context_sql};
-use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal, run_query};
+use super::estimate::{EstimateRequest, parse_explain_row_estimate, set_session_context_sql};
+use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal_connection, run_query};
 use crate::upstream::{ConnectTarget, QueryError, QueryParameters, UpstreamConnection};
 
 /// The `statement_timeout` of a dry run.
@@ -55,7 +55,7 @@ pub(crate) struct DryRuns {
 
 impl DryRuns {
     /// Returns the place for a request's result. It may already have one.
-    pub(crate) fn result_slot(&self, request: &DryRunRequest) -> SharedDryRun {
+    pub(crate) fn shared_result_slot(&self, request: &DryRunRequest) -> SharedDryRun {
         let mut shared = self.shared.lock();
         shared.retain(|_, result| result.strong_count() > 0);
         let known = shared.entry((request.digest, request.is_recheck)).or_default();
@@ -87,7 +87,8 @@ impl DryRuns {
         let began = Instant::now();
         let work = async {
             let mut upstream =
-                open_internal(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX).await?;
+                open_internal_connection(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX)
+                    .await?;
             let result = measure_impact(&mut upstream, (principal, catalog), request).await;
             // Closing would roll back too, but the locks must be gone before anybody is asked.
             let _ = run_query(&mut upstream, "ROLLBACK").await;
@@ -131,7 +132,7 @@ async fn measure_impact(
     }
     for setting in settings {
         // It may have failed in the client's session too. As an extended query, it is one statement.
-        let _ = upstream.query_with(setting, QueryParameters::default()).await;
+        let _ = upstream.query_with_parameters(setting, QueryParameters::default()).await;
     }
     let parameters = QueryParameters { types, bind_tail: bind };
     let session = EstimateRequest {
@@ -143,10 +144,14 @@ async fn measure_impact(
     };
     let strings =
         format!("SET LOCAL standard_conforming_strings = {}", names.standard_conforming_strings);
-    run_query(upstream, &format!("BEGIN READ WRITE; {}; {strings}", session_context_sql(session)))
-        .await?;
-    let plan = upstream.query_with(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
-    if planned_rows(plan)? > f64::from(ROWS_MAX) {
+    run_query(
+        upstream,
+        &format!("BEGIN READ WRITE; {}; {strings}", set_session_context_sql(session)),
+    )
+    .await?;
+    let plan =
+        upstream.query_with_parameters(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
+    if parse_explain_row_estimate(plan)? > f64::from(ROWS_MAX) {
         let reason =
             format!("the planner expects more than {} rows", format_thousands(ROWS_MAX.into()));
         return Ok(DryRunResult::not_measured(reason));
@@ -155,7 +160,9 @@ async fn measure_impact(
         return Ok(DryRunResult::not_measured("track_counts is off in the database"));
     };
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
-    upstream.query_with(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters).await?;
+    upstream
+        .query_with_parameters(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters)
+        .await?;
     run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
     let after = read_row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
     Ok(DryRunResult::Measured { tables: after.excess_over(&before) })

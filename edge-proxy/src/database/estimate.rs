@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use writ_model::PrincipalId;
 
-use super::{DatabaseReadError, open_internal, quote_ident, run_query, single_text};
+use super::{
+    DatabaseReadError, expect_single_text_value, open_internal_connection, quote_ident, run_query,
+};
 use crate::upstream::{ConnectLimits, ConnectTarget, QueryParameters, ResultRow};
 
 /// The `statement_timeout` for planning.
@@ -41,7 +43,8 @@ pub async fn estimate_rows(
     request: EstimateRequest<'_>,
 ) -> Option<f64> {
     let target = target.into();
-    let answer = tokio::time::timeout(ESTIMATE_WAIT_MAX, explain(target, request)).await;
+    let answer =
+        tokio::time::timeout(ESTIMATE_WAIT_MAX, estimate_from_explain(target, request)).await;
     match answer {
         Ok(Ok(rows)) => Some(rows),
         Ok(Err(error)) => {
@@ -54,7 +57,7 @@ pub async fn estimate_rows(
 
 /// Returns the planner's row estimate for a statement. Uses a generic plan if the statement has
 /// parameters, because their values are unknown.
-pub async fn expected_rows(
+pub async fn estimate_rows_without_values(
     target: impl Into<ConnectTarget<'_>>,
     request: EstimateRequest<'_>,
     parameters: u32,
@@ -65,7 +68,7 @@ pub async fn expected_rows(
         // More than a Bind message has room for: nobody will ever execute it.
         count if count > PARAMETERS_MAX => None,
         count => {
-            let work = explain_generic(target, request, count);
+            let work = estimate_from_generic_plan(target, request, count);
             tokio::time::timeout(ESTIMATE_WAIT_MAX, work).await.ok()?.ok()
         }
     };
@@ -74,52 +77,53 @@ pub async fn expected_rows(
     rows.map(|rows| rows as u64)
 }
 
-async fn explain_generic(
+async fn estimate_from_generic_plan(
     target: ConnectTarget<'_>,
     request: EstimateRequest<'_>,
     count: u32,
 ) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
-    let mut upstream = open_internal(target, &limits, STATEMENT_TIMEOUT).await?;
-    let path = session_context_sql(request);
+    let mut upstream = open_internal_connection(target, &limits, STATEMENT_TIMEOUT).await?;
+    let path = set_session_context_sql(request);
     let generic = "SET LOCAL plan_cache_mode = force_generic_plan";
     run_query(&mut upstream, &format!("BEGIN READ ONLY; {path}; {generic}")).await?;
     // As an extended query, so that a second statement would be refused and not run.
     let prepare = format!("PREPARE writ_estimate AS {}", request.sql);
-    upstream.query_with(&prepare, QueryParameters::default()).await?;
+    upstream.query_with_parameters(&prepare, QueryParameters::default()).await?;
     let nulls = vec!["NULL"; usize::try_from(count).unwrap_or(usize::MAX)].join(", ");
     let rows =
         run_query(&mut upstream, &format!("EXPLAIN (FORMAT JSON) EXECUTE writ_estimate ({nulls})"))
             .await;
     upstream.close().await;
-    planned_rows(rows?)
+    parse_explain_row_estimate(rows?)
 }
 
-async fn explain(
+async fn estimate_from_explain(
     target: ConnectTarget<'_>,
     request: EstimateRequest<'_>,
 ) -> Result<f64, DatabaseReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
-    let mut upstream = open_internal(target, &limits, STATEMENT_TIMEOUT).await?;
-    run_query(&mut upstream, &format!("BEGIN READ ONLY; {}", session_context_sql(request))).await?;
+    let mut upstream = open_internal_connection(target, &limits, STATEMENT_TIMEOUT).await?;
+    run_query(&mut upstream, &format!("BEGIN READ ONLY; {}", set_session_context_sql(request)))
+        .await?;
     // Always as an extended query: PostgreSQL then refuses a second statement, which would not be explained but run.
     let sql = format!("EXPLAIN (FORMAT JSON) {}", request.sql);
-    let rows = upstream.query_with(&sql, request.parameters).await;
+    let rows = upstream.query_with_parameters(&sql, request.parameters).await;
     upstream.close().await;
-    planned_rows(rows?)
+    parse_explain_row_estimate(rows?)
 }
 
-pub(super) fn planned_rows(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
-    let json = single_text(rows)?;
+pub(super) fn parse_explain_row_estimate(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
+    let json = expect_single_text_value(rows)?;
     let explained: Vec<ExplainOutput> =
         serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
     let plan = &explained.first().ok_or(DatabaseReadError::Shape)?.plan;
-    Ok(plan.changed_rows().unwrap_or(plan.rows))
+    Ok(plan.estimated_changed_rows().unwrap_or(plan.rows))
 }
 
 /// Returns SQL that sets the session's search path, principal and role. Names then resolve as in the
 /// session, row security shows the same rows, and planning runs no code as another role.
-pub(super) fn session_context_sql(request: EstimateRequest<'_>) -> String {
+pub(super) fn set_session_context_sql(request: EstimateRequest<'_>) -> String {
     let principal = request.principal.to_string().replace('\\', "\\\\").replace('\'', "''");
     let path = search_path_sql(request.search_path);
     let session = format!("{path}; SET LOCAL writ.principal = E'{principal}'");
@@ -161,8 +165,8 @@ struct ExplainPlanNode {
 impl ExplainPlanNode {
     /// Returns the total number of input rows of all ModifyTable nodes, including those in WITH.
     /// Returns `None` if the plan modifies nothing.
-    fn changed_rows(&self) -> Option<f64> {
-        let below = self.children.iter().filter_map(Self::changed_rows);
+    fn estimated_changed_rows(&self) -> Option<f64> {
+        let below = self.children.iter().filter_map(Self::estimated_changed_rows);
         let here = (self.node == "ModifyTable").then(|| {
             let feeds = self.children.iter();
             let feeds =
@@ -179,7 +183,7 @@ mod tests {
 
     fn rows(json: &str) -> Option<f64> {
         let explained: Vec<ExplainOutput> = serde_json::from_str(json).expect("a plan");
-        explained.first().and_then(|explained| explained.plan.changed_rows())
+        explained.first().and_then(|explained| explained.plan.estimated_changed_rows())
     }
 
     #[test]

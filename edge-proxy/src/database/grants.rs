@@ -12,7 +12,7 @@ use writ_edge_postgres::policy_gate::hardening::{
 use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_model::config::{Database, LoginKind};
 
-use super::{DatabaseReadError, open_reader, run_query, single_text};
+use super::{DatabaseReadError, expect_single_text_value, open_read_only_connection, run_query};
 use crate::upstream::{ConnectTarget, QueryError, UpstreamConnection};
 
 /// The time during which a repair is not repeated if it had no effect, or if somebody undid a grant. Two edges
@@ -33,7 +33,7 @@ pub(super) async fn read_privileges(
     let mut all = PrivilegesByLogin::new();
     for kind in LoginKind::LIMITED {
         let Some(login) = database.limited_login(kind) else { continue };
-        let json = single_text(
+        let json = expect_single_text_value(
             run_query(upstream, &privileges_query(&login.username, &database.username)).await?,
         )?;
         all.insert(
@@ -51,7 +51,9 @@ pub(super) async fn roles_fingerprint(
 ) -> Result<String, DatabaseReadError> {
     let mut all = String::new();
     for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited_login(kind)) {
-        all += &single_text(run_query(upstream, &role_fingerprint_query(&login.username)).await?)?;
+        all += &expect_single_text_value(
+            run_query(upstream, &role_fingerprint_query(&login.username)).await?,
+        )?;
     }
     Ok(all)
 }
@@ -59,7 +61,7 @@ pub(super) async fn roles_fingerprint(
 type Repairs = Vec<(LoginKind, RelationRepair)>;
 
 /// Returns the repairs that the roles need. Analyzing the views can take a while.
-async fn needed_repairs(state: &Arc<DatabaseState>) -> Repairs {
+async fn needed_privilege_repairs(state: &Arc<DatabaseState>) -> Repairs {
     let state = Arc::clone(state);
     let compare = move || {
         let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
@@ -114,7 +116,8 @@ impl GrantKeeper {
         {
             return None;
         }
-        let (needed, mut outcome) = (needed_repairs(state).await, RepairOutcome::default());
+        let (needed, mut outcome) =
+            (needed_privilege_repairs(state).await, RepairOutcome::default());
         let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
         self.attempts
             .iter_mut()
@@ -136,7 +139,7 @@ impl GrantKeeper {
             .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN);
         self.settled = (due.is_empty() && is_current).then(|| Arc::clone(state));
         if !due.is_empty() {
-            match self.run_repairs(target, due).await {
+            match self.run_privilege_repairs(target, due).await {
                 Ok(has_run) => outcome.has_run = has_run,
                 Err(error) => {
                     tracing::warn!(database = %target.database.name, %error, "could not update the privileges of a role")
@@ -147,12 +150,12 @@ impl GrantKeeper {
     }
 
     /// Runs each repair in a transaction of its own. Returns true if any got as far as the server could take it.
-    async fn run_repairs(
+    async fn run_privilege_repairs(
         &mut self,
         target: ConnectTarget<'_>,
         repairs: Repairs,
     ) -> Result<bool, DatabaseReadError> {
-        let (mut upstream, mut has_run) = (open_reader(target).await?, false);
+        let (mut upstream, mut has_run) = (open_read_only_connection(target).await?, false);
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
             match run_query(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
                 Ok(_) => {}

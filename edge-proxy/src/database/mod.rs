@@ -26,7 +26,7 @@ use std::time::Duration;
 pub use activity::{DatabaseClient, WatchSettings};
 pub(crate) use census::record_census_end as end_census;
 pub use census::{AuditRecordSink, CensusPorts};
-pub use estimate::{EstimateRequest, estimate_rows, expected_rows};
+pub use estimate::{EstimateRequest, estimate_rows, estimate_rows_without_values};
 pub use watch::DatabaseWatch;
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER_REASON, ColumnClassification};
@@ -124,7 +124,7 @@ enum DatabaseReadError {
 ///
 /// The settings are startup parameters. A `SET` would stay behind on a pooler's server connection and break its next client.
 /// Client sessions depend on startup parameters too, so a server that does not apply them is refused.
-async fn open_internal(
+async fn open_internal_connection(
     target: ConnectTarget<'_>,
     limits: &ConnectLimits,
     statement_timeout: Duration,
@@ -148,7 +148,7 @@ async fn open_internal(
         connected => connected?,
     };
     let applied = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
-    if single_text(run_query(&mut upstream, applied).await?)? != "on" {
+    if expect_single_text_value(run_query(&mut upstream, applied).await?)? != "on" {
         upstream.close().await;
         return Err(DatabaseReadError::Pooler);
     }
@@ -156,8 +156,10 @@ async fn open_internal(
 }
 
 /// Opens a session that reads a database.
-async fn open_reader(target: ConnectTarget<'_>) -> Result<UpstreamConnection, DatabaseReadError> {
-    open_internal(target, &READER_CONNECT_LIMITS, STATEMENT_TIMEOUT).await
+async fn open_read_only_connection(
+    target: ConnectTarget<'_>,
+) -> Result<UpstreamConnection, DatabaseReadError> {
+    open_internal_connection(target, &READER_CONNECT_LIMITS, STATEMENT_TIMEOUT).await
 }
 
 /// Runs one simple query with a timeout. After an error, drop the connection unless the error
@@ -173,7 +175,7 @@ async fn run_query(
 }
 
 /// Returns the text value of a result that has exactly one row and one column.
-fn single_text(rows: Vec<ResultRow>) -> Result<String, DatabaseReadError> {
+fn expect_single_text_value(rows: Vec<ResultRow>) -> Result<String, DatabaseReadError> {
     let [row]: [ResultRow; 1] = rows.try_into().map_err(|_| DatabaseReadError::Shape)?;
     let [value]: [Option<Vec<u8>>; 1] = row.try_into().map_err(|_| DatabaseReadError::Shape)?;
     String::from_utf8(value.ok_or(DatabaseReadError::Shape)?).map_err(|_| DatabaseReadError::Shape)

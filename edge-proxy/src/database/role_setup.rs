@@ -5,7 +5,7 @@ use std::time::Duration;
 use writ_model::config::{CredentialRef, Database, LimitedLogin, UpstreamTls};
 use writ_model::credential::CloudCredential;
 
-use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal};
+use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal_connection};
 use crate::upstream::{ConnectTarget, CredentialSources, QueryError, read_password};
 
 /// The time that the script may take. It grants each column of each table.
@@ -38,11 +38,11 @@ pub async fn set_up_roles(
     let (mut sql, mut plain_sql) = (start.clone(), start);
     for database in &entries {
         let [hashed, plain] =
-            login_statements(ConnectTarget { database, credentials }).await.map_err(failed)?;
+            enable_role_login_sql(ConnectTarget { database, credentials }).await.map_err(failed)?;
         sql += &hashed;
         plain_sql += &plain;
     }
-    let mut upstream = open_internal(
+    let mut upstream = open_internal_connection(
         ConnectTarget { database: admin, credentials },
         &READER_CONNECT_LIMITS,
         SCRIPT_TIME_MAX,
@@ -72,7 +72,7 @@ pub async fn set_up_roles(
         Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
     }
     for database in &entries {
-        let opened = open_internal(
+        let opened = open_internal_connection(
             ConnectTarget { database, credentials },
             &READER_CONNECT_LIMITS,
             SCRIPT_TIME_MAX,
@@ -90,7 +90,9 @@ pub async fn set_up_roles(
 }
 
 /// Returns the statement that lets a role log in: with a hash, which keeps the password out of the server's log, and without.
-async fn login_statements(target: ConnectTarget<'_>) -> Result<[String; 2], DatabaseReadError> {
+async fn enable_role_login_sql(
+    target: ConnectTarget<'_>,
+) -> Result<[String; 2], DatabaseReadError> {
     let role = super::quote_ident(&target.database.username);
     Ok(match target.database.credential {
         CredentialRef::Cloud(CloudCredential::RdsIam(_)) => {

@@ -13,7 +13,7 @@ use writ_model::config::{ColumnClassification, Database};
 
 use super::sample::{DatabaseFindings, sample_due_tables};
 use super::table_growth::RowCounts;
-use super::{ColumnClassifierFn, DatabaseReadError, open_reader};
+use super::{ColumnClassifierFn, DatabaseReadError, open_read_only_connection};
 use crate::upstream::{ConnectTarget, CredentialSources, UpstreamConnection};
 
 /// The interval at which empty tables are sampled again.
@@ -78,7 +78,7 @@ impl TableSamplerHandle {
     }
 
     /// Returns true if a catalog has been sampled since the task last disconnected.
-    pub(super) fn is_done(&self) -> bool {
+    pub(super) fn has_sampled_catalog(&self) -> bool {
         self.done.borrow().is_some()
     }
 
@@ -96,7 +96,7 @@ impl TableSamplerHandle {
 
     /// Returns the findings for a catalog's tables, and whether all of them have been sampled.
     pub(super) fn findings_for(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
-        self.findings.lock().for_catalog(catalog)
+        self.findings.lock().findings_for_catalog(catalog)
     }
 }
 
@@ -128,7 +128,7 @@ impl TableSamplerTask {
             let Some(catalog) = self.catalogs.borrow_and_update().clone() else {
                 self.done.send_if_modified(|it| it.take().is_some());
                 if let Some(upstream) = self.connection.take() {
-                    self.findings.lock().schedule_empty_tables();
+                    self.findings.lock().schedule_empty_table_resampling();
                     upstream.close().await;
                 }
                 continue;
@@ -160,13 +160,13 @@ impl TableSamplerTask {
             None => {
                 let target =
                     ConnectTarget { database: &self.database, credentials: &self.credentials };
-                open_reader(target).await?
+                open_read_only_connection(target).await?
             }
         };
         let before = self.findings.lock().revision();
         if is_tick {
             let counts = RowCounts::fetch(&mut upstream).await?;
-            self.findings.lock().schedule_grown_tables(
+            self.findings.lock().schedule_grown_table_resampling(
                 &counts,
                 catalog,
                 self.done.borrow().is_none(),
@@ -174,7 +174,7 @@ impl TableSamplerTask {
         }
         if self.empty_sampled_at.elapsed() >= EMPTY_TABLE_RESAMPLE_INTERVAL {
             self.empty_sampled_at = Instant::now();
-            self.findings.lock().schedule_empty_tables();
+            self.findings.lock().schedule_empty_table_resampling();
         }
         let wanted = &self.catalogs;
         let is_over = || wanted.has_changed().unwrap_or(true);

@@ -35,7 +35,7 @@ pub(crate) async fn connect(
     };
     let login = LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main);
     let target = served
-        .session_target(login)
+        .connect_target_for_login(login)
         .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
     let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
         .await
@@ -43,7 +43,7 @@ pub(crate) async fn connect(
             ConnectError::Server(server)
                 if parameters.iter().any(|(name, _)| name == ROLE_PARAMETER) =>
             {
-                assume_role_refusal(name, &server.to_string())
+                set_role_failed_refusal(name, &server.to_string())
             }
             // The server rejected the value of one of the client's startup parameters.
             ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
@@ -113,7 +113,7 @@ pub(crate) fn pool_acquire_refusal(
 /// Returns the error for a database whose catalog has not been loaded yet.
 pub(crate) fn not_ready_refusal(served: &DatabaseHandle) -> ClientRefusal {
     let database = served.database().name.as_str();
-    if !served.watch().is_behind_pooler() {
+    if !served.catalog_watcher().is_behind_pooler() {
         return unreachable_refusal(database);
     }
     ClientRefusal::new(
@@ -132,7 +132,7 @@ pub(crate) fn unreachable_refusal(database: &str) -> ClientRefusal {
 }
 
 /// Logs and returns the error for a session that cannot assume its role.
-pub(crate) fn assume_role_refusal(database: &str, reason: &str) -> ClientRefusal {
+pub(crate) fn set_role_failed_refusal(database: &str, reason: &str) -> ClientRefusal {
     tracing::warn!(database, reason, "a session could not act as its role");
     ClientRefusal::new(
         sqlstate::UPSTREAM_UNREACHABLE,

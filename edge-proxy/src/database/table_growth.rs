@@ -120,7 +120,7 @@ impl SampleSchedule {
     }
 
     /// Increases the backoff, because this sample changed none of the findings of `before`.
-    pub(super) fn back_off_from(self, before: &Self) -> Self {
+    pub(super) fn with_longer_backoff_than(self, before: &Self) -> Self {
         Self { unchanged_samples: before.unchanged_samples.saturating_add(1), ..self }
     }
 
@@ -130,12 +130,12 @@ impl SampleSchedule {
     }
 
     /// Returns the number of rows in the table at the time of the sample.
-    pub(super) fn rows(&self) -> u64 {
+    pub(super) fn row_count_at_sample(&self) -> u64 {
         self.rows
     }
 
     /// Restarts and increases the backoff after a failed attempt to sample again.
-    pub(super) fn postpone(self) -> Self {
+    pub(super) fn back_off_after_failure(self) -> Self {
         Self {
             sampled_at: Instant::now(),
             unchanged_samples: self.unchanged_samples.saturating_add(1),
@@ -157,7 +157,7 @@ impl SampleSchedule {
     }
 
     /// Like [`Self::needs_resample`], without a backoff.
-    pub(super) fn may_need_resample(&self, now: TableRowStats) -> bool {
+    pub(super) fn needs_resample_ignoring_backoff(&self, now: TableRowStats) -> bool {
         self.needs_resample_after(now, Duration::MAX) || now.written < self.written
     }
 
@@ -224,7 +224,7 @@ mod tests {
     fn resampling_backs_off_while_findings_stay_the_same() {
         let mut look = SampleSchedule::new(rows(10, 10), 10);
         for _ in 0..40 {
-            look = SampleSchedule::new(rows(10, 10), 10).back_off_from(&look);
+            look = SampleSchedule::new(rows(10, 10), 10).with_longer_backoff_than(&look);
         }
         assert!(!look.needs_resample_after(rows(1_000, 10), RESAMPLE_DELAY_MAX / 2));
         assert!(look.needs_resample_after(rows(1_000, 10), RESAMPLE_DELAY_MAX));

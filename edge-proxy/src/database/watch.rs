@@ -80,7 +80,7 @@ impl DatabaseWatch {
     /// Returns a receiver for the latest view, which is `None` until the database has been read
     /// once. The last view is kept while the database is unreachable.
     #[must_use]
-    pub fn view(&self) -> watch::Receiver<Option<Arc<DatabaseView>>> {
+    pub fn subscribe_to_catalog_view(&self) -> watch::Receiver<Option<Arc<DatabaseView>>> {
         self.view.clone()
     }
 
@@ -96,7 +96,7 @@ impl DatabaseWatch {
     }
 
     /// Waits until the view has all changes from the time in which the database was idle. Returns false on timeout.
-    pub(super) async fn catch_up(&self) -> bool {
+    pub(super) async fn wait_until_caught_up(&self) -> bool {
         let _client = self.register_client();
         tokio::time::timeout(
             CATCH_UP_WAIT_MAX,
@@ -108,19 +108,19 @@ impl DatabaseWatch {
 
     /// Returns the tracker of the DDL that the latest view may lack.
     #[must_use]
-    pub fn ddl(&self) -> &Arc<DdlTracker> {
+    pub fn ddl_tracker(&self) -> &Arc<DdlTracker> {
         &self.observed.ddl
     }
 
     /// Returns the time at which the latest view was last confirmed to match the database.
     #[must_use]
-    pub fn as_of(&self) -> Timestamp {
+    pub fn catalog_confirmed_at(&self) -> Timestamp {
         Timestamp(self.observed.as_of.load(Ordering::Relaxed))
     }
 
     /// Returns the duration of the last check for catalog changes.
     #[must_use]
-    pub fn check_duration(&self) -> DurationMs {
+    pub fn last_catalog_check_duration(&self) -> DurationMs {
         Timestamp(self.observed.check_micros.load(Ordering::Relaxed)).since(Timestamp(0))
     }
 
@@ -161,7 +161,7 @@ impl DatabaseWatch {
 }
 
 /// Returns the pause between two checks of a catalog that is too large to check every second.
-fn large_catalog_interval(catalog: &Catalog) -> Option<Duration> {
+fn large_catalog_poll_interval(catalog: &Catalog) -> Option<Duration> {
     let columns: usize = catalog.relations().iter().map(|relation| relation.columns.len()).sum();
     let pause = POLL_INTERVAL * u32::try_from(columns).unwrap_or(u32::MAX) / COLUMNS_PER_POLL;
     (pause > POLL_INTERVAL).then(|| pause.min(POLL_INTERVAL_MAX))
@@ -214,7 +214,7 @@ impl<S: CatalogSource> WatchTask<S> {
             let is_sampled = self.source.is_sampled();
             let answer = self.source.current_view().await;
             if let Some(pause) =
-                answer.as_ref().ok().and_then(|view| large_catalog_interval(&view.catalog))
+                answer.as_ref().ok().and_then(|view| large_catalog_poll_interval(&view.catalog))
             {
                 ticks.reset_after(pause);
             }
@@ -232,7 +232,7 @@ impl<S: CatalogSource> WatchTask<S> {
             }
             if let Ok(view) = answer
                 && is_sampled
-                && self.observed.activity.mark_caught_up(idle_after)
+                && self.observed.activity.mark_caught_up_and_check_idle(idle_after)
             {
                 tracing::info!(database = %self.database, "the database has no clients; disconnecting");
                 self.source.disconnect().await;

@@ -57,7 +57,7 @@ impl VerifiedIdentity {
     }
 
     /// Returns the facts of the login, if the client's token comes from single sign-on.
-    pub(crate) fn authentication(&self) -> Option<&AuthenticationFacts> {
+    pub(crate) fn sso_authentication_facts(&self) -> Option<&AuthenticationFacts> {
         match &self.credential {
             PresentedCredential::Token(token) => token.authentication(),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
@@ -74,7 +74,7 @@ impl VerifiedIdentity {
 
     /// Returns true if the client's access depends on `id`: the client is that principal, acts on
     /// its behalf, or has a token that it issued.
-    pub(crate) fn depends_on(&self, id: &PrincipalId) -> bool {
+    pub(crate) fn depends_on_principal(&self, id: &PrincipalId) -> bool {
         let issued_by = match &self.credential {
             PresentedCredential::Token(token) => token.issued_by(),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
@@ -84,7 +84,7 @@ impl VerifiedIdentity {
 
     /// Returns every id whose revocation ends this session: the principals that it depends on, and
     /// its token.
-    pub(crate) fn revocation_ids(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn principal_and_token_ids(&self) -> impl Iterator<Item = String> {
         let token = match &self.credential {
             PresentedCredential::Token(token) => Some(token),
             PresentedCredential::Password(_) | PresentedCredential::Certificate(..) => None,
@@ -141,7 +141,9 @@ mod tests {
     use super::*;
     use crate::identity::client_certificates::tests::{Issuer, ca, issue_cert, params};
     use crate::open_sessions::mailbox::EventReceiver;
-    use crate::open_sessions::registry::testing::{config, register_unchecked, session_handle};
+    use crate::open_sessions::registry::testing::{
+        config_with_principal, register_unchecked, session_handle,
+    };
     use crate::open_sessions::registry::{SessionEvent, SessionRegistration, SessionRegistry};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
@@ -176,17 +178,17 @@ mod tests {
 
     #[test]
     fn token_session_ends_when_the_tokens_issuer_is_revoked() {
-        let mut all = config("service:robot", false);
-        all.principals.extend(config("user:ada", false).principals);
+        let mut all = config_with_principal("service:robot", false);
+        all.principals.extend(config_with_principal("user:ada", false).principals);
         let sessions = Arc::new(SessionRegistry::default());
         let (_place, mut told) =
             open_session(&sessions, PresentedCredential::Token(token(&mut all).into()));
         sessions.end_revoked_sessions(&all);
-        sessions.revoke(&"user:dana".parse().expect("an id"));
+        sessions.end_sessions_depending_on(&"user:dana".parse().expect("an id"));
         assert!(told.try_recv().is_none(), "control: also after the token's own time");
-        sessions.revoke(&"user:ada".parse().expect("an id"));
+        sessions.end_sessions_depending_on(&"user:ada".parse().expect("an id"));
         assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)));
-        all.principals.extend(config("user:ada", true).principals);
+        all.principals.extend(config_with_principal("user:ada", true).principals);
         sessions.end_revoked_sessions(&all);
         assert!(matches!(told.try_recv(), Some(SessionEvent::Revoked)), "where that was missed");
     }
@@ -200,7 +202,10 @@ mod tests {
             protected: Some(true),
             logins: LoginOptions { certificates, oauth: None },
         };
-        EdgeConfig { environment: Some(environment), ..config("service:robot", false) }
+        EdgeConfig {
+            environment: Some(environment),
+            ..config_with_principal("service:robot", false)
+        }
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) struct ClientOrigin {
 }
 
 /// Describes an authenticated client to the gate.
-pub(crate) fn connecting_client(
+pub(crate) fn describe_client_for_policy(
     (principal, authentication, delegation): (
         &PrincipalId,
         Option<&AuthenticationFacts>,
@@ -53,7 +53,7 @@ pub(crate) fn connecting_client(
 
 /// Returns the name under which a client's sessions and statement rate are limited. An agent has
 /// separate limits for each person, so that one person's agent cannot lock out another's.
-pub(crate) fn limit_key(proven: &VerifiedIdentity) -> PrincipalId {
+pub(crate) fn session_and_rate_limit_key(proven: &VerifiedIdentity) -> PrincipalId {
     let own = proven.principal();
     let for_person = proven.delegation().map(|it| format!("{own}/{}", it.person.name()));
     for_person.and_then(|name| name.parse().ok()).unwrap_or_else(|| own.clone())
@@ -61,7 +61,7 @@ pub(crate) fn limit_key(proven: &VerifiedIdentity) -> PrincipalId {
 
 impl LoginService {
     /// Returns the delegation for the session's audit records. Fails if the lake could not store it.
-    pub(crate) fn recorded_delegation(
+    pub(crate) fn delegation_for_audit_record(
         &self,
         proven: &VerifiedIdentity,
         channel: SessionChannel,
@@ -87,8 +87,11 @@ impl LoginService {
         let Some(deployment) = proven.delegation().filter(|it| it.deployment.is_some()) else {
             return Ok(None);
         };
-        let begun =
-            self.services.approvals.follow_deployment(deployment, served, &self.databases).await;
+        let begun = self
+            .services
+            .approvals
+            .start_tracking_deployment(deployment, served, &self.databases)
+            .await;
         begun.map(Some).map_err(|reason| {
             let reason = format!("the schema could not be read before the deployment: {reason}");
             ClientRefusal::new(sqlstate::UNAVAILABLE, reason, "connect again")
@@ -96,7 +99,7 @@ impl LoginService {
     }
 
     /// Ends a session when its delegation does, even if it is idle or its statement is running.
-    pub(crate) fn end_with_delegation(
+    pub(crate) fn spawn_delegation_expiry_task(
         &self,
         delegation: &Delegation,
         events: EventSender,

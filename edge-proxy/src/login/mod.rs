@@ -47,15 +47,18 @@ pub(crate) struct RegisteredSession {
 }
 
 /// Returns the controls on a user's session, for its audit record. A deployment is a program's session.
-pub(crate) fn recorded_controls(
+pub(crate) fn session_controls_for_audit(
     terms: &writ_model::limits::SessionTerms,
     proven: &VerifiedIdentity,
 ) -> Option<SessionControls> {
     let [idle_timeout_seconds, max_session_seconds] =
         [terms.idle_timeout, terms.max_session].map(|it| it.map_or(0, |it| it.0.div_ceil(1_000)));
     // The pack lists them with commas.
-    let methods =
-        proven.authentication().into_iter().flat_map(|it| &it.amr).filter(|it| !it.contains(','));
+    let methods = proven
+        .sso_authentication_facts()
+        .into_iter()
+        .flat_map(|it| &it.amr)
+        .filter(|it| !it.contains(','));
     (proven.principal().kind() == writ_model::PrincipalKind::User && proven.delegation().is_none())
         .then(|| SessionControls {
             idle_timeout_seconds,
@@ -109,7 +112,7 @@ pub(crate) struct AdmittedLogin {
 
 impl AdmittedLogin {
     /// Returns the session's identity and origin for its records.
-    pub(crate) fn profile(
+    pub(crate) fn session_profile(
         &self,
         origin: &ClientOrigin,
         actor: &Actor,
@@ -130,7 +133,7 @@ impl AdmittedLogin {
     }
 }
 
-/// A session whose start is recorded. It keeps its places until [`LoginService::close`].
+/// A session whose start is recorded. It keeps its places until [`LoginService::close_session`].
 pub(crate) struct RecordedSession {
     id: SessionId,
     opened_at: Timestamp,
@@ -141,7 +144,7 @@ pub(crate) struct RecordedSession {
 impl LoginService {
     /// Returns the number of connections that have not finished logging in.
     #[must_use]
-    pub fn pending_logins(&self) -> usize {
+    pub fn pending_login_count(&self) -> usize {
         let most = self.sessions_max.min(Semaphore::MAX_PERMITS);
         let opening =
             PENDING_HANDSHAKES_MAX.saturating_sub(self.handshake_permits.available_permits());
@@ -150,8 +153,8 @@ impl LoginService {
     }
 
     /// Takes one of the `sessions_max` permits. It comes before authentication, so that concurrent logins count.
-    pub(crate) fn reserve(&self) -> Result<OwnedSemaphorePermit, ClientRefusal> {
-        self.drain.check_accepting()?;
+    pub(crate) fn reserve_session_permit(&self) -> Result<OwnedSemaphorePermit, ClientRefusal> {
+        self.drain.check_accepting_sessions()?;
         Arc::clone(&self.session_permits).try_acquire_owned().map_err(|_| {
             self.services.metrics.count_limit_refusal(LimitKind::Sessions);
             ClientRefusal::new(
@@ -170,10 +173,11 @@ impl LoginService {
         database: &str,
         channel: SessionChannel,
     ) -> Result<AdmittedLogin, ClientRefusal> {
-        let delegation = self.recorded_delegation(&proven, channel)?;
-        let (slot, served) =
-            self.take_session_slot(&delegation::limit_key(&proven), database).await?;
-        let guards = (reserved, served.watch().register_client());
+        let delegation = self.delegation_for_audit_record(&proven, channel)?;
+        let (slot, served) = self
+            .take_session_slot(&delegation::session_and_rate_limit_key(&proven), database)
+            .await?;
+        let guards = (reserved, served.catalog_watcher().register_client());
         Ok(AdmittedLogin { identity: Arc::new(proven), database: served, slot, delegation, guards })
     }
 
@@ -187,18 +191,18 @@ impl LoginService {
             self.services.metrics.count_limit_refusal(limit);
             refused
         };
-        let mut seat = self.limits.acquire_slot(principal).map_err(limited)?;
-        let served = self.ready_database(wanted).await?;
+        let mut seat = self.limits.acquire_session_slot(principal).map_err(limited)?;
+        let served = self.wait_for_ready_database(wanted).await?;
         let available =
-            served.pool().map_or(served.watch().connections_max(), |_| self.sessions_max);
+            served.pool().map_or(served.catalog_watcher().connections_max(), |_| self.sessions_max);
         self.limits
-            .reserve_in_database(&mut seat, principal, &served.database().name, available)
+            .reserve_database_session_slot(&mut seat, principal, &served.database().name, available)
             .map_err(limited)?;
         Ok((seat, served))
     }
 
     /// Returns a database once its catalog is loaded.
-    pub(crate) async fn ready_database(
+    pub(crate) async fn wait_for_ready_database(
         &self,
         name: &str,
     ) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
@@ -222,7 +226,7 @@ impl LoginService {
 
     /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
     /// revocation or drain that it may have missed.
-    pub(crate) fn register(
+    pub(crate) fn register_session(
         &self,
         admitted: &AdmittedLogin,
         profile: &SessionProfile,
@@ -242,14 +246,14 @@ impl LoginService {
         };
         let newest = || self.databases.config();
         let registration = self.sessions.register(reach, &newest).ok_or_else(revoked_refusal)?;
-        if let Some(event) = self.drain.missed_event() {
+        if let Some(event) = self.drain.current_drain_or_removal_event() {
             let _ = events.send(event);
         }
         Ok(RegisteredSession { registration, cancel_key, opened_at, events: (events, incoming) })
     }
 
     /// Records the start of a session, and returns its supervisor, which enforces `terms` and the end of its delegation.
-    pub(crate) fn open(
+    pub(crate) fn open_session(
         &self,
         (admitted, registered): (AdmittedLogin, RegisteredSession),
         profile: &SessionProfile,
@@ -260,8 +264,8 @@ impl LoginService {
         let AdmittedLogin { identity, slot, guards, .. } = admitted;
         let RegisteredSession { registration, opened_at, events, .. } = registered;
         let (authentication, controls) =
-            (identity.method().as_str().to_owned(), recorded_controls(terms, &identity));
-        trace.finish_opened(profile, &authentication, tls);
+            (identity.method().as_str().to_owned(), session_controls_for_audit(terms, &identity));
+        trace.finish_successful_login(profile, &authentication, tls);
         self.services.journal.record_session_opened(
             opened_at,
             SessionOpened { session: profile.clone(), authentication, tls, epoch, controls },
@@ -269,8 +273,9 @@ impl LoginService {
         self.services.metrics.sessions.add(1);
         self.services.metrics.sessions_opened.add(1);
         self.services.metrics.login.observe_since(trace.started_at());
-        let ending = identity.delegation().map(|it| self.end_with_delegation(it, events.0.clone()));
-        let buffers = BufferShare::new(self.limits.buffers());
+        let ending =
+            identity.delegation().map(|it| self.spawn_delegation_expiry_task(it, events.0.clone()));
+        let buffers = BufferShare::new(self.limits.buffer_budget());
         let mut supervisor = SessionSupervisor::new(Arc::clone(&self.services), events, buffers);
         supervisor.start_time_limits(terms, opened_at);
         (
@@ -285,7 +290,7 @@ impl LoginService {
     }
 
     /// Records the end of a session, and then gives up its places.
-    pub(crate) fn close(
+    pub(crate) fn close_session(
         &self,
         session: RecordedSession,
         SessionSummary { reason, statements }: SessionSummary,
@@ -309,6 +314,6 @@ impl LoginService {
         let (client_address, sqlstate) = (address.to_string(), refusal.code.0.to_owned());
         let refused =
             ConnectionRefused { client_address, user, database, sqlstate, reason: refusal.reason };
-        self.services.journal.record_refusal((self.services.clock)(), refused);
+        self.services.journal.record_connection_refused((self.services.clock)(), refused);
     }
 }

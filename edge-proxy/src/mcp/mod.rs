@@ -31,7 +31,7 @@ use writ_proto::v1::{self, ApprovalStatus};
 
 use crate::accept::acceptor::ClientAcceptor;
 use crate::database::registry::DatabaseHandle;
-use crate::login::delegation::{ClientOrigin, connecting_client};
+use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
 use crate::mcp::postgres_client::PostgresClient;
 use crate::refusal::{ClientRefusal, no_config_refusal};
 use crate::start_error::StartError;
@@ -115,8 +115,11 @@ impl EdgeGateway {
         database: Arc<DatabaseHandle>,
     ) -> Result<PolicyGate, Refusal> {
         let facts = (&caller.agent, caller.authentication.as_ref(), Some(&caller.delegation));
-        let client =
-            connecting_client(facts, (caller.address, SessionChannel::Query), MCP_APPLICATION_NAME);
+        let client = describe_client_for_policy(
+            facts,
+            (caller.address, SessionChannel::Query),
+            MCP_APPLICATION_NAME,
+        );
         PolicyGate::connect(database, client, SessionNames::default(), self.now()).map_err(
             |denial| Refusal::from_sqlstate(sqlstate::REFUSED.0, denial.reason, denial.next_step),
         )
@@ -222,13 +225,13 @@ impl Gateway for EdgeGateway {
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
         let gate = self.gate_for_caller(
             caller,
-            self.acceptor.login.ready_database(database).await.map_err(to_mcp_refusal)?,
+            self.acceptor.login.wait_for_ready_database(database).await.map_err(to_mcp_refusal)?,
         )?;
         let search = search.to_lowercase();
         let described = tokio::task::spawn_blocking(move || {
             let tables = gate.catalog().relations().iter();
             let mut found: Vec<_> =
-                tables.filter_map(|it| Some((search_rank(it, &search)?, it))).collect();
+                tables.filter_map(|it| Some((relation_search_rank(it, &search)?, it))).collect();
             found.sort_by_key(|(rank, it)| (*rank, &it.schema, &it.name));
             let examined = found.iter().take(TABLES_EXAMINED_MAX);
             let mut readable = examined.filter_map(|(_, it)| describe_table(&gate, it));
@@ -312,7 +315,7 @@ impl Gateway for EdgeGateway {
             .login
             .services
             .approvals
-            .withdraw(&request.id, &request.statement, reason)
+            .withdraw_from_request(&request.id, &request.statement, reason)
             .await;
     }
 
@@ -325,13 +328,13 @@ impl Gateway for EdgeGateway {
             sqlstate: sqlstate.to_owned(),
             reason,
         };
-        self.acceptor.login.services.journal.record_refusal(self.now(), refused);
+        self.acceptor.login.services.journal.record_connection_refused(self.now(), refused);
     }
 }
 
 /// Returns how well a user's relation matches a lower-case search, best first, or `None` if it does
 /// not match.
-fn search_rank(relation: &Relation, search: &str) -> Option<u8> {
+fn relation_search_rank(relation: &Relation, search: &str) -> Option<u8> {
     if relation.is_system() || relation.schema.starts_with("pg_") || relation.columns.is_empty() {
         return None;
     }

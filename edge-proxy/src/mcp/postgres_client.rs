@@ -103,7 +103,7 @@ impl PostgresClient {
     }
 
     /// Sends messages that end with Sync, and adds the replies to `completed`.
-    async fn send_and_collect(
+    async fn send_and_collect_replies(
         &mut self,
         messages: io::Result<BytesMut>,
         mut completed: Completed,
@@ -125,7 +125,7 @@ impl PostgresClient {
                     completed.rows.truncated |= body.len() as u64 == MESSAGE_BYTES_MAX;
                 }
                 b'C' => completed.command = take_cstring(&mut &body[..]),
-                b'N' => match Diagnostic(&body).detail_value("request") {
+                b'N' => match Diagnostic(&body).value_in_detail_field("request") {
                     Some(request) => on_held(&request),
                     None => completed.rows.add_notice(&Diagnostic(&body).field(b'M')),
                 },
@@ -152,13 +152,15 @@ impl GatewaySession for PostgresClient {
         self.is_running = true;
         // Parse goes first, by itself. If it is refused, the other messages would each leave an audit
         // record too. Its Sync also releases the tables' locks before any wait for approval.
-        let result =
-            match self.send_and_collect(encode_parse(sql), Completed::default(), &on_held).await {
-                Ok(Ok(parsed)) => {
-                    self.send_and_collect(encode_execute(rows_max), parsed, &on_held).await
-                }
-                failed => failed,
-            };
+        let result = match self
+            .send_and_collect_replies(encode_parse(sql), Completed::default(), &on_held)
+            .await
+        {
+            Ok(Ok(parsed)) => {
+                self.send_and_collect_replies(encode_execute(rows_max), parsed, &on_held).await
+            }
+            failed => failed,
+        };
         let result = result.unwrap_or_else(|_| Err(Failed::Lost(session_ended_refusal())));
         self.is_running = matches!(result, Err(Failed::Lost(_)));
         result
@@ -251,7 +253,7 @@ impl Diagnostic<'_> {
     }
 
     /// Returns a value from the DETAIL that Writ gives its own messages: `rule=… request=… epoch=…`.
-    fn detail_value(&self, name: &str) -> Option<String> {
+    fn value_in_detail_field(&self, name: &str) -> Option<String> {
         // The database names the source file of every message that it raises.
         let detail = Some(self.field(b'D')).filter(|_| self.field(b'F').is_empty())?;
         let value = detail.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
@@ -263,7 +265,7 @@ impl Diagnostic<'_> {
     }
 
     fn to_refusal(&self) -> Refusal {
-        let (rule, detail) = (self.detail_value("rule"), self.field(b'D'));
+        let (rule, detail) = (self.value_in_detail_field("rule"), self.field(b'D'));
         let message = match rule.is_some() || detail.is_empty() {
             true => self.field(b'M'),
             false => format!("{}: {detail}", self.field(b'M')),

@@ -27,7 +27,7 @@ pub async fn list_sessions(sessions: &SessionRegistry, ask: v1::ListSessions) ->
     let (tell, heard) = mpsc::unbounded_channel();
     let asked = sessions.request_activity(&session, &tell);
     drop(tell);
-    let answers = collect_reports(heard, asked.len()).await;
+    let answers = collect_activity_reports(heard, asked.len()).await;
     let mut listed: Vec<v1::LiveSession> = asked
         .iter()
         .map(|reach| {
@@ -44,7 +44,7 @@ pub async fn list_sessions(sessions: &SessionRegistry, ask: v1::ListSessions) ->
     v1::LiveSessions { number, sessions: listed, omitted_sessions: left_off }
 }
 
-async fn collect_reports(
+async fn collect_activity_reports(
     mut heard: mpsc::UnboundedReceiver<ActivityReport>,
     count: usize,
 ) -> HashMap<SessionId, ActivityReport> {

@@ -166,8 +166,9 @@ impl SessionRegistry {
         let place = self.insert_session(reach);
         // Check early revocations before the configuration. One is dropped only after the
         // configuration contains it.
-        let is_its =
-            |revoked: &v1::Revocation| proven.revocation_ids().any(|own| own == revoked.ground);
+        let is_its = |revoked: &v1::Revocation| {
+            proven.principal_and_token_ids().any(|own| own == revoked.ground)
+        };
         let is_revoked = self.early_revocations.lock().iter().any(is_its);
         newest()
             .is_some_and(|config| !is_revoked && proven.is_valid_under(&config))
@@ -208,11 +209,15 @@ impl SessionRegistry {
     }
 
     /// Returns a test for whether [`Self::stop_own_session`] would find a session of `principal` under a process id.
-    pub fn ownership_predicate(self: &Arc<Self>, principal: PrincipalId) -> OwnSessionPredicate {
+    pub fn session_ownership_check(
+        self: &Arc<Self>,
+        principal: PrincipalId,
+    ) -> OwnSessionPredicate {
         let sessions = Arc::clone(self);
         Box::new(move |process_id| {
             let open = sessions.open.lock();
-            open.get(&process_id).is_some_and(|open| open.handle.identity.depends_on(&principal))
+            open.get(&process_id)
+                .is_some_and(|open| open.handle.identity.depends_on_principal(&principal))
         })
     }
 
@@ -225,8 +230,9 @@ impl SessionRegistry {
         now: Timestamp,
     ) -> bool {
         let open = self.open.lock();
-        let Some(RegistryEntry { handle, cancels }) =
-            open.get(&stop.process_id).filter(|open| open.handle.identity.depends_on(principal))
+        let Some(RegistryEntry { handle, cancels }) = open
+            .get(&stop.process_id)
+            .filter(|open| open.handle.identity.depends_on_principal(principal))
         else {
             return false;
         };
@@ -243,9 +249,9 @@ impl SessionRegistry {
 
     /// Ends the sessions of `principal`, those that act on its behalf, and those that use a token
     /// that it issued.
-    pub fn revoke(&self, principal: &PrincipalId) {
+    pub fn end_sessions_depending_on(&self, principal: &PrincipalId) {
         for RegistryEntry { handle, .. } in
-            self.open.lock().values().filter(|o| o.handle.identity.depends_on(principal))
+            self.open.lock().values().filter(|o| o.handle.identity.depends_on_principal(principal))
         {
             let _ = handle.events.send(SessionEvent::Revoked);
         }
@@ -253,7 +259,7 @@ impl SessionRegistry {
 
     /// Ends the sessions that depend on a revoked principal or token. Refuses new ones until the
     /// configuration with that revocation arrives.
-    pub(crate) fn apply_early_revocation(
+    pub(crate) fn apply_revocation_before_config(
         &self,
         revocation: v1::Revocation,
         newest: CurrentConfigFn<'_>,
@@ -268,7 +274,7 @@ impl SessionRegistry {
             ahead.push(revocation);
         }
         for (proven, events) in self.snapshot() {
-            if proven.revocation_ids().any(|own| own == ground) {
+            if proven.principal_and_token_ids().any(|own| own == ground) {
                 let _ = events.send(SessionEvent::Revoked);
             }
         }
@@ -279,7 +285,7 @@ impl SessionRegistry {
     #[must_use]
     pub fn credential_digests(&self) -> Vec<u32> {
         let all = self.snapshot();
-        let all = all.iter().flat_map(|(proven, _)| proven.revocation_ids());
+        let all = all.iter().flat_map(|(proven, _)| proven.principal_and_token_ids());
         session_credentials::sort_dedup_truncate(
             all.map(|ground| session_credentials::fnv1a_hash(&ground)).collect(),
         )
@@ -362,7 +368,7 @@ pub(crate) mod testing {
     use super::*;
     use crate::open_sessions::mailbox::{EventReceiver, mailbox};
 
-    pub(crate) fn config(who: &str, disabled: bool) -> EdgeConfig {
+    pub(crate) fn config_with_principal(who: &str, disabled: bool) -> EdgeConfig {
         let id: PrincipalId = who.parse().expect("an id");
         let principal = Principal {
             id: id.clone(),
@@ -383,7 +389,7 @@ pub(crate) mod testing {
     ) -> (SessionHandle, EventReceiver) {
         let (events, incoming) = mailbox();
         let principal: PrincipalId = who.parse().expect("an id");
-        let actor = config(who, false).actor(&principal).expect("an actor");
+        let actor = config_with_principal(who, false).actor(&principal).expect("an actor");
         let profile = SessionProfile {
             session: session.parse().expect("an id"),
             principal,
@@ -428,7 +434,7 @@ mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
     use writ_model::Principal;
 
-    use super::testing::{config, register_session, session_handle};
+    use super::testing::{config_with_principal, register_session, session_handle};
     use super::*;
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
@@ -516,7 +522,7 @@ mod tests {
     fn principal_disabled_during_login_is_not_registered() {
         let sessions = Arc::new(SessionRegistry::default());
         let with = |token_generation| {
-            let mut config = config("user:dana", false);
+            let mut config = config_with_principal("user:dana", false);
             config
                 .principals
                 .values_mut()
@@ -540,7 +546,7 @@ mod tests {
         let at = |epoch| {
             Some(Arc::new(EdgeConfig {
                 epoch: writ_model::Epoch(epoch),
-                ..config("user:dana", false)
+                ..config_with_principal("user:dana", false)
             }))
         };
         let enters = |epoch| {
@@ -554,12 +560,12 @@ mod tests {
             sessions.credential_digests().contains(&session_credentials::fnv1a_hash("user:dana"))
         );
         let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
-        sessions.apply_early_revocation(revocation.clone(), &|| at(8));
+        sessions.apply_revocation_before_config(revocation.clone(), &|| at(8));
         assert!(
             enters(8) && of_dana.try_recv().is_none(),
             "control: it comes late, and is old news"
         );
-        sessions.apply_early_revocation(revocation, &|| at(6));
+        sessions.apply_revocation_before_config(revocation, &|| at(6));
         assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)));
         assert!(of_ada.try_recv().is_none(), "nobody else");
         sessions.end_revoked_sessions(&at(7).expect("one"));
@@ -574,8 +580,8 @@ mod tests {
         let (_ada, mut of_ada) = register_session(&sessions, "user:ada", "a");
         let (_dana, mut of_dana) = register_session(&sessions, "user:dana", "d");
         let config = |disabled, token_generation| {
-            let mut both = config("user:ada", false);
-            let dana = config("user:dana", disabled).principals.into_values();
+            let mut both = config_with_principal("user:ada", false);
+            let dana = config_with_principal("user:dana", disabled).principals.into_values();
             let dana = dana.map(|dana| (dana.id.clone(), Principal { token_generation, ..dana }));
             both.principals.extend(dana);
             both

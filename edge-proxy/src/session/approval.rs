@@ -16,7 +16,7 @@ use crate::upstream::QueryParameters;
 
 /// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
-fn written_table_rows(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
+fn written_table_size_estimate(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
     let mut written = ask.touched.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
     let table = written.next().filter(|first| written.all(|other| other == *first))?;
     let rows = catalog.relation(table.0, table.1)?.row_estimate;
@@ -35,7 +35,7 @@ impl SessionTask {
         let requester = ApprovalRequester {
             profile: self.session.profile().clone(),
             database_owner: self.database.database().owner.clone(),
-            table_rows: written_table_rows(&ask, self.session.gate_mut().catalog()),
+            table_rows: written_table_size_estimate(&ask, self.session.gate_mut().catalog()),
         };
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
@@ -55,7 +55,7 @@ impl SessionTask {
                 sql: &text,
                 parameters: QueryParameters { types: &[], bind_tail: &bind },
             };
-            estimate_rows(served.session_target(login)?, request).await
+            estimate_rows(served.connect_target_for_login(login)?, request).await
         };
         self.supervisor.request_approval(ask, requester, rows);
     }
@@ -64,10 +64,10 @@ impl SessionTask {
         let (served, events) = (Arc::clone(&self.database), self.supervisor.events.clone());
         let (principal, gate) = (self.session.profile().principal.clone(), self.session.gate_mut());
         let (catalog, login) = (Arc::clone(&gate.state().catalog), gate.login());
-        let shared = served.dry_runs.result_slot(&request);
+        let shared = served.dry_runs.shared_result_slot(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
         self.supervisor.services.background.spawn(async move {
-            let run = async || match served.session_target(login) {
+            let run = async || match served.connect_target_for_login(login) {
                 Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
                 None => DryRunResult::not_measured("the session's role is no longer configured"),
             };

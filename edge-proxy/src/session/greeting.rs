@@ -14,7 +14,7 @@ pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {
 }
 
 /// Appends a ParameterStatus message to `out`.
-pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
+pub(crate) fn put_parameter_status(name: &str, value: &str, out: &mut BytesMut) {
     framed(b'S', out, |out| {
         for text in [name, value] {
             out.put_slice(text.as_bytes());
@@ -24,7 +24,7 @@ pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
 }
 
 /// Encodes the messages from AuthenticationOk to the first ReadyForQuery.
-pub(crate) fn encode_greeting(
+pub(crate) fn encode_login_success_messages(
     parameters: &[(String, String)],
     process_id: i32,
     key: &Secret<Vec<u8>>,
@@ -33,7 +33,7 @@ pub(crate) fn encode_greeting(
     let mut out = BytesMut::new();
     framed(b'R', &mut out, |out| out.put_i32(0));
     for (name, value) in parameters {
-        put_parameter(name, value, &mut out);
+        put_parameter_status(name, value, &mut out);
     }
     framed(b'K', &mut out, |out| {
         out.put_i32(process_id);

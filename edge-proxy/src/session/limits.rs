@@ -14,7 +14,7 @@ impl SessionTask {
     /// Charges the session's buffers to the edge's budget. While the budget is exhausted, client
     /// messages over `GUARANTEED_BUFFER_BYTES` are refused, and a session that is buffering a server message
     /// over that size is ended.
-    pub(crate) fn charge_buffers(&mut self) {
+    pub(crate) fn enforce_buffer_budget(&mut self) {
         let from_upstream = self.link.peer_mut().map_or(0, |side| side.inbox.capacity());
         let bytes = self.client.inbox.capacity()
             + from_upstream

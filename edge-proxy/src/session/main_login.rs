@@ -71,7 +71,7 @@ impl SessionTask {
         login_change::on_connected(&mut self.session, names, &mut cx);
     }
 
-    pub(crate) fn return_to_writer(&mut self) {
+    pub(crate) fn return_to_writer_role(&mut self) {
         let Some(writer) = self.main_login.as_mut().and_then(|it| it.writer_link.take()) else {
             return;
         };

@@ -8,7 +8,7 @@ use writ_enforcement::{DiagnosticMessage, EndReason};
 
 use crate::database::session_connection::{connect, pool_acquire_refusal};
 use crate::refusal::ClientRefusal;
-use crate::session::greeting::{client_encoding, put_parameter};
+use crate::session::greeting::{client_encoding, put_parameter_status};
 use crate::session::task::{AcquireResult, PooledLink, SessionTask, UpstreamLink};
 use crate::upstream::pool::LeasedConnection;
 
@@ -32,14 +32,14 @@ impl SessionTask {
     }
 
     /// Stops waiting for a connection.
-    pub(crate) fn stop_acquiring(&mut self) {
+    pub(crate) fn stop_waiting_for_connection(&mut self) {
         if let UpstreamLink::Shared(sharing) = &mut self.link {
             sharing.acquiring = None;
         }
     }
 
     /// Attaches the acquired connection, or ends the session if acquiring one failed.
-    pub(crate) fn on_acquired(&mut self, acquired: AcquireResult) {
+    pub(crate) fn on_pool_acquire_result(&mut self, acquired: AcquireResult) {
         let UpstreamLink::Shared(sharing) = &mut self.link else { return };
         sharing.acquiring = None;
         match acquired {
@@ -65,7 +65,7 @@ impl SessionTask {
                     .iter()
                     .any(|told| told.0 == *name && told.1 == *value)
                 {
-                    put_parameter(name, value, &mut self.outbox.to_client);
+                    put_parameter_status(name, value, &mut self.outbox.to_client);
                 }
             }
             sharing.reported_parameters = Arc::clone(&greeting.parameters);
@@ -102,7 +102,7 @@ impl SessionTask {
             && let Some(mut given) = leased.take()
         {
             given.pooled.backend = backend;
-            given.pooled.peer.stop_batching();
+            given.pooled.peer.stop_read_batching();
             pool.release(key, given);
         }
     }

@@ -32,7 +32,7 @@ struct PeriodDigests {
 impl WrittenFacts {
     /// Calls `write` unless the facts of `inputs` were already written in this period. After this
     /// returns `Ok`, intents may refer to them.
-    pub(crate) fn write_once<E>(
+    pub(crate) fn write_once_per_period<E>(
         &self,
         inputs: &EncodedInputs,
         period: u64,

@@ -130,7 +130,12 @@ impl SpoolJournal {
     }
 
     /// Records the process start, followed by a gap record for any loss that spool recovery found.
-    pub fn record_start(&self, at: Timestamp, environment: &str, recovered: &SpoolRecoveryReport) {
+    pub fn record_process_start(
+        &self,
+        at: Timestamp,
+        environment: &str,
+        recovered: &SpoolRecoveryReport,
+    ) {
         let SpoolRecoveryReport { clean, fresh, torn_bytes, .. } = *recovered;
         let begins_at = self.common.spool.last_seq();
         let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -144,7 +149,7 @@ impl SpoolJournal {
             self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.common.metrics.spool_losses.add(1);
         }
-        if fresh && (begins_at > 0 || is_unnumbered_stream(self.common.spool.source())) {
+        if fresh && (begins_at > 0 || is_unnumbered_stream(self.common.spool.source_name())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
             self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
             self.common.metrics.spool_losses.add(1);
@@ -155,7 +160,7 @@ impl SpoolJournal {
     /// Returns a sink for records about database servers. It rejects them until the start is
     /// recorded and the lake supports them.
     #[must_use]
-    pub fn server_record_sink(&self, clock: &Clock) -> AuditRecordSink {
+    pub fn database_server_record_sink(&self, clock: &Clock) -> AuditRecordSink {
         let (journal, clock) = (self.clone(), Arc::clone(clock));
         Arc::new(move |body| {
             let common = &journal.common;
@@ -173,7 +178,7 @@ impl SpoolJournal {
     /// Unauthenticated clients cannot be limited individually, so they share one spool quota.
     /// Refusals beyond the quota are only counted, and the next one that is recorded includes the
     /// count.
-    pub fn record_refusal(&self, at: Timestamp, mut refused: ConnectionRefused) {
+    pub fn record_connection_refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
         self.common.metrics.connections_refused.add(1);
         for said in [&mut refused.user, &mut refused.database] {
             if said.len() > UNAUTHENTICATED_NAME_BYTES_MAX {
@@ -214,21 +219,21 @@ impl SpoolJournal {
 
     /// Writes the facts that an intent refers to, unless the spool already has them.
     #[cold]
-    fn write_facts(
+    fn write_statement_facts_once(
         &self,
         at: Timestamp,
         inputs: &EncodedInputs,
         reserve_bytes: u64,
         counts: bool,
     ) -> Result<(), SpoolFull> {
-        self.common.facts.write_once(inputs, period_number(at), || {
+        self.common.facts.write_once_per_period(inputs, period_number(at), || {
             let mut bytes = 0;
             let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
                 let before = out.len();
                 encode_facts(header, inputs, out);
                 bytes = out.len() - before;
             };
-            let seq = self.common.spool.append_with_reserve(reserve_bytes, at, encode)?;
+            let seq = self.common.spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
             if counts {
                 self.quota.charge(seq, bytes);
             }
@@ -255,7 +260,7 @@ impl SpoolJournal {
             }
             Some(inputs) => {
                 if inputs.written_period() != period_number(at) {
-                    self.write_facts(at, inputs, reserve_bytes, counts)?;
+                    self.write_statement_facts_once(at, inputs, reserve_bytes, counts)?;
                 }
                 intent
             }
@@ -272,7 +277,7 @@ impl SpoolJournal {
             }
             bytes = out.len() - before;
         };
-        let seq = spool.append_with_reserve(reserve_bytes, at, encode)?;
+        let seq = spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
         if counts {
             self.quota.charge(seq, bytes);
         }
@@ -289,7 +294,7 @@ impl SpoolJournal {
 }
 
 impl JournalState {
-    fn reserve_bytes(&self) -> u64 {
+    fn bytes_reserved_for_outcomes(&self) -> u64 {
         self.spool.bytes_max() / 100 * RESERVE_PERCENT
     }
 
@@ -308,9 +313,13 @@ impl JournalState {
         let count = self.lost_since_gap.swap(0, Ordering::Relaxed);
         let text = "the spool had no room; statements among them were refused".to_owned();
         let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
-        let written = self.spool.append_with_reserve(self.reserve_bytes(), at, |header, out| {
-            Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
-        });
+        let written = self.spool.append_leaving_free_bytes(
+            self.bytes_reserved_for_outcomes(),
+            at,
+            |header, out| {
+                Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
+            },
+        );
         if written.is_err() {
             self.lost_since_gap.fetch_add(count, Ordering::Relaxed);
             self.last_gap_at.store(named_at, Ordering::Relaxed);
@@ -318,7 +327,7 @@ impl JournalState {
     }
 
     /// Counts a statement that is refused because it cannot be recorded.
-    fn count_refusal(&self) -> JournalFull {
+    fn count_spool_full_refusal(&self) -> JournalFull {
         self.metrics.statements_unrecorded.add(1);
         self.lost_since_gap.fetch_add(1, Ordering::Relaxed);
         JournalFull
@@ -328,10 +337,10 @@ impl JournalState {
 impl Journal for SpoolJournal {
     fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         self.common.write_gap_record(at);
-        let reserve = self.common.reserve_bytes();
+        let reserve = self.common.bytes_reserved_for_outcomes();
         let counts = SpoolQuotas::are_enforced(&self.common.spool);
         if counts && !self.quota.has_room(&self.common.spool) {
-            return Err(self.common.count_refusal());
+            return Err(self.common.count_spool_full_refusal());
         }
         match self.append_intent(at, intent, reserve, counts) {
             Ok(seq) => {
@@ -348,7 +357,7 @@ impl Journal for SpoolJournal {
                 }
                 Ok(seq)
             }
-            Err(_full) => Err(self.common.count_refusal()),
+            Err(_full) => Err(self.common.count_spool_full_refusal()),
         }
     }
 
@@ -388,7 +397,7 @@ mod tests {
     }
 
     fn gaps(spool: &Spool) -> Vec<String> {
-        let framed = spool.read_after(spool.acknowledged().seq, usize::MAX).expect("read");
+        let framed = spool.read_after(spool.acknowledged_position().seq, usize::MAX).expect("read");
         let records = framed.iter().map(|frame| Record::decode(&frame.bytes).expect("a record"));
         let gap = |record: Record| match record.body {
             RecordBody::Gap(gap) => Some(gap.to_string()),
@@ -429,11 +438,11 @@ mod tests {
             torn_bytes,
             fresh,
         };
-        journal.record_start(Timestamp(0), "prod", &found(true, 0));
+        journal.record_process_start(Timestamp(0), "prod", &found(true, 0));
         assert_eq!(gaps(&spool), [""; 0], "the first start of all");
-        journal.record_start(Timestamp(0), "prod", &found(false, 0));
+        journal.record_process_start(Timestamp(0), "prod", &found(false, 0));
         assert_eq!(gaps(&spool), [""; 0], "a process was killed, and nothing is lost");
-        journal.record_start(Timestamp(0), "prod", &found(true, 12));
+        journal.record_process_start(Timestamp(0), "prod", &found(true, 12));
         let expected = [
             "records were lost: the last 12 bytes of the spool were damaged",
             "records were lost: the edge began with an empty disk: what it had not shipped before, if there was any",
@@ -446,7 +455,7 @@ mod tests {
     fn server_records_are_rejected_until_the_lake_supports_them() {
         let (_directory, spool, journal) = journal();
         let clock: Clock = Arc::new(|| Timestamp(1));
-        let records = journal.server_record_sink(&clock);
+        let records = journal.database_server_record_sink(&clock);
         let said = || {
             let target = ServerDatabase {
                 database: "shop".parse().expect("an id"),
@@ -465,7 +474,7 @@ mod tests {
         spool.set_lake_format_version(SERVER_RECORDS_VERSION);
         assert!(!records(said()), "the start comes first");
         let found = SpoolRecoveryReport { last_seq: 0, clean: true, torn_bytes: 0, fresh: true };
-        journal.record_start(Timestamp(0), "prod", &found);
+        journal.record_process_start(Timestamp(0), "prod", &found);
         spool.set_lake_format_version(FACTS_VERSION);
         let before = spool.last_seq();
         assert!(!records(said()), "the lake is of an earlier version");
@@ -486,7 +495,7 @@ mod tests {
             reason: "this edge requires TLS".into(),
         };
         for _ in 0..10_000 {
-            journal.record_refusal(Timestamp(0), refused());
+            journal.record_connection_refused(Timestamp(0), refused());
         }
         let left = spool.bytes_max() / 100 * 30;
         assert!(spool.has_free_bytes(left), "{:?}", spool.stats());
@@ -494,7 +503,7 @@ mod tests {
         let unwritten = || journal.common.refusals_unwritten.load(Ordering::Relaxed);
         assert!(unwritten() > 1_000);
         spool.acknowledge(spool.last_seq());
-        journal.record_refusal(Timestamp(0), refused());
+        journal.record_connection_refused(Timestamp(0), refused());
         assert_eq!(unwritten(), 0, "the next record tells");
     }
 }

@@ -90,7 +90,7 @@ impl MappedFileWriter {
     /// Release ordering stops the compiler and the CPU from moving the payload writes after the
     /// word. A process that is killed in between leaves a zero word, never a word followed by a
     /// partial payload.
-    pub(super) fn publish(&mut self, offset: usize, word: u64, end: usize) {
+    pub(super) fn publish_with_commit_word(&mut self, offset: usize, word: u64, end: usize) {
         self.assert_writable(offset, WORD_BYTES);
         assert!(offset.is_multiple_of(WORD_BYTES) && end <= self.len(), "misaligned word or end");
         // SAFETY: in range and above what readers see (`assert_writable`), aligned because mappings begin at a page and

@@ -252,11 +252,11 @@ impl SpoolThreads {
 impl Spool {
     /// Opens or creates the spool directory, and recovers its records.
     pub fn open(config: SpoolConfig) -> Result<(Self, SpoolRecoveryReport), SpoolError> {
-        Self::open_with(config, Arc::new(Fdatasync))
+        Self::open_with_custom_sync(config, Arc::new(Fdatasync))
     }
 
     /// Like [`Spool::open`], with a custom sync implementation.
-    pub fn open_with(
+    pub fn open_with_custom_sync(
         mut config: SpoolConfig,
         sync: Arc<dyn SyncPort>,
     ) -> Result<(Self, SpoolRecoveryReport), SpoolError> {
@@ -272,7 +272,7 @@ impl Spool {
         let (shared, recovered) = SpoolCore::open(config, sync)?;
         let shared = Arc::new(shared);
         let threads = vec![
-            shared.spawn_thread("spool-commit", SpoolCore::commit_loop).map_err(failed)?,
+            shared.spawn_thread("spool-commit", SpoolCore::run_fsync_loop).map_err(failed)?,
             shared.spawn_thread("spool-keep", SpoolCore::maintenance_loop).map_err(failed)?,
         ];
         Ok((Self(Arc::new(SpoolThreads { shared, threads: Mutex::new(threads) })), recovered))
@@ -292,7 +292,7 @@ impl Spool {
 
     /// Like [`Spool::append`], but fails if less than `reserve_bytes` of the spool would remain
     /// free.
-    pub fn append_with_reserve(
+    pub fn append_leaving_free_bytes(
         &self,
         reserve_bytes: u64,
         at: Timestamp,
@@ -316,8 +316,8 @@ impl Spool {
 
     /// Returns the name of this source.
     #[must_use]
-    pub fn source(&self) -> &str {
-        self.0.shared.source()
+    pub fn source_name(&self) -> &str {
+        self.0.shared.source_name()
     }
 
     /// Returns the spool directory.
@@ -355,18 +355,18 @@ impl Spool {
 
     /// Waits for a record after `seq`, and returns the last appended sequence number.
     pub async fn wait_for_append(&self, seq: u64) -> u64 {
-        self.0.shared.appended.wait_past(seq).await
+        self.0.shared.appended.wait_for_record_after(seq).await
     }
 
     /// Reads the records after `seq` in order, up to `bytes_max` bytes. Returns at least one record
     /// if there is one.
     pub fn read_after(&self, seq: u64, bytes_max: usize) -> Result<Vec<ChainedRecord>, SpoolError> {
         let limits = ReadLimits { up_to: u64::MAX, bytes_max, records_max: usize::MAX };
-        self.read_within(seq, limits)
+        self.read_after_with_limits(seq, limits)
     }
 
     /// Like [`Spool::read_after`], with additional limits.
-    pub fn read_within(
+    pub fn read_after_with_limits(
         &self,
         seq: u64,
         limits: ReadLimits,
@@ -382,15 +382,15 @@ impl Spool {
 
     /// Returns the chain position that the lake has acknowledged.
     #[must_use]
-    pub fn acknowledged(&self) -> ChainState {
+    pub fn acknowledged_position(&self) -> ChainState {
         self.0.shared.inner.lock().acked
     }
 
     /// Returns the chain hash after record `seq`, or `None` if the record was freed or does not
     /// exist yet.
     #[must_use]
-    pub fn chain_at(&self, seq: u64) -> Option<ChainHash> {
-        self.0.shared.inner.lock().chain_at(seq)
+    pub fn chain_hash_at(&self, seq: u64) -> Option<ChainHash> {
+        self.0.shared.inner.lock().chain_hash_at(seq)
     }
 
     /// Returns the newest record format version that the lake last reported as supported, to this
@@ -416,7 +416,7 @@ impl Spool {
     /// that name.
     #[must_use]
     pub fn rename_source(&self, source: String) -> bool {
-        self.0.shared.rename(source)
+        self.0.shared.rename_source(source)
     }
 
     /// Returns the spool's usage and shipping progress.

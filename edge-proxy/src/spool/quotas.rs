@@ -32,7 +32,7 @@ impl SpoolQuota {
     /// Returns true if the user may write another record.
     pub(crate) fn has_room(&self, spool: &Spool) -> bool {
         let mut written = self.0.lock();
-        if written.last_seq <= spool.acknowledged().seq {
+        if written.last_seq <= spool.acknowledged_position().seq {
             written.bytes = 0;
         }
         written.bytes < spool.bytes_max() / 100 * USER_QUOTA_PERCENT

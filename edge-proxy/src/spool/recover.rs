@@ -44,7 +44,7 @@ struct RecoveryScan<'a> {
     torn_bytes: u64,
 }
 
-fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
+fn io_error_mapper(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
     let path = path.to_owned();
     |source| SpoolError::File { path, source }
 }
@@ -52,11 +52,11 @@ fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
 /// Locks the directory for this process and recovers its contents.
 pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, SpoolError> {
     let dir = &config.dir;
-    fs::create_dir_all(dir).map_err(file_error(dir))?;
-    let lock = File::create(dir.join(LOCK_FILE)).map_err(file_error(dir))?;
+    fs::create_dir_all(dir).map_err(io_error_mapper(dir))?;
+    let lock = File::create(dir.join(LOCK_FILE)).map_err(io_error_mapper(dir))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| SpoolError::Locked(dir.clone()))?;
-    let (state, state_file, remembered) = StateFile::open(dir).map_err(file_error(dir))?;
+    let (state, state_file, remembered) = StateFile::open(dir).map_err(io_error_mapper(dir))?;
     let files = segment_files(dir)?;
     let next_index = files.last().map_or(0, |(index, _)| index.saturating_add(1));
     let mut walk = RecoveryScan {
@@ -86,8 +86,8 @@ pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, S
 
 fn segment_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, SpoolError> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir).map_err(file_error(dir))? {
-        let path = entry.map_err(file_error(dir))?.path();
+    for entry in fs::read_dir(dir).map_err(io_error_mapper(dir))? {
+        let path = entry.map_err(io_error_mapper(dir))?.path();
         let is_segment = path.extension().is_some_and(|suffix| suffix == SEGMENT_SUFFIX);
         let index = path.file_stem().and_then(|stem| stem.to_str()).and_then(|s| s.parse().ok());
         if let Some(index) = index.filter(|_| is_segment) {
@@ -108,11 +108,12 @@ struct RecoveryScanResult {
 
 impl RecoveryScan<'_> {
     fn scan_segment_file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
-        let Some(blank) = UnplacedSegment::open(path.clone()).map_err(file_error(&path))? else {
-            return fs::remove_file(&path).map_err(file_error(&path));
+        let Some(blank) = UnplacedSegment::open(path.clone()).map_err(io_error_mapper(&path))?
+        else {
+            return fs::remove_file(&path).map_err(io_error_mapper(&path));
         };
         match blank.check_header(self.source) {
-            SegmentHeaderCheck::Unused => blank.discard().map_err(file_error(&path)),
+            SegmentHeaderCheck::Unused => blank.discard().map_err(io_error_mapper(&path)),
             SegmentHeaderCheck::OtherSource => {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
@@ -120,7 +121,7 @@ impl RecoveryScan<'_> {
                 // The process died while starting this segment, so it holds no record.
                 self.torn = true;
                 self.torn_bytes = self.torn_bytes.saturating_add(bytes);
-                blank.discard().map_err(file_error(&path))
+                blank.discard().map_err(io_error_mapper(&path))
             }
             SegmentHeaderCheck::Damaged(bytes) => self.quarantine_segment(&path, bytes),
             SegmentHeaderCheck::Placed(before)
@@ -145,7 +146,7 @@ impl RecoveryScan<'_> {
         self.torn_bytes = self.torn_bytes.saturating_add(bytes);
         let aside = path.with_extension(TORN_SUFFIX);
         tracing::error!(file = %aside.display(), "a spool segment does not continue the hash chain; it is set aside and not shipped");
-        fs::rename(path, &aside).map_err(file_error(path))
+        fs::rename(path, &aside).map_err(io_error_mapper(path))
     }
 
     fn finish(
@@ -171,7 +172,7 @@ impl RecoveryScan<'_> {
                 acked
             }
         };
-        let known = self.segments.iter().rev().find_map(|held| held.chain_at(acked.seq));
+        let known = self.segments.iter().rev().find_map(|held| held.chain_hash_at(acked.seq));
         if known.is_some_and(|chain| chain != acked.chain) {
             return Err(SpoolError::Forked { dir: self.dir.to_owned(), seq: acked.seq });
         }
@@ -190,7 +191,7 @@ impl RecoveryScan<'_> {
         self.active = None;
         for held in self.segments.drain(..) {
             let path = &held.segment.path;
-            fs::remove_file(path).map_err(file_error(path))?;
+            fs::remove_file(path).map_err(io_error_mapper(path))?;
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ const ZERO_FILL_CHUNK_BYTES: usize = 32 * 1024;
 pub(super) const SEGMENT_SUFFIX: &str = "seg";
 
 /// Returns the size of an entry with a payload of this size, in bytes.
-pub(super) fn entry_bytes(payload: usize) -> usize {
+pub(super) fn entry_size_bytes(payload: usize) -> usize {
     ENTRY_HEADER_BYTES.saturating_add(payload).next_multiple_of(WORD_BYTES)
 }
 
@@ -168,7 +168,7 @@ impl UnplacedSegment {
     pub(super) fn check_header(&self, source: &str) -> SegmentHeaderCheck {
         let all = self.writer.all_bytes();
         let header = all.get(..SEGMENT_HEADER_BYTES).unwrap_or_default();
-        let extent = used_len(all);
+        let extent = len_without_trailing_zeros(all);
         if extent == 0 {
             return SegmentHeaderCheck::Unused;
         }
@@ -187,7 +187,7 @@ impl UnplacedSegment {
     }
 
     /// Writes the header, which gives an unused file its position in the chain.
-    pub(super) fn activate(
+    pub(super) fn write_header_and_activate(
         mut self,
         before: ChainState,
         source: &str,
@@ -209,7 +209,7 @@ impl UnplacedSegment {
             update_sparse_index(&mut index, before, record.seq, end);
             end = next;
         }
-        let torn = used_len(all.get(end..).unwrap_or_default());
+        let torn = len_without_trailing_zeros(all.get(end..).unwrap_or_default());
         self.writer.zero(end, torn);
         if last.seq > before.seq {
             self.writer.publish_recovered(end);
@@ -262,7 +262,7 @@ impl IndexedSegment {
     }
 
     /// Returns the chain hash after record `seq`, or `None` if the record is not in this segment.
-    pub(super) fn chain_at(&self, seq: u64) -> Option<ChainHash> {
+    pub(super) fn chain_hash_at(&self, seq: u64) -> Option<ChainHash> {
         if seq == self.chain_before.seq {
             return Some(self.chain_before.chain);
         }
@@ -271,7 +271,7 @@ impl IndexedSegment {
     }
 
     /// Notes a record that was just appended at offset `at`.
-    pub(super) fn record_append(&mut self, seq: u64, at: usize) {
+    pub(super) fn index_appended_record(&mut self, seq: u64, at: usize) {
         update_sparse_index(&mut self.index, self.chain_before, seq, at);
         self.last_seq = seq;
     }
@@ -280,7 +280,7 @@ impl IndexedSegment {
 impl ActiveSegment {
     /// Returns true if a payload of this size still fits.
     pub(super) fn has_room_for(&self, payload: usize) -> bool {
-        self.writer.len().saturating_sub(self.end) >= entry_bytes(payload)
+        self.writer.len().saturating_sub(self.end) >= entry_size_bytes(payload)
     }
 
     /// Returns true if the segment is more than half full, so that the next one should be prepared.
@@ -294,9 +294,13 @@ impl ActiveSegment {
         self.writer.write(at + ENTRY_HEADER_BYTES, payload);
         self.writer.write(at + WORD_BYTES, &seq.to_le_bytes());
         self.writer.write(at + WORD_BYTES + 8, &chain.0);
-        self.end = at + entry_bytes(payload.len());
+        self.end = at + entry_size_bytes(payload.len());
         // E6: the commit word is written last. Until then, recovery stops before this entry.
-        self.writer.publish(at, COMMIT_WORD_MAGIC | payload.len() as u64, self.end);
+        self.writer.publish_with_commit_word(
+            at,
+            COMMIT_WORD_MAGIC | payload.len() as u64,
+            self.end,
+        );
         at
     }
 
@@ -319,7 +323,7 @@ pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(ChainedRecordRef<'_>,
     let (seq, rest) = rest.split_first_chunk()?;
     let (chain, rest) = rest.split_first_chunk()?;
     let payload = rest.get(..length)?;
-    let next = at.checked_add(entry_bytes(length)).filter(|next| *next <= bytes.len())?;
+    let next = at.checked_add(entry_size_bytes(length)).filter(|next| *next <= bytes.len())?;
     let record = ChainedRecordRef {
         seq: u64::from_le_bytes(*seq),
         bytes: payload,
@@ -335,7 +339,7 @@ fn update_sparse_index(index: &mut Vec<usize>, before: ChainState, seq: u64, at:
 }
 
 /// Returns the length of `bytes` without trailing zeros.
-fn used_len(bytes: &[u8]) -> usize {
+fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 

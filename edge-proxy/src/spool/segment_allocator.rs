@@ -66,7 +66,7 @@ impl SegmentAllocator {
     }
 
     /// Removes the preallocated segment, if it is unused.
-    pub(super) fn discard_spare(&self) {
+    pub(super) fn discard_preallocated_segment(&self) {
         if let Some(blank) = self.spare.lock().segment.take() {
             let bytes = blank.size_bytes();
             if blank.discard().is_ok() {

@@ -18,7 +18,7 @@ use writ_model::Timestamp;
 
 use super::recover::{self, RecoveredSpool};
 use super::segment::{
-    ActiveSegment, IndexedSegment, SEGMENT_HEADER_BYTES, Segment, entry_at, entry_bytes,
+    ActiveSegment, IndexedSegment, SEGMENT_HEADER_BYTES, Segment, entry_at, entry_size_bytes,
 };
 use super::segment_allocator::SegmentAllocator;
 use super::signal::{AppendNotifier, DurabilityNotifier, WorkSignal};
@@ -73,12 +73,12 @@ pub(super) struct SpoolState {
 
 impl SpoolState {
     /// Returns the chain hash after record `seq`, if it is known.
-    pub(super) fn chain_at(&self, seq: u64) -> Option<ChainHash> {
+    pub(super) fn chain_hash_at(&self, seq: u64) -> Option<ChainHash> {
         if seq == self.acked.seq {
             return Some(self.acked.chain);
         }
         let held = self.segments.iter().rev().find(|held| held.chain_before.seq <= seq)?;
-        held.chain_at(seq)
+        held.chain_hash_at(seq)
     }
 
     fn persist(&mut self) {
@@ -113,8 +113,10 @@ impl SpoolCore {
                     path: dir.clone(),
                     source: io::Error::other(full),
                 };
-                let (first, active) =
-                    allocator.take_segment().map_err(disk)?.activate(last, &source);
+                let (first, active) = allocator
+                    .take_segment()
+                    .map_err(disk)?
+                    .write_header_and_activate(last, &source);
                 segments.push_back(first);
                 active
             }
@@ -146,25 +148,25 @@ impl SpoolCore {
         shared
             .sync_records()
             .and_then(|()| shared.sync.sync(&shared.state_file))
-            .map_err(shared.file_error())?;
+            .map_err(shared.io_error_mapper())?;
         shared.maintenance_signal.notify();
         Ok((shared, report))
     }
 
-    fn file_error(&self) -> impl FnOnce(io::Error) -> SpoolError {
+    fn io_error_mapper(&self) -> impl FnOnce(io::Error) -> SpoolError {
         let path = self.dir.clone();
         |source| SpoolError::File { path, source }
     }
 
-    pub(super) fn source(&self) -> &str {
+    pub(super) fn source_name(&self) -> &str {
         self.renamed.get().unwrap_or(&self.source)
     }
 
-    pub(super) fn rename(&self, source: String) -> bool {
+    pub(super) fn rename_source(&self, source: String) -> bool {
         let mut inner = self.inner.lock();
         let is_renamed = inner.last.seq == 0 && self.renamed.set(source).is_ok();
         if is_renamed {
-            inner.active.rewrite_header(ChainState::default(), self.source());
+            inner.active.rewrite_header(ChainState::default(), self.source_name());
         }
         is_renamed
     }
@@ -191,10 +193,10 @@ impl SpoolCore {
         at: Timestamp,
         encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
-        BUFFER.with_borrow_mut(|buffer| self.append_with(buffer, at, encode))
+        BUFFER.with_borrow_mut(|buffer| self.append_using_buffer(buffer, at, encode))
     }
 
-    fn append_with(
+    fn append_using_buffer(
         &self,
         buffer: &mut Vec<u8>,
         at: Timestamp,
@@ -208,7 +210,7 @@ impl SpoolCore {
             return Err(stopped.clone());
         }
         let seq = inner.last.seq.saturating_add(1);
-        encode(RecordHeader { source: self.source(), seq, at }, buffer);
+        encode(RecordHeader { source: self.source_name(), seq, at }, buffer);
         let bytes = buffer.len();
         if !inner.active.has_room_for(bytes) {
             self.roll_segment(inner, bytes)?;
@@ -217,7 +219,7 @@ impl SpoolCore {
         let (seq, chain) = inner.last.append(buffer);
         let place = inner.active.push(seq, &chain, buffer);
         if let Some(held) = inner.segments.back_mut() {
-            held.record_append(seq, place);
+            held.index_appended_record(seq, place);
         }
         let now_half_full = !was_half_full && inner.active.is_half_full();
         // Set under the lock, so that the value only increases.
@@ -231,11 +233,14 @@ impl SpoolCore {
 
     /// Starts a new segment.
     fn roll_segment(&self, inner: &mut SpoolState, record_bytes: usize) -> Result<(), SpoolFull> {
-        let needed = SEGMENT_HEADER_BYTES.saturating_add(entry_bytes(record_bytes)) as u64;
+        let needed = SEGMENT_HEADER_BYTES.saturating_add(entry_size_bytes(record_bytes)) as u64;
         if record_bytes > RECORD_BYTES_MAX || needed > self.allocator.segment_bytes {
             return Err(SpoolFull::TooLarge { bytes: record_bytes });
         }
-        let (held, active) = self.allocator.take_segment()?.activate(inner.last, self.source());
+        let (held, active) = self
+            .allocator
+            .take_segment()?
+            .write_header_and_activate(inner.last, self.source_name());
         inner.segments.push_back(held);
         inner.active = active;
         Ok(())
@@ -306,7 +311,7 @@ impl SpoolCore {
         if seq <= inner.acked.seq {
             return;
         }
-        let chain = if seq <= inner.last.seq { inner.chain_at(seq) } else { None };
+        let chain = if seq <= inner.last.seq { inner.chain_hash_at(seq) } else { None };
         let Some(chain) = chain else {
             tracing::error!(
                 seq,
@@ -333,12 +338,12 @@ impl SpoolCore {
 
     pub(super) fn resume_from(&self, source: &str, at: ChainState) -> Result<(), SpoolError> {
         let mut inner = self.inner.lock();
-        if inner.last.seq != 0 || source != self.source() {
+        if inner.last.seq != 0 || source != self.source_name() {
             return Err(SpoolError::NotEmpty { last_seq: inner.last.seq });
         }
         inner.last = at;
         inner.acked = at;
-        inner.active.rewrite_header(at, self.source());
+        inner.active.rewrite_header(at, self.source_name());
         if let Some(held) = inner.segments.back_mut() {
             held.chain_before = at;
             held.last_seq = at.seq;
@@ -347,8 +352,8 @@ impl SpoolCore {
         self.appended.set(at.seq);
         drop(inner);
         // The next commit syncs the segment with its first record; the header goes with it.
-        self.sync.sync(&self.state_file).map_err(self.file_error())?;
-        self.sync_records().map_err(self.file_error())
+        self.sync.sync(&self.state_file).map_err(self.io_error_mapper())?;
+        self.sync_records().map_err(self.io_error_mapper())
     }
 
     pub(super) fn stats(&self) -> SpoolStats {
@@ -371,14 +376,14 @@ impl SpoolCore {
         }
         inner.stopped = Some(SpoolFull::Closed);
         drop(inner);
-        self.sync_records().map_err(self.file_error())?;
-        self.end_durability_waits();
-        self.allocator.discard_spare();
+        self.sync_records().map_err(self.io_error_mapper())?;
+        self.fail_durability_waiters();
+        self.allocator.discard_preallocated_segment();
         let mut inner = self.inner.lock();
         inner.clean_at = Some(inner.last.seq);
         inner.persist();
         drop(inner);
-        self.sync.sync(&self.state_file).map_err(self.file_error())
+        self.sync.sync(&self.state_file).map_err(self.io_error_mapper())
     }
 
     /// Makes all records appended before the call durable, then notifies waiters.
@@ -411,7 +416,7 @@ impl SpoolCore {
     }
 
     /// Tells waiters that no more records will become durable.
-    fn end_durability_waits(&self) {
+    fn fail_durability_waiters(&self) {
         self.durable.lock().take();
         self.durability_waiters.close();
     }
@@ -425,7 +430,7 @@ impl SpoolCore {
         thread::Builder::new().name(name.to_owned()).spawn(move || body(&shared))
     }
 
-    pub(super) fn commit_loop(&self) {
+    pub(super) fn run_fsync_loop(&self) {
         while self.commit_signal.wait() {
             if let Err(error) = self.sync_records() {
                 // After a failed sync, the kernel may have dropped the dirty pages, so pending
@@ -433,7 +438,7 @@ impl SpoolCore {
                 // dropping the sender.
                 tracing::error!(%error, "the audit spool could not be made durable; it accepts no more records");
                 self.inner.lock().stopped = Some(SpoolFull::Failed(error.to_string()));
-                self.end_durability_waits();
+                self.fail_durability_waiters();
                 return;
             }
         }

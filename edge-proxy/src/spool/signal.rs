@@ -75,7 +75,7 @@ impl AppendNotifier {
     }
 
     /// Waits until a record after `seq` has been appended, and returns the highest sequence number.
-    pub(super) async fn wait_past(&self, seq: u64) -> u64 {
+    pub(super) async fn wait_for_record_after(&self, seq: u64) -> u64 {
         loop {
             let mut notified = std::pin::pin!(self.notify.notified());
             notified.as_mut().enable();

@@ -58,7 +58,7 @@ impl StateFile {
             Err(error) => return Err(error),
         };
         let writer = MappedFileWriter::new(&file, SLOT_BYTES * 2)?;
-        let newest = newest_slot(writer.all_bytes());
+        let newest = read_newest_valid_slot(writer.all_bytes());
         let generation = newest.map_or(0, |(generation, _)| generation);
         Ok((Self { writer, generation }, file, newest.map(|(_, state)| state)))
     }
@@ -90,7 +90,7 @@ impl StateFile {
     }
 }
 
-fn newest_slot(slots: &[u8]) -> Option<(u64, PersistedSpoolState)> {
+fn read_newest_valid_slot(slots: &[u8]) -> Option<(u64, PersistedSpoolState)> {
     slots.chunks(SLOT_BYTES).filter_map(read_slot).max_by_key(|(generation, _)| *generation)
 }
 
@@ -98,7 +98,9 @@ fn newest_slot(slots: &[u8]) -> Option<(u64, PersistedSpoolState)> {
 /// its records. Needs no lock, because it returns false while a process uses the directory.
 #[must_use]
 pub fn is_fully_shipped(dir: &Path) -> bool {
-    let state = std::fs::read(dir.join(STATE_FILE_NAME)).ok().and_then(|bytes| newest_slot(&bytes));
+    let state = std::fs::read(dir.join(STATE_FILE_NAME))
+        .ok()
+        .and_then(|bytes| read_newest_valid_slot(&bytes));
     state.is_some_and(|(_, state)| state.clean_at == Some(state.acked.seq))
 }
 

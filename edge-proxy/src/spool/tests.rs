@@ -125,7 +125,7 @@ fn a_read_keeps_its_bounds_but_gives_at_least_one_record() {
     append_many(&spool, 200);
     let read = |seq, up_to, bytes_max, records_max| {
         let limits = ReadLimits { up_to, bytes_max, records_max };
-        let records = spool.read_within(seq, limits).expect("read");
+        let records = spool.read_after_with_limits(seq, limits).expect("read");
         records.iter().map(|record| record.seq).collect::<Vec<_>>()
     };
     assert_eq!(read(0, u64::MAX, 1, 10), [1]);
@@ -269,13 +269,13 @@ fn full_spool_rejects_appends_until_records_are_acknowledged() {
     spool.acknowledge(last / 2);
     wait_until("space", || append(&spool) == Ok(last + 1));
     assert!(matches!(spool.read_after(0, 1), Err(SpoolError::Freed { .. })));
-    let acked = spool.acknowledged();
+    let acked = spool.acknowledged_position();
     assert_eq!(acked.seq, last / 2);
     assert_eq!(verify_chain(&spool, acked).seq, last + 1);
     drop(spool);
     let (spool, recovered) = open(dir.path());
     assert_eq!((recovered.last_seq, recovered.torn_bytes), (last + 1, 0));
-    assert_eq!(spool.acknowledged(), acked, "remembered");
+    assert_eq!(spool.acknowledged_position(), acked, "remembered");
     assert_eq!(verify_chain(&spool, acked).seq, last + 1);
 }
 
@@ -330,7 +330,7 @@ impl SyncPort for Port {
 async fn durable_is_reported_only_after_the_sync_returned() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(Port::default());
-    let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
+    let (spool, _) = Spool::open_with_custom_sync(config(dir.path()), port.clone()).expect("open");
     let mut durable = spool.watch_durable();
     append_many(&spool, 5);
     *port.closed.lock() = true;
@@ -352,7 +352,7 @@ async fn durable_is_reported_only_after_the_sync_returned() {
 fn request_that_a_running_sync_covers_does_not_signal_the_sync_thread() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(Port::default());
-    let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
+    let (spool, _) = Spool::open_with_custom_sync(config(dir.path()), port.clone()).expect("open");
     append_many(&spool, 5);
     *port.closed.lock() = true;
     let entered = port.entered.load(Ordering::SeqCst);
@@ -390,7 +390,7 @@ fn poll_once(spool: &Spool, seq: u64) -> (Arc<Woken>, Poll<Option<u64>>) {
 fn sync_wakes_only_waiters_whose_records_became_durable() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(Port::default());
-    let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
+    let (spool, _) = Spool::open_with_custom_sync(config(dir.path()), port.clone()).expect("open");
     let woken = |task: &Woken| task.0.load(Ordering::SeqCst);
     append_many(&spool, 3);
     let waits: Vec<_> = [2, 3, 4].map(|seq| poll_once(&spool, seq)).into();
@@ -422,7 +422,7 @@ fn sync_wakes_only_waiters_whose_records_became_durable() {
 async fn a_sync_that_fails_never_reports_durable_and_stops_the_spool() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(Port::default());
-    let (spool, _) = Spool::open_with(config(dir.path()), port.clone()).expect("open");
+    let (spool, _) = Spool::open_with_custom_sync(config(dir.path()), port.clone()).expect("open");
     port.fails.store(true, Ordering::SeqCst);
     let mut durable = spool.watch_durable();
     append_many(&spool, 5);
@@ -463,12 +463,12 @@ fn only_an_empty_spool_can_resume_from_the_lakes_position() {
     let (spool, recovered) = open(dir.path());
     assert!(recovered.fresh);
     let lake = ChainState { seq: 5_000, chain: ChainHash([7; 32]) };
-    spool.resume_from(spool.source(), lake.seq, lake.chain).expect("empty");
-    assert_eq!((spool.acknowledged(), *spool.watch_durable().borrow()), (lake, 5_000));
+    spool.resume_from(spool.source_name(), lake.seq, lake.chain).expect("empty");
+    assert_eq!((spool.acknowledged_position(), *spool.watch_durable().borrow()), (lake, 5_000));
     assert_eq!(append(&spool), Ok(5_001));
     assert_eq!(verify_chain(&spool, lake).seq, 5_001);
     assert!(matches!(
-        spool.resume_from(spool.source(), 9_000, lake.chain),
+        spool.resume_from(spool.source_name(), 9_000, lake.chain),
         Err(SpoolError::NotEmpty { .. })
     ));
     drop(spool);

@@ -62,7 +62,7 @@ pub(crate) fn shutdown_error(reason: String) -> DiagnosticMessage {
 }
 
 /// Returns the error that ends a session whose audit record cannot be made durable (E6).
-pub(crate) fn sync_failed_error() -> DiagnosticMessage {
+pub(crate) fn audit_sync_failed_error() -> DiagnosticMessage {
     DiagnosticMessage::fatal(
         sqlstate::UNAVAILABLE,
         "the edge could not write the audit record to disk, so the transaction is rolled back",
@@ -120,7 +120,7 @@ impl SessionSupervisor {
 
     /// Restarts the idle timeout.
     #[inline]
-    pub(crate) fn note_activity(&mut self, now: Timestamp) {
+    pub(crate) fn reset_idle_timeout(&mut self, now: Timestamp) {
         self.timer.iter_mut().for_each(|it| it.active_at = now);
     }
 
@@ -152,7 +152,7 @@ impl SessionSupervisor {
         self.services.approvals.use_grant(using, self.approval_notifier(number));
     }
 
-    pub(crate) fn withdraw_approval(&mut self, reason: &'static str) {
+    pub(crate) fn withdraw_approval_request(&mut self, reason: &'static str) {
         if let Some(asking) = self.approval.take() {
             asking.abandon(reason);
         }
@@ -160,7 +160,11 @@ impl SessionSupervisor {
 
     /// Updates the metrics for held statements, and stops watching the request of a statement that
     /// has finished.
-    pub(crate) fn update_hold_tracking(&mut self, held: bool, runs_approved: impl Fn(u64) -> bool) {
+    pub(crate) fn update_hold_metrics_and_watch(
+        &mut self,
+        held: bool,
+        runs_approved: impl Fn(u64) -> bool,
+    ) {
         let metrics = &self.services.metrics;
         match (held, self.held) {
             (true, None) => {
@@ -182,7 +186,7 @@ impl SessionSupervisor {
         }
     }
 
-    pub(crate) fn send_after(&self, delay: Duration, event: SessionEvent) {
+    pub(crate) fn send_event_after_delay(&self, delay: Duration, event: SessionEvent) {
         let events = self.events.clone();
         self.services.background.spawn(async move {
             tokio::time::sleep(delay).await;
@@ -208,7 +212,7 @@ impl SessionSupervisor {
     }
 
     /// Schedules a wakeup at `at` for a session whose next statement is rate limited.
-    pub(crate) fn schedule_wakeup(&self, at: Timestamp, refused: bool) {
+    pub(crate) fn schedule_rate_limit_wakeup(&self, at: Timestamp, refused: bool) {
         let metrics = &self.services.metrics;
         if refused {
             metrics.count_limit_refusal(LimitKind::Statements);
@@ -216,7 +220,7 @@ impl SessionSupervisor {
             metrics.statements_delayed.add(1);
         }
         let wait = u64::try_from(at.0.saturating_sub((self.services.clock)().0)).unwrap_or(0);
-        self.send_after(Duration::from_micros(wait), SessionEvent::Wake);
+        self.send_event_after_delay(Duration::from_micros(wait), SessionEvent::Wake);
     }
 
     /// Keeps the cause of a termination for the session's record, and returns the error for its client.

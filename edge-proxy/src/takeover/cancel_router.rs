@@ -77,7 +77,7 @@ impl CancelRouter {
     }
 
     /// Forwards requests to the previous process until it exits.
-    pub async fn forward_to_predecessor(&self, mut wire: TakeoverConnection) {
+    pub async fn forward_cancels_to_predecessor(&self, mut wire: TakeoverConnection) {
         let (asks, mut asked) = mpsc::channel(REQUESTS_MAX);
         if self.predecessor.set(asks).is_err() {
             return;
@@ -91,7 +91,10 @@ impl CancelRouter {
     }
 
     /// Handles requests forwarded by the next process until it exits.
-    pub async fn serve_successor(self: Arc<Self>, mut wire: TakeoverConnection) -> io::Result<()> {
+    pub async fn serve_cancels_from_successor(
+        self: Arc<Self>,
+        mut wire: TakeoverConnection,
+    ) -> io::Result<()> {
         let mut running = JoinSet::new();
         loop {
             let (number, outcome) = tokio::select! {

@@ -134,7 +134,7 @@ impl EdgeReadiness {
     /// Describes why this process cannot take over from `old` yet. Returns `None` if it has caught
     /// up.
     #[must_use]
-    pub fn unready_reason(&self, old: &Self) -> Option<String> {
+    pub fn why_not_ready_to_take_over(&self, old: &Self) -> Option<String> {
         if self.epoch < old.epoch {
             let (new, old) = (self.epoch, old.epoch);
             return Some(format!(

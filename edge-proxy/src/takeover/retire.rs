@@ -53,10 +53,11 @@ impl RetirementTask {
         tracing::info!(
             "another process has taken over; this one exits when its sessions have ended"
         );
-        let passed_on = Arc::clone(&self.cancels).serve_successor(wire);
+        let passed_on = Arc::clone(&self.cancels).serve_cancels_from_successor(wire);
         let drained = async {
-            wait_for_logins(&self.login).await;
-            let _ = tokio::time::timeout(self.keep_sessions, self.drain.wait_until_empty()).await;
+            wait_for_logins_to_finish(&self.login).await;
+            let _ =
+                tokio::time::timeout(self.keep_sessions, self.drain.wait_until_no_sessions()).await;
             self.drain.drain_for_shutdown(self.drain_timeout).await;
         };
         let cancelled = async {
@@ -75,14 +76,14 @@ impl RetirementTask {
 
 /// Waits until no login has been in progress for [`NEW_CLIENT_GRACE`]. The wait is bounded, because a login
 /// starts within the login timeout.
-async fn wait_for_logins(login: &LoginService) {
+async fn wait_for_logins_to_finish(login: &LoginService) {
     let began = Instant::now();
     let mut quiet_since = began;
     while quiet_since.elapsed() < NEW_CLIENT_GRACE
         && began.elapsed() < login.limits.login_timeout() + NEW_CLIENT_GRACE
     {
         tokio::time::sleep(LOGIN_POLL_INTERVAL).await;
-        if login.pending_logins() > 0 {
+        if login.pending_login_count() > 0 {
             quiet_since = Instant::now();
         }
     }

@@ -35,11 +35,11 @@ pub async fn request_takeover(
     data_dir: &Path,
     edge: &str,
 ) -> Result<Option<TakeoverOffer>, TakeOverError> {
-    request_takeover_as(geteuid().as_raw(), data_dir, edge).await
+    request_takeover_as_uid(geteuid().as_raw(), data_dir, edge).await
 }
 
 /// Like [`request_takeover`], with an explicit user ID for this process.
-pub(super) async fn request_takeover_as(
+pub(super) async fn request_takeover_as_uid(
     ours: u32,
     data_dir: &Path,
     edge: &str,
@@ -66,7 +66,7 @@ pub(super) async fn request_takeover_as(
         Ok(Ok(Some((PredecessorMessage::Handing { version, listeners, at }, descriptors))))
             if PROTOCOL_VERSIONS.contains(&version) =>
         {
-            let (listeners, serving) = pair_descriptors(listeners, descriptors)?;
+            let (listeners, serving) = match_fds_to_listeners_and_lock(listeners, descriptors)?;
             Ok(Some(TakeoverOffer {
                 wire,
                 listeners,
@@ -92,7 +92,7 @@ pub(super) async fn request_takeover_as(
 type InheritedListeners = Vec<(ListenerDescription, TcpListener)>;
 
 /// Pairs each file descriptor with its listener, and splits off the serving lock.
-fn pair_descriptors(
+fn match_fds_to_listeners_and_lock(
     listeners: Vec<ListenerDescription>,
     mut descriptors: Vec<OwnedFd>,
 ) -> Result<(InheritedListeners, File), TakeOverError> {
@@ -143,7 +143,8 @@ impl TakeoverOffer {
             tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
         }
         let deadline = Instant::now() + READINESS_TIMEOUT;
-        while let Some(lacking) = position().unready_reason(&self.predecessor_readiness) {
+        while let Some(lacking) = position().why_not_ready_to_take_over(&self.predecessor_readiness)
+        {
             if Instant::now() >= deadline {
                 return Err(TakeOverError::NotReady(lacking));
             }

@@ -17,7 +17,7 @@ use writ_model::{Secret, Timestamp};
 use super::cancel_router::{CancelRequestOutcome, CancelRouter};
 use super::control_socket::PendingControlSocket;
 use super::predecessor::{HandoverDescriptors, TakeoverServer};
-use super::successor::{TakeoverOffer, request_takeover, request_takeover_as};
+use super::successor::{TakeoverOffer, request_takeover, request_takeover_as_uid};
 use super::wire::{MESSAGE_BYTES_MAX, TakeoverConnection};
 use super::*;
 use crate::open_sessions::registry::testing::{register_unchecked, session_handle};
@@ -179,7 +179,7 @@ async fn another_os_user_cannot_take_over() {
     let runs = start_edge_as(user + 1).await;
     assert_eq!(exchange(&runs, &hello(1, 1, "edge-1")).await, None);
     let error =
-        request_takeover_as(user + 1, runs.dir.path(), "edge-1").await.expect_err("a stranger");
+        request_takeover_as_uid(user + 1, runs.dir.path(), "edge-1").await.expect_err("a stranger");
     assert!(matches!(error, TakeOverError::Stranger { .. }), "{error}");
     let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
     let socket = control_socket::socket_path(runs.dir.path());
@@ -229,7 +229,7 @@ fn successor_is_not_ready_until_it_catches_up_with_the_old_process() {
         ),
         (readiness(7, &["away", "shop"]), Some("it has not read the catalog of shop yet")),
     ] {
-        assert_eq!(new.unready_reason(&old).as_deref(), lacking, "{new:?}");
+        assert_eq!(new.why_not_ready_to_take_over(&old).as_deref(), lacking, "{new:?}");
     }
 }
 
@@ -274,10 +274,12 @@ async fn cancel_is_forwarded_through_a_chain_of_predecessors() {
     for pair in processes.windows(2) {
         let [(_, old), (_, new)] = pair else { panic!("a pair") };
         let (one, two) = UnixStream::pair().expect("a pair");
-        serving.push(tokio::spawn(Arc::clone(old).serve_successor(TakeoverConnection::new(one))));
+        serving.push(tokio::spawn(
+            Arc::clone(old).serve_cancels_from_successor(TakeoverConnection::new(one)),
+        ));
         let new = Arc::clone(new);
         serving.push(tokio::spawn(async move {
-            new.forward_to_predecessor(TakeoverConnection::new(two)).await;
+            new.forward_cancels_to_predecessor(TakeoverConnection::new(two)).await;
             Ok(())
         }));
     }

@@ -34,7 +34,7 @@ pub struct TakeoverConnection {
     descriptors: Vec<OwnedFd>,
 }
 
-fn invalid_data(what: &str) -> io::Error {
+fn invalid_data_error(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
@@ -58,8 +58,10 @@ impl TakeoverConnection {
     ) -> io::Result<()> {
         let body = serde_json::to_vec(message)?;
         let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MESSAGE_BYTES_MAX);
-        let mut bytes =
-            length.ok_or_else(|| invalid_data("a message is too long"))?.to_be_bytes().to_vec();
+        let mut bytes = length
+            .ok_or_else(|| invalid_data_error("a message is too long"))?
+            .to_be_bytes()
+            .to_vec();
         bytes.extend_from_slice(&body);
         let mut sent = 0;
         while sent < bytes.len() {
@@ -85,7 +87,7 @@ impl TakeoverConnection {
                 return if self.read_buffer.is_empty() {
                     Ok(None)
                 } else {
-                    Err(invalid_data("the connection closed in the middle of a message"))
+                    Err(invalid_data_error("the connection closed in the middle of a message"))
                 };
             }
         }
@@ -97,7 +99,7 @@ impl TakeoverConnection {
         };
         let length = u32::from_be_bytes(*length) as usize;
         if length > MESSAGE_BYTES_MAX {
-            return Err(invalid_data("a message is too long"));
+            return Err(invalid_data_error("a message is too long"));
         }
         let Some(body) = rest.get(..length) else { return Ok(None) };
         let message = serde_json::from_slice(body)?;
@@ -114,7 +116,7 @@ fn send_with_fds(
     let mut space = [0; rustix_net::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !with.is_empty() && !control.push(SendAncillaryMessage::ScmRights(with)) {
-        return Err(invalid_data("too many descriptors"));
+        return Err(invalid_data_error("too many descriptors"));
     }
     Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
 }
@@ -135,7 +137,7 @@ fn receive_with_fds(
         }
     }
     if got.flags.bits() & MSG_CTRUNC_FLAG != 0 || descriptors.len() > DESCRIPTORS_MAX {
-        return Err(invalid_data("too many descriptors"));
+        return Err(invalid_data_error("too many descriptors"));
     }
     into.extend_from_slice(bytes.get(..got.bytes).unwrap_or_default());
     Ok(got.bytes)

@@ -42,7 +42,7 @@ impl LoginTrace {
     #[must_use]
     pub fn begin(telemetry: Option<&Telemetry>, client: SocketAddr) -> Self {
         let trace = telemetry.and_then(|telemetry| {
-            let ids = telemetry.sample_span_ids(None)?;
+            let ids = telemetry.new_span_ids_if_sampled(None)?;
             let now = telemetry.now();
             let (telemetry, client) = (telemetry.clone(), client.ip());
             let phases = Vec::new();
@@ -73,7 +73,7 @@ impl LoginTrace {
     }
 
     /// Ends the trace of a successful login.
-    pub fn finish_opened(&mut self, profile: &SessionProfile, method: &str, tls: bool) {
+    pub fn finish_successful_login(&mut self, profile: &SessionProfile, method: &str, tls: bool) {
         self.finish_trace(|facts| {
             facts.session = Some(Arc::new(profile.into()));
             facts.method = Some(method.to_owned());
@@ -82,7 +82,7 @@ impl LoginTrace {
     }
 
     /// Ends the trace of a login that was refused with `code`.
-    pub fn finish_refused(&mut self, code: SqlState, tls: bool) {
+    pub fn finish_refused_login(&mut self, code: SqlState, tls: bool) {
         self.finish_trace(|facts| {
             facts.sqlstate = Some(code.0);
             facts.tls = tls;

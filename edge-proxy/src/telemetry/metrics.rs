@@ -57,7 +57,7 @@ struct CacheAligned<T>(T);
 struct Striped<T>([CacheAligned<T>; STRIPES]);
 
 impl<T> Striped<T> {
-    fn thread_stripe(&self) -> &T {
+    fn stripe_for_current_thread(&self) -> &T {
         let [first, ..] = &self.0;
         &self.0.get(thread_number::current() % STRIPES).unwrap_or(first).0
     }
@@ -74,7 +74,7 @@ pub struct Counter(Arc<Striped<AtomicU64>>);
 impl Counter {
     /// Adds `count`.
     pub fn add(&self, count: u64) {
-        self.0.thread_stripe().fetch_add(count, Ordering::Relaxed);
+        self.0.stripe_for_current_thread().fetch_add(count, Ordering::Relaxed);
     }
 
     /// Returns the total.
@@ -137,7 +137,7 @@ impl Histogram {
     /// Records a duration in microseconds.
     pub fn observe_us(&self, took: u64) {
         let bucket = BUCKET_BOUNDS_US.partition_point(|bound| *bound < took);
-        let mine = self.0.thread_stripe();
+        let mine = self.0.stripe_for_current_thread();
         if let Some(count) = mine.counts.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
         }

@@ -85,7 +85,7 @@ impl Telemetry {
     }
 
     /// Allocates the IDs of a new span. Returns `None` if its trace is not sampled.
-    fn sample_span_ids(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
+    fn new_span_ids_if_sampled(&self, parent: Option<&TraceContext>) -> Option<SpanIds> {
         let random = &self.0.random;
         let trace = parent.map_or_else(|| random_id(random), |parent| parent.trace_id);
         let kept = self.0.sampler.is_sampled(&trace, parent);
@@ -99,7 +99,7 @@ impl Telemetry {
             mpsc::error::TrySendError::Full(lost) | mpsc::error::TrySendError::Closed(lost),
         ) = self.0.sender.try_send(finished)
         {
-            self.count_dropped_spans(lost.span_count());
+            self.count_dropped_spans(lost.exported_span_count());
         }
     }
 }

@@ -96,12 +96,12 @@ impl SessionTrace {
             _ => None,
         };
         if self.current_wait.map(|(what, _)| what) != waiting {
-            self.end_current_wait(began);
+            self.end_current_wait_phase(began);
             self.current_wait = waiting.map(|what| (what, self.telemetry.now()));
         }
     }
 
-    fn end_current_wait(&mut self, to: Timestamp) {
+    fn end_current_wait_phase(&mut self, to: Timestamp) {
         if let Some((kind, from)) = self.current_wait.take()
             && self.finished_waits.len() < WAITS_PER_STATEMENT_MAX
         {
@@ -112,17 +112,21 @@ impl SessionTrace {
 
     /// Records that a statement was decided. Its processing started at `at`.
     pub fn record_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) {
-        self.end_current_wait(at);
+        self.end_current_wait_phase(at);
         let arrived = self.arrived.take().unwrap_or(at);
         let mut phases = std::mem::take(&mut self.finished_waits);
         if self.pending.len() >= PENDING_STATEMENTS_MAX {
             return self.telemetry.count_dropped_spans(1);
         }
         let context = trace_context::from_sql_comment(intent.text);
-        let Some(ids) = self.telemetry.sample_span_ids(context.as_ref()) else { return };
+        let Some(ids) = self.telemetry.new_span_ids_if_sampled(context.as_ref()) else { return };
         phases.retain(|part| part.interval.to >= arrived);
         let decided = self.telemetry.now();
-        phases.push(decision_phase(arrived.max(self.last_outcome.min(at)), decided, &phases));
+        phases.push(decision_phase_timing(
+            arrived.max(self.last_outcome.min(at)),
+            decided,
+            &phases,
+        ));
         self.pending.push_back(PendingStatementSpan {
             ids,
             id: intent.statement.to_owned(),
@@ -173,7 +177,7 @@ impl SessionTrace {
 
 /// Returns the decision phase, which starts after any earlier waits and ends when approval is
 /// requested, if it is.
-fn decision_phase(from: Timestamp, decided: Timestamp, waits: &[TimedPhase]) -> TimedPhase {
+fn decision_phase_timing(from: Timestamp, decided: Timestamp, waits: &[TimedPhase]) -> TimedPhase {
     let asked = waits.iter().find(|part| part.kind == PhaseKind::Approval);
     let to = asked.map_or(decided, |part| part.interval.from);
     let before = waits.iter().map(|part| part.interval.to).filter(|end| *end <= to);

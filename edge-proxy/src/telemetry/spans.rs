@@ -156,8 +156,8 @@ impl FinishedOperation {
     }
 
     /// Returns the number of spans that this produces.
-    pub(super) fn span_count(&self) -> u64 {
-        1 + self.phases().iter().filter(|part| has_own_span(part)).count() as u64
+    pub(super) fn exported_span_count(&self) -> u64 {
+        1 + self.phases().iter().filter(|part| should_export_phase_as_span(part)).count() as u64
     }
 
     /// Builds the main span, followed by one span per phase. `id` generates span IDs. If `people`
@@ -172,7 +172,7 @@ impl FinishedOperation {
 
 /// Returns true if a phase gets its own span. Approval and database phases always do; others only
 /// if they took long enough.
-fn has_own_span(part: &TimedPhase) -> bool {
+fn should_export_phase_as_span(part: &TimedPhase) -> bool {
     let took = part.interval.to.0.saturating_sub(part.interval.from.0);
     matches!(part.kind, PhaseKind::Approval | PhaseKind::Database) || took >= PHASE_SPAN_US_MIN
 }
@@ -182,7 +182,7 @@ fn statement_spans(
     people: bool,
     mut id: impl FnMut() -> [u8; 8],
 ) -> Vec<Span> {
-    let operation = operation_name(&facts.tag);
+    let operation = command_tag_without_counts(&facts.tag);
     let mut attributes = database_attributes(&facts.session.database, operation);
     attributes.extend(session_attributes(&facts.session, people));
     if let Some(server) = &facts.server {
@@ -211,7 +211,7 @@ fn statement_spans(
         ..build_span(facts.ids, name, Kind::Server, facts.interval)
     };
     let mut spans = vec![whole];
-    for part in facts.phases.iter().filter(|part| has_own_span(part)) {
+    for part in facts.phases.iter().filter(|part| should_export_phase_as_span(part)) {
         let mut span = phase_span(facts.ids, *part, id());
         if part.kind == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
@@ -244,7 +244,7 @@ fn login_spans(facts: LoginSpanData, people: bool, mut id: impl FnMut() -> [u8; 
         status: error_status(facts.sqlstate),
         ..build_span(facts.ids, "login".to_owned(), Kind::Server, facts.interval)
     };
-    let parts = facts.phases.iter().filter(|part| has_own_span(part));
+    let parts = facts.phases.iter().filter(|part| should_export_phase_as_span(part));
     std::iter::once(whole).chain(parts.map(|part| phase_span(facts.ids, *part, id()))).collect()
 }
 
@@ -324,7 +324,7 @@ fn error_status(sqlstate: Option<&str>) -> Option<Status> {
 
 /// Returns a command tag without its counts, such as `INSERT` for `INSERT 0 1`. Returns `None` if
 /// `tag` is not a well-formed command tag.
-fn operation_name(tag: &str) -> Option<&str> {
+fn command_tag_without_counts(tag: &str) -> Option<&str> {
     let words = tag.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' ');
     let known = |b: u8| b.is_ascii_uppercase() || b == b' ';
     let is_name =

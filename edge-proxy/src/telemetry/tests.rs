@@ -341,13 +341,13 @@ async fn login_span_has_a_child_span_for_each_step() {
         login.finish_step(step);
     }
     world.at(1_031_000);
-    login.finish_opened(&profile(), "token", true);
-    login.finish_refused(SqlState("28000"), true);
+    login.finish_successful_login(&profile(), "token", true);
+    login.finish_refused_login(SqlState("28000"), true);
     let mut refused = LoginTrace::begin(Some(&world.telemetry), client);
-    refused.finish_refused(SqlState("28P01"), false);
+    refused.finish_refused_login(SqlState("28P01"), false);
     let mut off = LoginTrace::begin(None, client);
     off.finish_step(LoginTraceStep::Tls);
-    off.finish_opened(&profile(), "token", true);
+    off.finish_successful_login(&profile(), "token", true);
     world.exporter.shut_down().await;
     let spans = spans(&collected);
     let seen: Vec<_> = spans.iter().map(|s| (s.name.as_str(), span_micros(s))).collect();
@@ -378,7 +378,7 @@ async fn spans_omit_principals_and_addresses_when_identities_are_disabled() {
     statement.begin(&mut trace, world.at(2_000_000));
     statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
     let mut login = LoginTrace::begin(Some(&world.telemetry), ([192, 0, 2, 7], 1).into());
-    login.finish_opened(&profile(), "token", true);
+    login.finish_successful_login(&profile(), "token", true);
     world.exporter.shut_down().await;
     assert_eq!(spans(&collected).len(), 3);
     let requests = collected.requests.lock();

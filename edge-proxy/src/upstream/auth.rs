@@ -8,7 +8,7 @@ use writ_model::config::{Database, UpstreamTls};
 use super::credential::{ConnectTarget, UsedCredentials};
 use super::error::{ConnectError, ServerError, parse_server_error};
 use super::frames::{self, BackendFrame};
-use super::{UpstreamConnection, UpstreamStream, address, tls, unexpected_message};
+use super::{UpstreamConnection, UpstreamStream, format_host_port, tls, unexpected_message_error};
 
 const SCRAM: &str = "SCRAM-SHA-256";
 const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
@@ -53,12 +53,12 @@ pub(super) async fn authenticate(
             return authenticate_scram(upstream, target, &mechanisms, used).await;
         }
         ServerAuthRequest::SaslContinue(_) | ServerAuthRequest::SaslFinal(_) => {
-            return Err(unexpected_message(b'R'));
+            return Err(unexpected_message_error(b'R'));
         }
     }
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
-        _ => Err(unexpected_message(b'R')),
+        _ => Err(unexpected_message_error(b'R')),
     }
 }
 
@@ -98,19 +98,19 @@ async fn authenticate_scram(
     let length = u32::try_from(first.len()).unwrap_or(u32::MAX).to_be_bytes();
     send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &first]).await?;
     let ServerAuthRequest::SaslContinue(data) = read_auth_request(upstream, database).await? else {
-        return Err(unexpected_message(b'R'));
+        return Err(unexpected_message_error(b'R'));
     };
     scram.update(&data).map_err(bad)?;
     let proof = scram.message().to_vec();
     send_auth_response(upstream, &[&proof]).await?;
     // Only a server that knows the password can sign: AuthenticationOk without that is not accepted.
     let ServerAuthRequest::SaslFinal(data) = read_auth_request(upstream, database).await? else {
-        return Err(unexpected_message(b'R'));
+        return Err(unexpected_message_error(b'R'));
     };
     scram.finish(&data).map_err(bad)?;
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
-        _ => Err(unexpected_message(b'R')),
+        _ => Err(unexpected_message_error(b'R')),
     }
 }
 
@@ -135,7 +135,7 @@ async fn read_auth_request(
             b'R' => return parse_auth_request(database, body),
             b'E' => return Err(classify_login_error(database, parse_server_error(&body))),
             b'N' | b'v' => {}
-            _ => return Err(unexpected_message(tag)),
+            _ => return Err(unexpected_message_error(tag)),
         }
     }
 }
@@ -169,7 +169,7 @@ fn parse_mechanisms(body: &[u8]) -> Vec<String> {
 
 fn auth_refused_error(database: &Database, reason: String) -> ConnectError {
     ConnectError::AuthenticationRefused {
-        address: address(database),
+        address: format_host_port(database),
         role: database.username.clone(),
         reason,
         wrong: false,
@@ -183,7 +183,7 @@ pub(super) fn classify_login_error(database: &Database, error: ServerError) -> C
     }
     let next = "check the role, its password and the server's pg_hba.conf";
     ConnectError::AuthenticationRefused {
-        address: address(database),
+        address: format_host_port(database),
         role: database.username.clone(),
         reason: format!("{error}; {next}"),
         wrong: true,
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn unsupported_auth_methods_are_refused_with_a_hint() {
-        let database = crate::upstream::error::tests::database();
+        let database = crate::upstream::error::tests::test_database();
         let Err(error) = parse_auth_request(&database, Bytes::from_static(b"\0\0\0\x07")) else {
             panic!("GSSAPI was taken");
         };

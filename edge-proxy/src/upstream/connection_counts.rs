@@ -23,7 +23,7 @@ pub(crate) struct ConnectionCounter {
 }
 
 /// Returns the key of a database on a server: `host:port/name`.
-pub(crate) fn counter_key(server: &ServerAddress, dbname: &str) -> String {
+pub(crate) fn server_database_key(server: &ServerAddress, dbname: &str) -> String {
     format!("{server}/{dbname}")
 }
 
@@ -67,12 +67,12 @@ impl ConnectionCounter {
     }
 
     /// Returns the number of connections that were definitely opened.
-    pub(crate) fn opened(&self) -> u64 {
+    pub(crate) fn opened_lower_bound(&self) -> u64 {
         self.opened.load(Ordering::SeqCst)
     }
 
     /// Returns the upper bound, which includes logins that the server may have counted.
-    pub(crate) fn opened_max(&self) -> u64 {
+    pub(crate) fn opened_upper_bound(&self) -> u64 {
         self.opened_max.load(Ordering::SeqCst)
     }
 }

@@ -127,7 +127,7 @@ impl ConnectError {
     }
 
     /// Returns true if a different password or certificate might succeed.
-    pub(super) fn is_credential_wrong(&self) -> bool {
+    pub(super) fn is_credential_rejection(&self) -> bool {
         matches!(self, Self::AuthenticationRefused { wrong: true, .. })
     }
 }
@@ -206,7 +206,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::upstream) fn database() -> Database {
+    pub(in crate::upstream) fn test_database() -> Database {
         Database {
             name: "shop".parse().expect("a name"),
             environment: "test".parse().expect("a name"),

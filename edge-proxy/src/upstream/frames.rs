@@ -72,11 +72,11 @@ pub(super) fn put_frame(out: &mut BytesMut, tag: u8, body: &[&[u8]]) -> Option<(
     let start = out.len();
     out.put_i32(0);
     body.iter().for_each(|part| out.put_slice(part));
-    set_length(out, start)
+    fill_in_length_field(out, start)
 }
 
 /// Fills in the length field at `start` with the number of bytes from there to the end of `out`.
-pub(super) fn set_length(out: &mut BytesMut, start: usize) -> Option<()> {
+pub(super) fn fill_in_length_field(out: &mut BytesMut, start: usize) -> Option<()> {
     let length = i32::try_from(out.len().checked_sub(start)?).ok()?;
     out.get_mut(start..start + 4)?.copy_from_slice(&length.to_be_bytes());
     Some(())

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 pub use connection_counts::ConnectionCounters;
-pub(crate) use connection_counts::counter_key as opened_name;
+pub(crate) use connection_counts::server_database_key as opened_name;
 #[cfg(test)]
 pub(crate) use credential::UNRESTRICTED_SOURCES;
 use credential::UsedCredentials;
@@ -83,7 +83,7 @@ pub struct UpstreamConnection {
     pub leftover: BytesMut,
     /// The latest ParameterStatus value for each name.
     pub parameters: Vec<(String, String)>,
-    /// The key to pass to [`cancel`].
+    /// The key to pass to [`send_cancel_request`].
     pub cancel_key: CancelKey,
 }
 
@@ -120,9 +120,9 @@ pub async fn connect(
     let mut used = UsedCredentials::default();
     let mut retries = 0..LOGIN_RETRIES_MAX;
     loop {
-        match connect_to_any(target, startup, limits, &mut used).await {
+        match connect_to_first_suitable_server(target, startup, limits, &mut used).await {
             Err(error)
-                if error.is_credential_wrong()
+                if error.is_credential_rejection()
                     && retries.next().is_some()
                     && used.reload_after_rejection(target).await =>
             {
@@ -133,7 +133,7 @@ pub async fn connect(
     }
 }
 
-async fn connect_to_any(
+async fn connect_to_first_suitable_server(
     target: ConnectTarget<'_>,
     startup: &[(String, String)],
     limits: &ConnectLimits,
@@ -143,7 +143,7 @@ async fn connect_to_any(
     let servers = database.servers().map_err(ConnectError::NoServer)?;
     if let [server] = servers.as_slice() {
         let attrs = database.session_attrs;
-        return connect_to(target, server, startup, attrs, limits.connect, used).await;
+        return connect_to_server(target, server, startup, attrs, limits.connect, used).await;
     }
     let wait = limits.connect.min(MULTI_HOST_CONNECT_TIMEOUT);
     let mut passes = vec![database.session_attrs];
@@ -153,7 +153,7 @@ async fn connect_to_any(
     let mut reasons = Vec::new();
     for attrs in passes {
         for server in &servers {
-            match connect_to(target, server, startup, attrs, wait, used).await {
+            match connect_to_server(target, server, startup, attrs, wait, used).await {
                 Ok(upstream) => return Ok(upstream),
                 // A bad role, password or database name would fail on the other servers too.
                 Err(error) if error.affects_all_servers() => return Err(error),
@@ -165,7 +165,7 @@ async fn connect_to_any(
 }
 
 /// Connects to one server, if it matches `attrs`.
-async fn connect_to(
+async fn connect_to_server(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
     startup: &[(String, String)],
@@ -175,16 +175,16 @@ async fn connect_to(
 ) -> Result<UpstreamConnection, ConnectError> {
     let overrides = |(name, _): &(String, String)| name.eq_ignore_ascii_case(READ_ONLY_PARAMETER);
     if !attrs.depends_on_read_only_default() || !startup.iter().any(overrides) {
-        return open_if_suitable(target, server, startup, attrs, wait, used).await;
+        return log_in_and_check_session_attrs(target, server, startup, attrs, wait, used).await;
     }
     // The server would report this session's value as its own. Ask in a session without it, so that
     // read-only sessions and the catalog reader choose the same server as all other sessions.
     let plain: Vec<_> = startup.iter().filter(|it| !overrides(it)).cloned().collect();
-    open_if_suitable(target, server, &plain, attrs, wait, used).await?.close().await;
-    open_if_suitable(target, server, startup, SessionAttrs::Any, wait, used).await
+    log_in_and_check_session_attrs(target, server, &plain, attrs, wait, used).await?.close().await;
+    log_in_and_check_session_attrs(target, server, startup, SessionAttrs::Any, wait, used).await
 }
 
-async fn open_if_suitable(
+async fn log_in_and_check_session_attrs(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
     startup: &[(String, String)],
@@ -194,7 +194,7 @@ async fn open_if_suitable(
 ) -> Result<UpstreamConnection, ConnectError> {
     let database = &target.database.with_server(server);
     let target = ConnectTarget { database, ..target };
-    let upstream = match used.prepare_attempt(target).await? {
+    let upstream = match used.prepare_login_attempt(target).await? {
         None => open_and_log_in(target, server, startup, wait, used).await?,
         // With alternating users, the second is a member of the first. Acting as the first gives all new objects one owner.
         Some(username) => {
@@ -244,7 +244,7 @@ async fn open_and_log_in(
 /// Sends a CancelRequest for the backend with this key.
 ///
 /// The server never reports whether it cancelled anything.
-pub async fn cancel(
+pub async fn send_cancel_request(
     target: impl Into<ConnectTarget<'_>>,
     key: &CancelKey,
 ) -> Result<(), ConnectError> {
@@ -274,7 +274,10 @@ pub async fn cancel(
 /// Terminates the backend with this key. `target` must have that backend's login.
 ///
 /// Nothing is terminated behind a proxy that makes up its own process ids.
-pub async fn terminate(target: ConnectTarget<'_>, key: &CancelKey) -> Result<(), ConnectError> {
+pub async fn terminate_backend(
+    target: ConnectTarget<'_>,
+    key: &CancelKey,
+) -> Result<(), ConnectError> {
     let (database, limits) = (&target.database.with_server(&key.server), ConnectLimits::default());
     let work = async {
         let startup = [("search_path".to_owned(), "pg_catalog".to_owned())];
@@ -297,11 +300,11 @@ async fn with_connect_timeout<T>(
 ) -> Result<T, ConnectError> {
     match tokio::time::timeout(wait, work).await {
         Ok(done) => done,
-        Err(_) => Err(ConnectError::Timeout { address: address(database), wait }),
+        Err(_) => Err(ConnectError::Timeout { address: format_host_port(database), wait }),
     }
 }
 
-fn address(database: &Database) -> String {
+fn format_host_port(database: &Database) -> String {
     format!("{}:{}", database.host, database.port)
 }
 
@@ -336,18 +339,18 @@ async fn log_in(
                 upstream.cancel_key.process_id = i32::from_be_bytes(*id);
                 upstream.cancel_key.secret = key.to_vec();
             }
-            b'S' => upstream.update_parameter(&body),
+            b'S' => upstream.store_parameter_status(&body),
             b'E' => {
                 return Err(auth::classify_login_error(database, error::parse_server_error(&body)));
             }
             b'N' | b'v' => {}
-            _ => return Err(unexpected_message(tag)),
+            _ => return Err(unexpected_message_error(tag)),
         }
     }
     Err(ConnectError::Protocol("the server sent too many messages during login".to_owned()))
 }
 
-fn unexpected_message(tag: u8) -> ConnectError {
+fn unexpected_message_error(tag: u8) -> ConnectError {
     ConnectError::Protocol(format!("unexpected message type `{}`", char::from(tag)))
 }
 
@@ -372,7 +375,7 @@ fn startup_message(
         }
     }
     message.put_u8(0);
-    frames::set_length(&mut message, 0)
+    frames::fill_in_length_field(&mut message, 0)
         .ok_or_else(|| ConnectError::Protocol("the startup parameters are too long".to_owned()))?;
     Ok(message)
 }
@@ -401,7 +404,7 @@ impl UpstreamConnection {
     }
 
     /// Keeps the latest value of each ParameterStatus name.
-    fn update_parameter(&mut self, body: &[u8]) {
+    fn store_parameter_status(&mut self, body: &[u8]) {
         let Some((name, rest)) = split_cstr(body) else { return };
         let Some((value, _)) = split_cstr(rest) else { return };
         match self.parameters.iter_mut().find(|(known, _)| *known == name) {

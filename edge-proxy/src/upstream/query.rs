@@ -33,7 +33,7 @@ impl UpstreamConnection {
     /// Not cancel-safe: if the future is dropped, drop the connection too.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<ResultRow>, QueryError> {
         let mut out = BytesMut::new();
-        let sql = nul_free_bytes(sql)?;
+        let sql = reject_nul_bytes(sql)?;
         frames::put_frame(&mut out, b'Q', &[sql, b"\0"]).ok_or(QUERY_TOO_LONG_ERROR)?;
         self.send_and_read_rows(&out).await
     }
@@ -42,7 +42,7 @@ impl UpstreamConnection {
     /// format.
     ///
     /// Not cancel-safe: if the future is dropped, drop the connection too.
-    pub async fn query_with(
+    pub async fn query_with_parameters(
         &mut self,
         sql: &str,
         parameters: QueryParameters<'_>,
@@ -51,7 +51,7 @@ impl UpstreamConnection {
             [] => &[0, 0, 0, 0],
             tail => strip_result_formats(tail)?,
         };
-        let sql = nul_free_bytes(sql)?;
+        let sql = reject_nul_bytes(sql)?;
         let types: Vec<u8> = parameters.types.iter().flat_map(|oid| oid.to_be_bytes()).collect();
         let count = u16::try_from(parameters.types.len())
             .map_err(|_| QueryError::Unsendable("it has too many parameter types"))?;
@@ -95,7 +95,7 @@ impl UpstreamConnection {
                     }
                 }
                 b'E' => failure = Some(QueryError::Server(parse_server_error(&body))),
-                b'S' => self.update_parameter(&body),
+                b'S' => self.store_parameter_status(&body),
                 b'G' | b'W' => {
                     return Err(QueryError::Protocol("the query began a COPY".to_owned()));
                 }
@@ -105,7 +105,7 @@ impl UpstreamConnection {
     }
 }
 
-fn nul_free_bytes(sql: &str) -> Result<&[u8], QueryError> {
+fn reject_nul_bytes(sql: &str) -> Result<&[u8], QueryError> {
     if sql.contains('\0') {
         return Err(QueryError::Unsendable("it contains a NUL byte"));
     }

@@ -57,7 +57,10 @@ fn check_validity_period(
 }
 
 /// Checks the period and the extensions. A restriction that is not enforced here refuses the certificate.
-fn check_usable(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+fn check_validity_and_extensions(
+    certificate: &X509Certificate<'_>,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
     check_validity_period(certificate, now)?;
     certificate.extensions().iter().try_for_each(check_extension)
 }
@@ -94,7 +97,7 @@ fn check_key_usage(own: &X509Certificate<'_>) -> Result<(), CertificateError> {
 }
 
 /// Returns true for a CA that may have `below` further CAs under it.
-fn may_issue(issuer: &X509Certificate<'_>, below: u32) -> bool {
+fn is_ca_within_path_length(issuer: &X509Certificate<'_>, below: u32) -> bool {
     let constraints = issuer.basic_constraints().ok().flatten().map(|it| it.value);
     constraints.is_some_and(|it| it.ca && it.path_len_constraint.is_none_or(|max| below <= max))
         && issuer.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()))
@@ -114,7 +117,7 @@ fn eligible_trust_anchors(
         let below = u32::try_from(sent.iter().filter(|it| it.as_ref() != root.as_ref()).count())
             .unwrap_or(u32::MAX);
         parse(root).is_ok_and(|it| {
-            may_issue(&it, below)
+            is_ca_within_path_length(&it, below)
                 && check_validity_period(&it, now).is_ok()
                 && it.extensions().iter().all(is_enforced)
         })
@@ -122,7 +125,7 @@ fn eligible_trust_anchors(
     roots.iter().filter(may_anchor).cloned().collect()
 }
 
-fn has_signed(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+fn is_verified_issuer_of(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
     let key = &issuer.public_key().subject_public_key.data;
     // These are the algorithms that rustls accepts, so SHA-1 is not among them.
     let mut algorithms =
@@ -149,7 +152,7 @@ fn check_chain(
         (sent.iter().flat_map(parse).collect(), roots.iter().flat_map(parse).collect());
     let mut current = own;
     for below in 0..=CHAIN_DEPTH_MAX {
-        check_usable(current, now)?;
+        check_validity_and_extensions(current, now)?;
         if roots.contains(current) {
             return Ok(());
         }
@@ -157,13 +160,13 @@ fn check_chain(
         let is_old_root = |it: &X509Certificate<'_>| {
             it.version() == X509Version::V1 && it.subject() == it.issuer() && roots.contains(it)
         };
-        let issuers = roots
-            .iter()
-            .chain(&sent)
-            .filter(|it| (may_issue(it, below) || is_old_root(it)) && has_signed(it, current));
+        let issuers = roots.iter().chain(&sent).filter(|it| {
+            (is_ca_within_path_length(it, below) || is_old_root(it))
+                && is_verified_issuer_of(it, current)
+        });
         // The file may also have an expired certificate of the same CA.
         current = issuers
-            .min_by_key(|it| check_usable(it, now).is_err())
+            .min_by_key(|it| check_validity_and_extensions(it, now).is_err())
             .ok_or(CertificateError::UnknownIssuer)?;
     }
     Err(CertificateError::UnknownIssuer)

@@ -10,7 +10,7 @@ use writ_model::config::UpstreamTls;
 
 use super::credential::{ConnectTarget, UsedCredentials};
 use super::error::ConnectError;
-use super::{address, tls};
+use super::{format_host_port, tls};
 use crate::stream::MaybeTls;
 
 /// The idle time before TCP keepalive probes start.
@@ -27,7 +27,7 @@ pub(super) async fn open(
 ) -> Result<UpstreamStream, ConnectError> {
     let database = target.database;
     let unreachable = |error: io::Error| ConnectError::Unreachable {
-        address: address(database),
+        address: format_host_port(database),
         reason: error.to_string(),
     };
     let tcp = TcpStream::connect((database.host.as_str(), database.port)).await;

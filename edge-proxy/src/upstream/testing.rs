@@ -51,14 +51,17 @@ impl Postgres {
         let pwfile = format!("--pwfile={}", pwfile.display());
         let auth = "--auth=scram-sha-256";
         let more = ["--no-sync", "--encoding=UTF8", "--locale=C.UTF-8"];
-        run("initdb", &[&["-D", data, "-U", "postgres", auth, &pwfile], &more[..]].concat());
+        run_postgres_program(
+            "initdb",
+            &[&["-D", data, "-U", "postgres", auth, &pwfile], &more[..]].concat(),
+        );
         std::fs::write(server.data_dir().join("pg_hba.conf"), HBA).expect("written");
         server.boot();
         server
     }
 
     /// Starts a streaming standby of this server.
-    pub(crate) fn standby(&self) -> Self {
+    pub(crate) fn start_standby(&self) -> Self {
         let mut standby = Self { dir: tempfile::tempdir().expect("a directory"), port: 0 };
         for name in ["password", "server.crt", "server.key", "ca.crt"] {
             let copy = standby.dir.path().join(name);
@@ -70,7 +73,7 @@ impl Postgres {
         let data = standby.data_dir().display().to_string();
         let from = ["-h", &home, "-p", &port, "-U", "postgres", "-D", &data];
         let how = ["-R", "-X", "stream", "--checkpoint=fast", "--no-sync"];
-        run("pg_basebackup", &[&from[..], &how].concat());
+        run_postgres_program("pg_basebackup", &[&from[..], &how].concat());
         standby.boot();
         standby
     }
@@ -97,7 +100,7 @@ impl Postgres {
              -c ssl_ca_file={home}/ca.crt -c ssl_cert_file={home}/server.crt -c ssl_key_file={home}/server.key -c autovacuum=off",
             self.port
         );
-        let mut command = program("pg_ctl");
+        let mut command = postgres_command("pg_ctl");
         command.arg("-D").arg(&data).arg("-l").arg(data.join("log"));
         match action {
             "start" => command.args(["-w", "-o", &options, action]),
@@ -120,7 +123,7 @@ impl Postgres {
     }
 
     /// The path of `NAME.crt` or `NAME.key`.
-    pub(crate) fn file(&self, name: &str) -> String {
+    pub(crate) fn certificate_or_key_path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
@@ -167,7 +170,7 @@ impl Postgres {
             tls: UpstreamTls::Disable,
             pooling: ConnectionPooling::Session,
             session_attrs: writ_model::server::SessionAttrs::Any,
-            ..super::error::tests::database()
+            ..super::error::tests::test_database()
         }
     }
 
@@ -206,7 +209,7 @@ fn chown_to_postgres(path: &Path) {
     }
 }
 
-fn program(name: &str) -> Command {
+fn postgres_command(name: &str) -> Command {
     let mut command = Command::new(Path::new(POSTGRES_BIN_DIR).join(name));
     command.current_dir("/").env("LC_ALL", "C.UTF-8");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -216,7 +219,7 @@ fn program(name: &str) -> Command {
     command
 }
 
-fn run(name: &str, arguments: &[&str]) {
-    let status = program(name).args(arguments).status().expect("the program runs");
+fn run_postgres_program(name: &str, arguments: &[&str]) {
+    let status = postgres_command(name).args(arguments).status().expect("the program runs");
     assert!(status.success(), "{name} failed");
 }

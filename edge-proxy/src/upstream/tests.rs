@@ -137,7 +137,7 @@ async fn a_cancel_reaches_the_backend() {
                 "SELECT count(*) FROM pg_stat_activity WHERE pid = {id} AND query LIKE '%sleep%' AND state = 'active'"
             );
             while query_one(&mut admin, &active).await != "1" {}
-            cancel(&database, &key).await.expect("asked");
+            send_cancel_request(&database, &key).await.expect("asked");
         };
         let (slept, ()) = tokio::join!(upstream.query("SELECT pg_sleep(60)"), canceller);
         assert!(matches!(slept, Err(QueryError::Server(e)) if e.sqlstate == "57014"));
@@ -157,9 +157,10 @@ async fn queries_return_rows_report_errors_and_track_parameter_status() {
 
     let tail = b"\0\0\0\x02\0\0\0\x0240\0\0\0\x012\0\x02\0\x01\0\x01";
     let sum = QueryParameters { types: &[23, 23], bind_tail: tail };
-    let rows = upstream.query_with("SELECT $1 + $2", sum).await.expect("rows");
+    let rows = upstream.query_with_parameters("SELECT $1 + $2", sum).await.expect("rows");
     assert_eq!(rows, [[Some(b"42".to_vec())]]);
-    let two = upstream.query_with("SELECT 1; SELECT 2", QueryParameters::default()).await;
+    let two =
+        upstream.query_with_parameters("SELECT 1; SELECT 2", QueryParameters::default()).await;
     assert!(matches!(two, Err(QueryError::Server(e)) if e.sqlstate == "42601"));
     assert!(matches!(upstream.query("SELECT '\0'").await, Err(QueryError::Unsendable(_))));
 
@@ -196,7 +197,7 @@ async fn scripted_server(
         host: "127.0.0.1".to_owned(),
         port,
         credential: CredentialRef::File(file),
-        ..super::error::tests::database()
+        ..super::error::tests::test_database()
     };
     (database, heard)
 }
@@ -236,7 +237,7 @@ async fn backend_cancel_keys_of_4_to_256_bytes_are_accepted() {
         let (database, heard) = scripted_server(&[b""]).await;
         let server = database.servers().expect("one").remove(0);
         let key = CancelKey { server, ..upstream.cancel_key.clone() };
-        cancel(&database, &key).await.expect("asked");
+        send_cancel_request(&database, &key).await.expect("asked");
         let heard = heard.await.expect("heard");
         let head = [&u32::try_from(12 + length).expect("a length").to_be_bytes()[..]];
         let expected = [head[0], b"\x04\xd2\x16\x2e\0\0\0\x2a", &vec![7; length]].concat();
@@ -253,7 +254,7 @@ async fn backend_cancel_keys_of_4_to_256_bytes_are_accepted() {
 async fn connect_distinguishes_unreachable_from_timed_out_servers() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
-    let mut database = super::error::tests::database();
+    let mut database = super::error::tests::test_database();
     database.host = "127.0.0.1".to_owned();
     database.port = port;
     let limits = ConnectLimits { connect: Duration::from_millis(50) };
@@ -269,7 +270,7 @@ async fn connect_distinguishes_unreachable_from_timed_out_servers() {
 
 #[test]
 fn startup_parameters_cannot_override_the_user_or_enable_replication() {
-    let database = crate::upstream::error::tests::database();
+    let database = crate::upstream::error::tests::test_database();
     let extra = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let given = [extra("user", "root"), extra("replication", "true"), extra("TimeZone", "UTC")];
     let message = startup_message(&database, &given).expect("a message");
@@ -283,14 +284,14 @@ async fn chosen_port(database: &Database, attrs: SessionAttrs) -> Result<u16, Co
     let database = Database { session_attrs: attrs, ..database.clone() };
     let upstream = try_connect(&database).await?;
     // The cancel request goes where the session is.
-    cancel(&database, &upstream.cancel_key).await.expect("asked");
+    send_cancel_request(&database, &upstream.cancel_key).await.expect("asked");
     Ok(upstream.cancel_key.server.port)
 }
 
 #[tokio::test]
 async fn multi_host_connect_picks_the_server_matching_session_attrs() {
     let primary = Postgres::start();
-    let standby = primary.standby();
+    let standby = primary.start_standby();
     let nobody = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let absent = nobody.local_addr().expect("an address").port();
     drop(nobody);

@@ -15,9 +15,9 @@ use writ_model::config::{CA_FILE_TAG, UpstreamTls};
 use writ_model::credential::ClientCertificate;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::address;
 use super::credential::{ConnectTarget, CredentialSources, UsedCredentials};
 use super::error::ConnectError;
+use super::format_host_port;
 use super::server_certificate::{ServerVerifier, TrustedIssuers};
 
 /// An SSLRequest: its length, and the request code.
@@ -36,7 +36,7 @@ pub(super) async fn negotiate(
     used: Option<&mut UsedCredentials>,
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
     let database = target.database;
-    let failed = |reason: String| ConnectError::Tls { address: address(database), reason };
+    let failed = |reason: String| ConnectError::Tls { address: format_host_port(database), reason };
     let config = build_client_config(target, used).await.map_err(failed)?;
     let name = ServerName::try_from(database.host.clone())
         .map_err(|_| failed("the host is neither a DNS name nor an address".to_owned()))?;

@@ -10,8 +10,8 @@ use writ_model::config::LoginKind;
 
 use crate::database::registry::DatabaseHandle;
 use crate::database::session_connection::{
-    LOGIN_KIND_PARAMETER, ROLE_PARAMETER, assume_role_refusal, connect, login_failed_refusal,
-    pool_acquire_refusal,
+    LOGIN_KIND_PARAMETER, ROLE_PARAMETER, connect, login_failed_refusal, pool_acquire_refusal,
+    set_role_failed_refusal,
 };
 use crate::mask_key::MaskKey;
 use crate::refusal::ClientRefusal;
@@ -22,14 +22,17 @@ use crate::upstream::pool::ServerGreeting;
 
 /// Returns the startup parameters that depend on the session's principal: its role and the masking
 /// settings.
-pub(super) fn principal_parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
+pub(super) fn principal_startup_parameters(
+    gate: &PolicyGate,
+    mask_key: &MaskKey,
+) -> Vec<(String, String)> {
     if gate.deployment().is_some() {
         // It could read the key, which also masks other databases.
         return Vec::new();
     }
     if gate.login() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
-        let without_key = MaskKey::planner_parameters(gate.has_masked_data());
+        let without_key = MaskKey::planner_settings_for_masking(gate.has_masked_data());
         let login =
             format!("{} {:?}", gate.login().as_str(), gate.state().roles.version(gate.login()));
         return without_key.chain([(LOGIN_KIND_PARAMETER.to_owned(), login)]).collect();
@@ -40,16 +43,17 @@ pub(super) fn principal_parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec
 
 /// Checks that the server reports the expected role, in case an intermediary dropped or changed the
 /// parameter.
-pub(super) fn verify_role(
+pub(super) fn verify_server_reported_role(
     gate: &PolicyGate,
     database_role: &str,
     served: &DatabaseHandle,
 ) -> Result<(), ClientRefusal> {
     let database = served.database();
     match (gate.role(), database.limited_login(gate.login())) {
-        (Some(role), _) if role != database_role => {
-            Err(assume_role_refusal(database.name.as_str(), "the server reports a different role"))
-        }
+        (Some(role), _) if role != database_role => Err(set_role_failed_refusal(
+            database.name.as_str(),
+            "the server reports a different role",
+        )),
         (_, Some(login)) if !database.with_login(login).logs_in_as(database_role) => {
             Err(login_failed_refusal(
                 served,

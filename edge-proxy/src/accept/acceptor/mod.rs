@@ -26,7 +26,7 @@ use crate::accept::handshake::{
 use crate::accept::startup_parameters::ClientParameters;
 use crate::accept::tls;
 use crate::limits::LimitKind;
-use crate::login::delegation::{ClientOrigin, connecting_client};
+use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
 use crate::login::{AdmittedLogin, LoginService, RecordedSession, RegisteredSession};
 use crate::mask_key::MaskKey;
 use crate::refusal::ClientRefusal;
@@ -86,7 +86,7 @@ impl ClientAcceptor {
             TcpKeepalive::new().with_time(KEEPALIVE_IDLE_TIME).with_interval(KEEPALIVE_INTERVAL);
         let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let Ok(opens) = Arc::clone(&self.login.handshake_permits).try_acquire_owned() else {
-            return self.log_invalid_client(
+            return self.note_non_postgres_client(
                 address,
                 "too many connections have not sent a startup message",
             );
@@ -115,10 +115,12 @@ impl ClientAcceptor {
                 close_gracefully(stream).await;
             }
             Ok(Ok((HandshakeOutcome::Nothing(reason), _))) => {
-                self.log_invalid_client(address, &reason)
+                self.note_non_postgres_client(address, &reason)
             }
-            Ok(Err(error)) => self.log_invalid_client(address, &error.to_string()),
-            Err(_) => self.log_invalid_client(address, "timed out waiting for the startup message"),
+            Ok(Err(error)) => self.note_non_postgres_client(address, &error.to_string()),
+            Err(_) => {
+                self.note_non_postgres_client(address, "timed out waiting for the startup message")
+            }
         }
     }
 
@@ -134,7 +136,7 @@ impl ClientAcceptor {
     /// cancelled.
     async fn handle_cancel(&self, request: &CancelRequest, address: SocketAddr) {
         let now = (self.login.services.clock)();
-        let heard = self.login.limits.accepts_cancel(address.ip(), now);
+        let heard = self.login.limits.accepts_cancel_from(address.ip(), now);
         let outcome =
             if heard { self.cancels.cancel(request).await } else { CancelRequestOutcome::TooMany };
         match outcome {
@@ -148,7 +150,7 @@ impl ClientAcceptor {
         }
     }
 
-    fn log_invalid_client(&self, address: SocketAddr, reason: &str) {
+    fn note_non_postgres_client(&self, address: SocketAddr, reason: &str) {
         self.login.services.metrics.connections_refused.add(1);
         tracing::debug!(%address, reason, "not a PostgreSQL client");
     }
@@ -167,7 +169,7 @@ impl ClientAcceptor {
         else {
             return;
         };
-        self.login.close(recorded, task.run().await);
+        self.login.close_session(recorded, task.run().await);
     }
 
     /// Logs the client in. Returns `None` if it was refused or has disconnected.
@@ -183,7 +185,7 @@ impl ClientAcceptor {
         let AdmittedClient { gate, login: admitted, link, main_login, greeting: greeted, profile } =
             admitted;
         let terms = gate.session_terms();
-        let greeting = greeting::encode_greeting(
+        let greeting = greeting::encode_login_success_messages(
             &greeted.parameters,
             entered.registration.process_id,
             &entered.cancel_key,
@@ -194,8 +196,13 @@ impl ClientAcceptor {
         }
         let (database, rate) = (Arc::clone(&admitted.database), admitted.slot.rate_limiter());
         let terms = (&terms, gate.state().config.epoch);
-        let (recorded, supervisor) =
-            self.login.open((admitted, entered), &profile, terms, origin.0.is_tls, &mut login);
+        let (recorded, supervisor) = self.login.open_session(
+            (admitted, entered),
+            &profile,
+            terms,
+            origin.0.is_tls,
+            &mut login,
+        );
         let encoding = client_encoding(&greeted.parameters);
         let login_kind = gate.login();
         let mut core = match &link {
@@ -206,7 +213,7 @@ impl ClientAcceptor {
         core.set_rate(rate);
         if let Ok(asked) = ClientParameters::read(&startup) {
             asked
-                .semantic_settings()
+                .settings_affecting_sql_meaning()
                 .for_each(|(name, value)| core.note_startup_setting(name, value));
         }
         let parts = SessionTaskParts { session: core, client: stream, link, main_login, database };
@@ -223,11 +230,14 @@ impl ClientAcceptor {
     ) -> Option<(AdmittedClient, RegisteredSession)> {
         let admitted = self.admit_client(stream, startup, origin, login).await;
         match admitted.and_then(|it| {
-            Ok((self.login.register(&it.login, &it.profile, startup.cancel_key_bytes())?, it))
+            Ok((
+                self.login.register_session(&it.login, &it.profile, startup.cancel_key_bytes())?,
+                it,
+            ))
         }) {
             Ok((entered, admitted)) => Some((admitted, entered)),
             Err(refused) => {
-                login.finish_refused(refused.code, origin.0.is_tls);
+                login.finish_refused_login(refused.code, origin.0.is_tls);
                 self.refuse_client(stream, startup, origin.0.address, refused).await;
                 None
             }
@@ -261,7 +271,7 @@ impl ClientAcceptor {
         if matches!(stream, ClientStream::Plain(_)) && !self.transport.plaintext {
             return Err(tls_required_refusal());
         }
-        let reserved = self.login.reserve()?;
+        let reserved = self.login.reserve_session_permit()?;
         let newest = || self.login.databases.config();
         let from = (origin.address.ip(), bound_to);
         let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
@@ -272,8 +282,9 @@ impl ClientAcceptor {
         let (proven, served, asked) =
             (&admitted.identity, &admitted.database, ClientParameters::read(startup)?);
         let application = asked.application_name();
-        let facts = (&principal, proven.authentication(), proven.delegation());
-        let client = connecting_client(facts, (origin.address, origin.channel), &application);
+        let facts = (&principal, proven.sso_authentication_facts(), proven.delegation());
+        let client =
+            describe_client_for_policy(facts, (origin.address, origin.channel), &application);
         let now = (self.login.services.clock)();
         let current: Arc<dyn DatabaseStateSource> =
             Arc::clone(served) as Arc<dyn DatabaseStateSource>;
@@ -288,11 +299,11 @@ impl ClientAcceptor {
         let label = served.database().label.label_for(&principal, own);
         let own_path = asked.sets_search_path();
         let mut parameters =
-            asked.into_upstream(&principal, own, label.as_ref(), gate.is_read_only());
-        parameters.extend(backend::principal_parameters(&gate, &self.mask_key));
+            asked.into_upstream_parameters(&principal, own, label.as_ref(), gate.is_read_only());
+        parameters.extend(backend::principal_startup_parameters(&gate, &self.mask_key));
         let main_login = (gate.login() == LoginKind::Writer)
             .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
-        gate.set_own_sessions(self.login.sessions.ownership_predicate(principal.clone()));
+        gate.set_own_sessions(self.login.sessions.session_ownership_check(principal.clone()));
         gate.set_label(label);
         let (link, greeting) = tokio::select! {
             biased;
@@ -300,14 +311,14 @@ impl ClientAcceptor {
             () = stream.wait_closed() => return Err(client_gone_refusal()),
         };
         if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
-            deployment.add_backend(cancel_key.process_id);
+            deployment.add_backend_pid(cancel_key.process_id);
             gate.collect_columns(Arc::clone(&deployment.used_columns));
         }
         login.finish_step(LoginTraceStep::Connection);
         let database_role = greeting.names.role.clone();
-        backend::verify_role(&gate, &database_role, served)?;
+        backend::verify_server_reported_role(&gate, &database_role, served)?;
         gate.set_initial_names(&greeting.names, own_path);
-        let profile = admitted.profile(origin, gate.actor(), application, database_role);
+        let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
         Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile })
     }
 }

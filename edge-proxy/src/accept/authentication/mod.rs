@@ -192,7 +192,7 @@ impl AuthExchange<'_> {
         };
         let now = (self.authenticator.clock)();
         let principal =
-            client_certificates::verify_principal(shown, rule, &config, self.user, now)?;
+            client_certificates::verify_chain_and_principal(shown, rule, &config, self.user, now)?;
         let actor = config.actor(&principal).map_err(inactive_actor_refusal)?;
         Ok(Some(PresentedCredential::Certificate(actor, shown.to_vec(), now)))
     }
@@ -257,7 +257,7 @@ impl AuthExchange<'_> {
         self.authenticator.throttle.lock().record_failure(what, self.user, self.address, now);
     }
 
-    fn user_matches(&self, principal: &PrincipalId) -> bool {
+    fn user_name_matches_principal(&self, principal: &PrincipalId) -> bool {
         self.user == principal.name() || self.user == principal.to_string()
     }
 
@@ -278,7 +278,7 @@ impl AuthExchange<'_> {
             ClientRefusal::new(sqlstate::BAD_PASSWORD, e.to_string(), hint)
         })?;
         let principal = token.principal();
-        if !self.user_matches(principal) {
+        if !self.user_name_matches_principal(principal) {
             return Err(ClientRefusal::new(
                 sqlstate::AUTHENTICATION,
                 format!("the token belongs to {principal}, not to {:?}", self.user),
@@ -303,7 +303,7 @@ impl AuthExchange<'_> {
         })?;
         let shown = match method {
             LoginMethod::OauthBearer => {
-                PresentedCredential::Token(self.authenticate_bearer(first).await?.into())
+                PresentedCredential::Token(self.authenticate_oauth_bearer(first).await?.into())
             }
             _ => PresentedCredential::Password(self.authenticate_scram(mechanism, first).await?),
         };
@@ -349,11 +349,16 @@ impl AuthExchange<'_> {
         self.config()?.actor(&id).map_err(inactive_actor_refusal)
     }
 
-    async fn authenticate_bearer(&mut self, first: &[u8]) -> Result<VerifiedToken, ClientRefusal> {
+    async fn authenticate_oauth_bearer(
+        &mut self,
+        first: &[u8],
+    ) -> Result<VerifiedToken, ClientRefusal> {
         let token = oauthbearer::parse_client_first(first)?;
         if let Some(token) = token {
             let verified = self.verify_token(&token).await?.ok();
-            if let Some(token) = verified.filter(|token| self.user_matches(token.principal())) {
+            if let Some(token) =
+                verified.filter(|token| self.user_name_matches_principal(token.principal()))
+            {
                 return Ok(token);
             }
         }

@@ -64,8 +64,11 @@ impl Edge {
         let config = EdgeConfig {
             environment: Some(environment),
             passwords: [("service:robot".parse().expect("an id"), passwords())].into(),
-            principals: crate::open_sessions::registry::testing::config("service:robot", false)
-                .principals,
+            principals: crate::open_sessions::registry::testing::config_with_principal(
+                "service:robot",
+                false,
+            )
+            .principals,
             token_keys: vec![TokenKey { id: "t1".into(), ed25519_public: signer().1 }],
             mock_salts: Some(Secret::new([7; KEY_BYTES])),
             ..EdgeConfig::default()

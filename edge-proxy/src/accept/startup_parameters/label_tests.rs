@@ -27,7 +27,7 @@ async fn connect_labelled(server: &Postgres, label: LabelMode, client: &str) -> 
     let session: SessionId = "s-01jdabcdefghjkmnpqrstvwxyz".parse().expect("an id");
     let asked = ClientParameters::read(&startup).expect("known settings");
     let label = label.label_for(&who, Some(&session));
-    let parameters = asked.into_upstream(&who, Some(&session), label.as_ref(), false);
+    let parameters = asked.into_upstream_parameters(&who, Some(&session), label.as_ref(), false);
     connect(&server.database(), &parameters, &ConnectLimits::default()).await.expect("connected")
 }
 

@@ -59,9 +59,11 @@ impl ClientParameters {
                 }
                 "replication" => {}
                 // Objects created without a schema would silently be temporary.
-                "search_path" if mentions_pg_temp(value) => return Err(parameter_refusal(name)),
+                "search_path" if mentions_pg_temp(value) => {
+                    return Err(disallowed_parameter_refusal(name));
+                }
                 known if is_forwardable(known) => asked.set(known, value.clone()),
-                _ => return Err(parameter_refusal(name)),
+                _ => return Err(disallowed_parameter_refusal(name)),
             }
         }
         Ok(asked)
@@ -77,7 +79,7 @@ impl ClientParameters {
     }
 
     /// Returns the settings that can make the same SQL behave differently than in other sessions.
-    pub(crate) fn semantic_settings(&self) -> impl Iterator<Item = &(String, String)> {
+    pub(crate) fn settings_affecting_sql_meaning(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
         all.filter(|(name, _)| can_change_meaning(name))
     }
@@ -96,7 +98,7 @@ impl ClientParameters {
     /// Returns the parameters to send to the database: the client's settings, plus its identity. A
     /// read-only session also starts read-only on the server, so that RESET and DISCARD restore
     /// read-only mode.
-    pub(crate) fn into_upstream(
+    pub(crate) fn into_upstream_parameters(
         mut self,
         principal: &PrincipalId,
         session: Option<&SessionId>,
@@ -159,18 +161,20 @@ fn parse_options(text: &str) -> Result<Vec<(String, String)>, ClientRefusal> {
             None => word.strip_prefix("--").map(str::to_owned),
         };
         let setting = setting.as_deref().and_then(|s| s.split_once('='));
-        let Some((name, value)) = setting else { return Err(parameter_refusal("options")) };
+        let Some((name, value)) = setting else {
+            return Err(disallowed_parameter_refusal("options"));
+        };
         let name = name.to_ascii_lowercase().replace('-', "_");
         let temporary = name == "search_path" && mentions_pg_temp(value);
         if !is_forwardable(&name) || temporary {
-            return Err(parameter_refusal(&name));
+            return Err(disallowed_parameter_refusal(&name));
         }
         settings.push((name, value.to_owned()));
     }
     Ok(settings)
 }
 
-fn parameter_refusal(name: &str) -> ClientRefusal {
+fn disallowed_parameter_refusal(name: &str) -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::REFUSED,
         format!("startup parameter {name:?} is not allowed"),
@@ -212,7 +216,7 @@ mod tests {
         let read_only = [("options", "-c default_transaction_read_only=off -c jit=off")];
         let begun = |read_only_session| {
             let asked = read_parameters(&read_only).expect("known settings");
-            asked.into_upstream(&ada(), None, None, read_only_session)
+            asked.into_upstream_parameters(&ada(), None, None, read_only_session)
         };
         let expected = [
             ("jit", "off"),
@@ -273,7 +277,7 @@ mod tests {
         ] {
             let asked = read_parameters(said).expect("known settings");
             assert_eq!(asked.application_name(), expected, "{said:?}");
-            let sent = asked.into_upstream(&ada(), None, None, false);
+            let sent = asked.into_upstream_parameters(&ada(), None, None, false);
             let sent: Vec<_> = sent.iter().filter(|(name, _)| name == APPLICATION_NAME).collect();
             let sent: Vec<_> = sent.iter().map(|(_, value)| value.as_str()).collect();
             let expected: Vec<_> =
@@ -293,7 +297,7 @@ mod tests {
         ] {
             let asked = read_parameters(said).expect("known settings");
             assert!(!asked.application_name().contains("ada"));
-            let sent = asked.into_upstream(&ada(), None, label.as_ref(), false);
+            let sent = asked.into_upstream_parameters(&ada(), None, label.as_ref(), false);
             assert!(sent.contains(&pairs(&[("application_name", expected)])[0]), "{sent:?}");
         }
     }

@@ -89,12 +89,12 @@ pub(crate) struct FollowedDeployment {
 }
 
 impl FollowedDeployment {
-    pub(crate) fn add_backend(&self, process_id: i32) {
+    pub(crate) fn add_backend_pid(&self, process_id: i32) {
         self.backends.lock().push((process_id, Instant::now()));
     }
 
     /// Returns a query for the process ids of the deployment's backends. A later backend may reuse an id.
-    fn backends_query(&self) -> String {
+    fn backend_pids_query(&self) -> String {
         let rows: String = self
             .backends
             .lock()
@@ -117,7 +117,7 @@ impl FollowedDeployment {
             } else {
                 "pg_terminate_backend(pid)"
             };
-            let query = format!("SELECT {action} FROM ({}) AS own", self.backends_query());
+            let query = format!("SELECT {action} FROM ({}) AS own", self.backend_pids_query());
             if connection.query(&query).await.map_err(|error| error.to_string())?.is_empty() {
                 connection.close().await;
                 return Ok(());
@@ -127,13 +127,13 @@ impl FollowedDeployment {
     }
 
     /// Returns once another client waits for a lock of the deployment, or `None` if that cannot be checked.
-    async fn wait_until_blocking(&self) -> Option<()> {
+    async fn wait_until_blocking_others(&self) -> Option<()> {
         let mut connection = open_connection(&self.database).await.ok()?;
         loop {
             let query = format!(
                 "SELECT pid FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE NOT granted AND locktype <> 'advisory' \
                  AND application_name <> '{APPLICATION_NAME}' AND pg_blocking_pids(pid) && ARRAY({})",
-                self.backends_query()
+                self.backend_pids_query()
             );
             if !connection.query(&query).await.ok()?.is_empty() {
                 connection.close().await;
@@ -151,7 +151,7 @@ async fn open_connection(served: &DatabaseHandle) -> Result<UpstreamConnection, 
 
 impl ApprovalClient {
     /// Reads the database if this is the deployment's first session here, and reports the changes after its end.
-    pub(crate) async fn follow_deployment(
+    pub(crate) async fn start_tracking_deployment(
         &self,
         deployment: &Delegation,
         served: &Arc<DatabaseHandle>,
@@ -176,13 +176,16 @@ impl ApprovalClient {
         let begin = || async {
             let before = match stored {
                 Some(before) => before,
-                None => Box::pin(read_snapshot(served, None, &followed.used_columns)).await?,
+                None => {
+                    Box::pin(read_definitions_and_samples(served, None, &followed.used_columns))
+                        .await?
+                }
             };
             self.deployments
                 .save_deployment(deployment, &before, &followed.used_columns)
                 .await
                 .map_err(|error| error.to_string())?;
-            self.background.spawn(self.clone().report_at_end(
+            self.background.spawn(self.clone().report_when_deployment_ends(
                 deployment.clone(),
                 (before, Arc::clone(&followed)),
                 Arc::clone(databases),
@@ -194,7 +197,7 @@ impl ApprovalClient {
     }
 
     /// Follows the deployments that an earlier process has not reported, each once its database is served.
-    pub(crate) async fn resume_deployments(self, databases: Arc<DatabaseRegistry>) {
+    pub(crate) async fn resume_unreported_deployments(self, databases: Arc<DatabaseRegistry>) {
         let files = std::fs::read_dir(&self.deployments.directory).into_iter().flatten().flatten();
         let mut waiting: Vec<Delegation> =
             files.filter_map(|it| Some(load_deployment(it.path())?.0)).collect();
@@ -206,7 +209,10 @@ impl ApprovalClient {
                     // After a takeover, the earlier process may have reported it.
                     _ if !self.deployments.state_path(&deployment.id).exists() => {}
                     Some(it)
-                        if self.follow_deployment(&deployment, &it, &databases).await.is_ok() => {}
+                        if self
+                            .start_tracking_deployment(&deployment, &it, &databases)
+                            .await
+                            .is_ok() => {}
                     _ => waiting.push(deployment),
                 }
             }
@@ -215,20 +221,20 @@ impl ApprovalClient {
     }
 
     /// Returns a reason once the deployment `id` blocks another client. Never returns for any other id.
-    pub(super) async fn wait_deployment_blocking(&self, id: String) -> &'static str {
+    pub(super) async fn wait_until_deployment_blocks(&self, id: String) -> &'static str {
         let followed = id
             .parse::<DelegationId>()
             .ok()
             .and_then(|id| self.deployments.running.lock().get(&id).cloned());
         match followed {
-            Some(it) if it.wait_until_blocking().await.is_some() => {
+            Some(it) if it.wait_until_blocking_others().await.is_some() => {
                 "its transaction was blocking other sessions"
             }
             _ => std::future::pending().await,
         }
     }
 
-    async fn report_at_end(
+    async fn report_when_deployment_ends(
         self,
         deployment: Delegation,
         (before, followed): (DatabaseSnapshot, Arc<FollowedDeployment>),
@@ -303,7 +309,7 @@ async fn build_report(
     followed: &FollowedDeployment,
 ) -> Result<DeploymentReport, String> {
     followed.terminate_backends(served).await?;
-    let after = read_snapshot(served, Some(before), &followed.used_columns).await?;
+    let after = read_definitions_and_samples(served, Some(before), &followed.used_columns).await?;
     let problems = || served.state().and_then(|state| role_problems(&state));
     for _ in 0..GRANT_CHECKS_MAX {
         if problems().is_none_or(|it| it.is_empty()) {
@@ -316,14 +322,14 @@ async fn build_report(
 }
 
 /// Reads the definitions, and samples the sensitive columns and those that may be copies of them.
-async fn read_snapshot(
+async fn read_definitions_and_samples(
     served: &DatabaseHandle,
     before: Option<&DatabaseSnapshot>,
     used: &UsedColumns,
 ) -> Result<DatabaseSnapshot, String> {
     if before.is_some() {
         served.refresh().await;
-        let mut view = served.watch().view();
+        let mut view = served.catalog_watcher().subscribe_to_catalog_view();
         let classified = async {
             view.wait_for(|it| it.as_ref().is_some_and(|it| it.is_classified)).await.is_ok()
         };

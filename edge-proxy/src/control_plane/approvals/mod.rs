@@ -86,7 +86,9 @@ enum WatchInstruction {
     Forget,
 }
 
-async fn wait_for_stop(wishes: &mut watch::Receiver<WatchInstruction>) -> WatchInstruction {
+async fn wait_for_stop_instruction(
+    wishes: &mut watch::Receiver<WatchInstruction>,
+) -> WatchInstruction {
     let wish = wishes.wait_for(|wish| *wish != WatchInstruction::Follow).await;
     wish.map_or(WatchInstruction::GiveUp("cancelled by the session"), |wish| *wish)
 }
@@ -171,7 +173,7 @@ impl ApprovalClient {
         databases: Arc<crate::database::registry::DatabaseRegistry>,
     ) {
         tokio::join!(
-            self.clone().resume_deployments(Arc::clone(&databases)),
+            self.clone().resume_unreported_deployments(Arc::clone(&databases)),
             self.suspend_changed_templates(databases)
         );
     }
@@ -215,11 +217,11 @@ impl ApprovalClient {
 
     async fn submit(&self, request: v1::ApprovalRequest) -> Result<v1::ApprovalTicket, String> {
         let (mut client, key) = (self.client()?, request.idempotency_key.clone());
-        self.report_restart(&mut client).await?;
+        self.report_previous_process_finished(&mut client).await?;
         let has_steps = !request.earlier_steps.is_empty() || request.template.is_some();
-        let ticket = call_or_message(client.request_approval(request)).await?;
+        let ticket = call_rpc_with_text_error(client.request_approval(request)).await?;
         if has_steps && !ticket.knows_steps {
-            self.withdraw(&ticket.id, &key, "the control plane is too old").await;
+            self.withdraw_from_request(&ticket.id, &key, "the control plane is too old").await;
             return Err("the control plane does not support this request; upgrade it".into());
         }
         Ok(ticket)
@@ -233,7 +235,7 @@ impl ApprovalClient {
     ) -> Result<(), String> {
         let key = request.idempotency_key.clone();
         let for_later = !request.statement_digests.is_empty();
-        let mut blocks = Box::pin(self.wait_deployment_blocking(request.delegation.clone()));
+        let mut blocks = Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
@@ -245,35 +247,35 @@ impl ApprovalClient {
         let mut followed = WatchedApproval { id, key, granted: false, states: None };
         loop {
             tokio::select! {
-                wish = wait_for_stop(&mut wishes) => {
+                wish = wait_for_stop_instruction(&mut wishes) => {
                     if let WatchInstruction::GiveUp(reason) = wish {
-                        self.withdraw_watched(&followed, reason).await;
+                        self.withdraw_from_watched_request(&followed, reason).await;
                     }
                     if followed.granted {
-                        self.report_finished(&followed).await;
+                        self.report_grant_use_finished(&followed).await;
                     }
                     return Ok(());
                 }
-                state = self.next_state(&mut followed) => {
+                state = self.receive_next_approval_state(&mut followed) => {
                     let Some(state) = state else {
                         if for_later && !followed.granted {
                             // An earlier session has requested the same change.
                             news.notify(ApprovalUpdate::NotAtOnce);
                             return Ok(());
                         }
-                        return handle_unknown_request(&followed);
+                        return handle_approval_not_found(&followed);
                     };
                     if state.confirmed_at_micros != 0 || !state.votes.is_empty() {
                         // A confirmation or a completed step gives the next approvers more time.
                         let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
                         deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }
-                    if self.forward_status(&mut followed, &state, news)? {
+                    if self.forward_status_to_session(&mut followed, &state, news)? {
                         if followed.granted {
                             // C4: the grant was revoked. Report it as finished only after the
                             // session has ended the statement.
-                            wait_for_stop(&mut wishes).await;
-                            self.report_finished(&followed).await;
+                            wait_for_stop_instruction(&mut wishes).await;
+                            self.report_grant_use_finished(&followed).await;
                         }
                         return Ok(());
                     }
@@ -283,13 +285,13 @@ impl ApprovalClient {
                     news.notify(ApprovalUpdate::NotAtOnce);
                 }
                 reason = &mut blocks, if !followed.granted => {
-                    self.withdraw_watched(&followed, reason).await;
+                    self.withdraw_from_watched_request(&followed, reason).await;
                     return Err(reason.into());
                 }
                 // C4: the deadline does not apply once granted. A revocation must end the statement
                 // however long it runs.
                 () = &mut deadline, if !followed.granted => {
-                    self.withdraw_watched(&followed, "expired").await;
+                    self.withdraw_from_watched_request(&followed, "expired").await;
                     return Err("it expired".into());
                 }
             }
@@ -301,7 +303,7 @@ impl ApprovalClient {
     }
 
     /// Forwards a status change to the session. Returns true if the request has ended.
-    fn forward_status(
+    fn forward_status_to_session(
         &self,
         followed: &mut WatchedApproval,
         state: &v1::Approval,
@@ -335,7 +337,10 @@ impl ApprovalClient {
 
     /// Returns the next state of the request, reconnecting if the stream breaks. Returns `None` if
     /// the control plane does not know the request.
-    async fn next_state(&self, followed: &mut WatchedApproval) -> Option<v1::Approval> {
+    async fn receive_next_approval_state(
+        &self,
+        followed: &mut WatchedApproval,
+    ) -> Option<v1::Approval> {
         let mut backoff = RETRY_BACKOFF;
         loop {
             if followed.states.is_none() {
@@ -369,14 +374,14 @@ impl ApprovalClient {
     /// Reports that all approved statements of this edge's previous process have finished. This
     /// happens once, before the first approval request, so it cannot affect this process's own
     /// grants.
-    async fn report_restart(
+    async fn report_previous_process_finished(
         &self,
         client: &mut EdgeServiceClient<RetryingChannel>,
     ) -> Result<(), String> {
         let say = || async move {
             let all = v1::FinishApprovalRequest::default();
             match call_with_timeout(client.finish_approval(all)).await {
-                Err(status) if status.code() != Code::Unimplemented => Err(status_message(status)),
+                Err(status) if status.code() != Code::Unimplemented => Err(grpc_error_text(status)),
                 // Older control planes do not implement this call.
                 _ => Ok(()),
             }
@@ -386,7 +391,7 @@ impl ApprovalClient {
 
     /// Reports that the session's grant is no longer in use. Retries until the report is
     /// acknowledged, because the control plane tracks the grant as running until then.
-    async fn report_finished(&self, followed: &WatchedApproval) {
+    async fn report_grant_use_finished(&self, followed: &WatchedApproval) {
         let mut backoff = RETRY_BACKOFF;
         loop {
             let (id, idempotency_key) = (followed.id.to_string(), followed.key.clone());
@@ -421,7 +426,7 @@ impl ApprovalClient {
             };
             let used = match approvals.client() {
                 Ok(mut client) => {
-                    call_or_message(client.use_grant(request)).await.map(|_approvers| ())
+                    call_rpc_with_text_error(client.use_grant(request)).await.map(|_approvers| ())
                 }
                 Err(reason) => Err(reason),
             };
@@ -441,22 +446,24 @@ impl ApprovalClient {
         delegation: String,
     ) -> Result<Vec<v1::Approval>, String> {
         let request = v1::FindApprovalsRequest { session, delegation };
-        Ok(call_or_message(self.client()?.find_approvals(request)).await?.approvals)
+        Ok(call_rpc_with_text_error(self.client()?.find_approvals(request)).await?.approvals)
     }
 
-    async fn withdraw_watched(&self, followed: &WatchedApproval, reason: &str) {
-        self.withdraw(followed.id.as_str(), &followed.key, reason).await;
+    async fn withdraw_from_watched_request(&self, followed: &WatchedApproval, reason: &str) {
+        self.withdraw_from_request(followed.id.as_str(), &followed.key, reason).await;
     }
 
     /// Tells the control plane that the statement `key` has stopped waiting for approval `id`.
-    pub(crate) async fn withdraw(&self, id: &str, key: &str, reason: &str) {
+    pub(crate) async fn withdraw_from_request(&self, id: &str, key: &str, reason: &str) {
         let request = v1::CancelApprovalRequest {
             id: id.to_owned(),
             reason: reason.to_owned(),
             idempotency_key: key.to_owned(),
         };
         let told = match self.client() {
-            Ok(mut client) => call_or_message(client.cancel_approval(request)).await.map(|_| ()),
+            Ok(mut client) => {
+                call_rpc_with_text_error(client.cancel_approval(request)).await.map(|_| ())
+            }
             Err(reason) => Err(reason),
         };
         if let Err(reason) = told {
@@ -468,7 +475,7 @@ impl ApprovalClient {
 
 /// Handles a request that the control plane does not know, for example after its log was restored
 /// from an older copy.
-fn handle_unknown_request(followed: &WatchedApproval) -> Result<(), String> {
+fn handle_approval_not_found(followed: &WatchedApproval) -> Result<(), String> {
     if followed.granted {
         tracing::warn!(approval = %followed.id, "the control plane does not know the approval of a running statement, so it cannot be revoked");
         return Ok(());
@@ -501,14 +508,14 @@ async fn call_with_timeout<T>(
     }
 }
 
-async fn call_or_message<T>(
+async fn call_rpc_with_text_error<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, String> {
-    call_with_timeout(call).await.map_err(status_message)
+    call_with_timeout(call).await.map_err(grpc_error_text)
 }
 
 #[allow(clippy::needless_pass_by_value)] // for map_err
-fn status_message(status: Status) -> String {
+fn grpc_error_text(status: Status) -> String {
     match status.code() {
         Code::Unavailable => "the control plane cannot be reached".into(),
         _ => status.message().to_owned(),

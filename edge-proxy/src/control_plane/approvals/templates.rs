@@ -11,7 +11,7 @@ use writ_edge_postgres::policy_gate::{DatabaseStateSource, is_template_intact};
 use writ_model::{ApprovalId, Catalog};
 use writ_proto::v1;
 
-use super::{ApprovalClient, call_or_message};
+use super::{ApprovalClient, call_rpc_with_text_error};
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
 
 const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl ApprovalClient {
     async fn suspend_template(&self, id: &ApprovalId) {
         let request = v1::SuspendTemplateRequest { id: id.to_string() };
         if let Err(reason) =
-            async { call_or_message(self.client()?.suspend_template(request)).await }.await
+            async { call_rpc_with_text_error(self.client()?.suspend_template(request)).await }.await
         {
             tracing::debug!(approval = %id, %reason, "could not suspend a template; will try again");
         }

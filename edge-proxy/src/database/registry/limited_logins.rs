@@ -42,10 +42,10 @@ impl LimitedLogins {
 }
 
 /// Updates the roles' privileges whenever the database's state changes, until the database is removed.
-pub(super) async fn run_grant_updates(served: Weak<DatabaseHandle>, changed: Arc<Notify>) {
+pub(super) async fn run_privilege_repair_loop(served: Weak<DatabaseHandle>, changed: Arc<Notify>) {
     while let Some(one) = served.upgrade().filter(|it| !it.roles.entries.is_empty()) {
         if one.watch.is_watching() {
-            one.update_grants().await;
+            one.repair_role_privileges().await;
         }
         drop(one);
         let _ = tokio::time::timeout(REPAIR_RETRY_INTERVAL, changed.notified()).await;
@@ -54,15 +54,16 @@ pub(super) async fn run_grant_updates(served: Weak<DatabaseHandle>, changed: Arc
 
 impl DatabaseHandle {
     /// Corrects the roles' privileges, and installs a state that has the result.
-    pub(super) async fn update_grants(&self) {
+    pub(super) async fn repair_role_privileges(&self) {
         let mut keeper = self.roles.keeper.lock().await;
         for _ in 0..REPAIR_ROUNDS_MAX {
             let Some(state) = self.state.load_full() else { return };
             // The catalog was confirmed on the same clock, at most a few seconds ago.
-            let now: Timestamp = self.watch.as_of();
+            let now: Timestamp = self.watch.catalog_confirmed_at();
             let is_current =
                 now.since(self.last_contact.load().effective_time(now)) <= CONFIG_STALE_AFTER;
-            let Some(outcome) = keeper.repair_privileges(self.target(), &state, is_current).await
+            let Some(outcome) =
+                keeper.repair_privileges(self.main_login_target(), &state, is_current).await
             else {
                 return;
             };

@@ -152,13 +152,13 @@ impl DatabaseRegistry {
 
     /// Sets the directory in which override bindings are persisted. Call this before the first
     /// configuration is applied.
-    pub fn set_bindings_dir(&self, dir: &Path) {
+    pub fn set_override_bindings_dir(&self, dir: &Path) {
         let _ = self.dir.set(dir.to_owned());
     }
 
     /// Enables recording of the servers' own session counts, and sets when they are read. Call this before the first
     /// configuration is applied.
-    pub fn enable_census(&self, census: CensusPorts, settings: super::WatchSettings) {
+    pub fn enable_session_census(&self, census: CensusPorts, settings: super::WatchSettings) {
         let _ = self.census.set((census, settings));
     }
 
@@ -210,13 +210,13 @@ impl DatabaseRegistry {
     }
 
     fn start_serving(&self, database: Database) -> Arc<DatabaseHandle> {
-        let pool = crate::upstream::pool::connections_max(&database)
+        let pool = crate::upstream::pool::transaction_pool_size(&database)
             .map(|max| (max, Arc::clone(&self.metrics), self.background.clone()))
             .map(|(max, metrics, background)| {
                 ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background)
             });
         let name = database.name.clone();
-        let idle_after = self.census.get().and_then(|it| it.1.idle_after(&name));
+        let idle_after = self.census.get().and_then(|it| it.1.idle_timeout_for(&name));
         let watch = DatabaseWatch::start(
             database.clone(),
             Arc::clone(&self.credentials),
@@ -229,7 +229,7 @@ impl DatabaseRegistry {
             pool: pool.map(Arc::new).inspect(|pool| {
                 pool.spawn_idle_reaper(idle_after.unwrap_or(IDLE_TIME_MAX).min(IDLE_TIME_MAX))
             }),
-            ddl_tracker: Arc::clone(watch.ddl()),
+            ddl_tracker: Arc::clone(watch.ddl_tracker()),
             watch,
             credentials: Arc::clone(&self.credentials),
             roles: LimitedLogins::for_database(&database),
@@ -252,12 +252,13 @@ impl DatabaseRegistry {
                 }),
             ),
         });
-        let (views, name) = (served.watch.view(), served.database.name.clone());
-        let rebuilt = rebuild_at_each_view(Arc::downgrade(&served), views.clone());
-        let reported = report_findings(name, views, Arc::clone(&self.report));
+        let (views, name) =
+            (served.watch.subscribe_to_catalog_view(), served.database.name.clone());
+        let rebuilt = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
+        let reported = report_classification_changes(name, views, Arc::clone(&self.report));
         // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
         // stale catalog in use.
-        let granted = limited_logins::run_grant_updates(
+        let granted = limited_logins::run_privilege_repair_loop(
             Arc::downgrade(&served),
             Arc::clone(&served.roles.changed),
         );
@@ -275,7 +276,7 @@ impl DatabaseRegistry {
     }
 
     /// Records contact with the control plane.
-    pub fn record_contact(&self, heard: LastContact) {
+    pub fn note_control_plane_contact(&self, heard: LastContact) {
         self.last_contact.store(Arc::new(heard));
     }
 
@@ -311,7 +312,7 @@ impl DatabaseRegistry {
     /// Returns the time of the last contact with the control plane, on a clock that currently reads
     /// `now`.
     #[must_use]
-    pub fn last_contact(&self, now: Timestamp) -> Timestamp {
+    pub fn last_control_plane_contact(&self, now: Timestamp) -> Timestamp {
         self.last_contact.load().effective_time(now)
     }
 }
@@ -345,7 +346,7 @@ pub fn compile_policies(files: &[PolicyFile]) -> Result<Policies, String> {
 }
 
 /// Rebuilds the database's state whenever the catalog watcher publishes a new view.
-async fn rebuild_at_each_view(
+async fn rebuild_state_on_catalog_change(
     served: std::sync::Weak<DatabaseHandle>,
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
 ) {
@@ -366,7 +367,7 @@ async fn rebuild_at_each_view(
 
 /// Reports detected classifications whenever they change. Views in which some tables are not yet
 /// classified are skipped.
-async fn report_findings(
+async fn report_classification_changes(
     database: DatabaseName,
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
     report: ReportPort,
@@ -406,13 +407,13 @@ impl DatabaseHandle {
 
     /// Returns the connection target for the main login, with the source of its credential.
     #[must_use]
-    pub fn target(&self) -> ConnectTarget<'_> {
+    pub fn main_login_target(&self) -> ConnectTarget<'_> {
         ConnectTarget { database: &self.database, credentials: &self.credentials }
     }
 
     /// Returns the connection target for a session's login, or `None` if the database has no such login. There is no fallback.
     #[must_use]
-    pub fn session_target(&self, login: LoginKind) -> Option<ConnectTarget<'_>> {
+    pub fn connect_target_for_login(&self, login: LoginKind) -> Option<ConnectTarget<'_>> {
         let database = if login == LoginKind::Main {
             &self.database
         } else {
@@ -423,7 +424,7 @@ impl DatabaseHandle {
 
     /// Returns the watcher of the database's catalog and server.
     #[must_use]
-    pub fn watch(&self) -> &DatabaseWatch {
+    pub fn catalog_watcher(&self) -> &DatabaseWatch {
         &self.watch
     }
 
@@ -442,7 +443,7 @@ impl DatabaseHandle {
     fn rebuild_state(&self) {
         let mut built_of = self.state_inputs.lock();
         let applied = self.applied.lock().clone();
-        let view = self.watch.view().borrow().clone();
+        let view = self.watch.subscribe_to_catalog_view().borrow().clone();
         let (Some(applied), Some(view)) = (applied, view) else { return };
         if !applied.config.databases.contains_key(&self.database.name) {
             return;
@@ -479,7 +480,7 @@ impl DatabaseHandle {
             excess: self.roles.excess.lock().clone(),
         };
         let state = match self.state.load_full() {
-            Some(before) => state.with_predecessor(&before, self.watch.as_of()),
+            Some(before) => state.with_predecessor(&before, self.watch.catalog_confirmed_at()),
             None => state,
         };
         self.state.store(Some(Arc::new(state)));
@@ -490,12 +491,12 @@ impl DatabaseHandle {
     /// Reloads and reclassifies the catalog, and installs the new state. Returns false if the
     /// reload failed, in which case the old state stays in use.
     pub async fn refresh(&self) -> bool {
-        let changed = self.ddl_tracker.finished_count();
+        let changed = self.ddl_tracker.finished_transaction_count();
         let was_read = self.reload_catalog().await;
         if was_read {
-            self.ddl_tracker.mark_loaded(changed);
+            self.ddl_tracker.mark_catalog_loaded(changed);
             // The session's next statement may use the table that it has just created.
-            self.update_grants().await;
+            self.repair_role_privileges().await;
         } else if !self.ddl_tracker.is_catalog_current() {
             // Sessions of masked principals retry until the reload succeeds. Pause so that they do
             // not spin.
@@ -522,13 +523,13 @@ impl DatabaseHandle {
     /// a pooler.
     pub async fn wait_ready(&self) -> bool {
         let was_idle = !self.watch.is_watching();
-        if self.watch.is_behind_pooler() || !self.watch.catch_up().await {
+        if self.watch.is_behind_pooler() || !self.watch.wait_until_caught_up().await {
             return false;
         }
         // The task that does this may not have seen the new view yet.
         self.rebuild_state();
         if was_idle {
-            self.update_grants().await;
+            self.repair_role_privileges().await;
         }
         let mut ready = self.ready.subscribe();
         let waited =
@@ -558,7 +559,7 @@ impl DatabaseStateSource for DatabaseHandle {
     }
 
     fn catalog_as_of(&self) -> Timestamp {
-        self.watch.as_of()
+        self.watch.catalog_confirmed_at()
     }
 
     fn catalog_freshness(&self, own: bool) -> CatalogFreshness {
@@ -566,7 +567,7 @@ impl DatabaseStateSource for DatabaseHandle {
     }
 
     fn catalog_check_time(&self) -> DurationMs {
-        self.watch.check_duration()
+        self.watch.last_catalog_check_duration()
     }
 
     fn pre_approved_changes(&self) -> Arc<Vec<Arc<ApprovedChange>>> {

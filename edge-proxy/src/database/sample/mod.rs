@@ -70,7 +70,7 @@ struct TableFindings {
 }
 
 impl TableFindings {
-    fn matches_definition(&self, relation: &Relation) -> bool {
+    fn matches_table_definition(&self, relation: &Relation) -> bool {
         self.schema == relation.schema
             && self.name == relation.name
             && self.columns == relation.columns
@@ -84,19 +84,19 @@ impl TableFindings {
     }
 
     /// Returns the findings for a relation whose definition may have changed since the sample.
-    fn current_findings(&self, relation: &Relation) -> Vec<ColumnClassification> {
+    fn findings_for_current_columns(&self, relation: &Relation) -> Vec<ColumnClassification> {
         let personal = self.findings.iter().any(|finding| finding.tag.is_some());
         let now = |column: &Column| match self.finding_for(column) {
             Some(known) => {
                 ColumnClassification { column: column_ref(relation, column), ..known.clone() }
             }
-            None => unsampled_finding(relation, column, personal),
+            None => classify_unsampled_column(relation, column, personal),
         };
         relation.columns.iter().map(now).collect()
     }
 
     /// Keeps only the tags from an earlier result for the same table.
-    fn with_tags_of(mut self, before: &Self) -> Self {
+    fn with_earlier_tags(mut self, before: &Self) -> Self {
         for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
             if let Some(known) = before.finding_for(column).filter(|it| it.tag.is_some()) {
                 *finding = with_column_name_of(finding, known);
@@ -106,7 +106,7 @@ impl TableFindings {
     }
 
     /// Merges this result with an earlier one for the same table.
-    fn merge_earlier(mut self, before: &Self) -> Self {
+    fn merge_earlier_findings(mut self, before: &Self) -> Self {
         // An earlier empty sample says nothing about rows that cannot be read now. The exception is
         // a locked table, to which only the lock holder can write.
         if self.outcome.needs_retry()
@@ -120,13 +120,13 @@ impl TableFindings {
             if self.columns == before.columns {
                 self.outcome = before.outcome;
             }
-            self.schedule = before.schedule.postpone();
+            self.schedule = before.schedule.back_off_after_failure();
             return self;
         }
         if self.outcome == SampleOutcome::Empty || before.outcome == SampleOutcome::Empty {
             return self;
         }
-        let settled = before.schedule.rows() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
+        let settled = before.schedule.row_count_at_sample() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
             let Some(known) = before.finding_for(column) else { continue };
             let was_seen = !before.outcome.needs_retry() || !is_unclassified(known);
@@ -135,7 +135,7 @@ impl TableFindings {
             }
         }
         if self.findings == before.findings {
-            self.schedule = self.schedule.back_off_from(&before.schedule);
+            self.schedule = self.schedule.with_longer_backoff_than(&before.schedule);
         }
         self
     }
@@ -179,7 +179,11 @@ fn column_ref(relation: &Relation, column: &Column) -> ColumnRef {
 
 /// Returns the finding for a column that has not been sampled. It is tagged as unclassified if its
 /// type can hold personal data, or if `personal` says that its table does.
-fn unsampled_finding(relation: &Relation, column: &Column, personal: bool) -> ColumnClassification {
+fn classify_unsampled_column(
+    relation: &Relation,
+    column: &Column,
+    personal: bool,
+) -> ColumnClassification {
     let closed = personal || can_type_hold_personal_data(column.type_category);
     ColumnClassification {
         column: column_ref(relation, column),
@@ -210,7 +214,10 @@ pub(super) struct DatabaseFindings {
 impl DatabaseFindings {
     /// Returns the tables that are new, changed or grown, newest first, because a session may be
     /// waiting for a new table. Forgets tables that were dropped.
-    pub(super) fn tables_due<'a>(&mut self, catalog: &'a Catalog) -> Vec<&'a Relation> {
+    pub(super) fn tables_due_for_sampling<'a>(
+        &mut self,
+        catalog: &'a Catalog,
+    ) -> Vec<&'a Relation> {
         let seen = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(can_be_sampled);
         self.by_table.retain(|oid, _| seen(oid));
         self.inherit_partition_tags(catalog);
@@ -219,7 +226,7 @@ impl DatabaseFindings {
         self.pending_since_start
             .get_or_insert_with(|| tables().map(|relation| relation.oid).collect());
         let is_due = |relation: &&Relation| {
-            self.to_resample.contains(&relation.oid) || !self.is_current_for(relation)
+            self.to_resample.contains(&relation.oid) || !self.has_current_findings_for(relation)
         };
         let mut due: Vec<&Relation> = tables().filter(is_due).collect();
         // In a large database the first pass takes a while. Tables that are known to have rows are needed soonest.
@@ -230,7 +237,7 @@ impl DatabaseFindings {
                     .as_ref()
                     .is_some_and(|tables| tables.contains(&relation.oid))
         };
-        due.sort_by_cached_key(|r| (self.is_current_for(r), can_wait(r), Reverse(r.oid)));
+        due.sort_by_cached_key(|r| (self.has_current_findings_for(r), can_wait(r), Reverse(r.oid)));
         due
     }
 
@@ -261,15 +268,17 @@ impl DatabaseFindings {
         }
     }
 
-    fn is_current_for(&self, relation: &Relation) -> bool {
-        self.by_table.get(&relation.oid).is_some_and(|known| known.matches_definition(relation))
+    fn has_current_findings_for(&self, relation: &Relation) -> bool {
+        self.by_table
+            .get(&relation.oid)
+            .is_some_and(|known| known.matches_table_definition(relation))
     }
 
     fn record_sample(&mut self, oid: u32, mut examined: TableFindings) {
         if let Some(before) = self.by_table.remove(&oid) {
             examined = match self.grown_unwatched.remove(&oid) && examined.outcome.needs_retry() {
-                true => examined.with_tags_of(&before),
-                false => examined.merge_earlier(&before),
+                true => examined.with_earlier_tags(&before),
+                false => examined.merge_earlier_findings(&before),
             };
         }
         self.by_table.insert(oid, examined);
@@ -281,7 +290,7 @@ impl DatabaseFindings {
     }
 
     /// Returns true if the table's previous sample had the same outcome.
-    fn had_same_outcome(&self, oid: u32, seen: SampleOutcome) -> bool {
+    fn had_same_sample_outcome(&self, oid: u32, seen: SampleOutcome) -> bool {
         self.by_table.get(&oid).is_some_and(|known| known.outcome == seen)
     }
 
@@ -293,7 +302,7 @@ impl DatabaseFindings {
     /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
     /// to be sampled again.
     /// Unless the edge `was_away`, only a few at a time.
-    pub(super) fn schedule_grown_tables(
+    pub(super) fn schedule_grown_table_resampling(
         &mut self,
         counts: &RowCounts,
         catalog: &Catalog,
@@ -310,7 +319,8 @@ impl DatabaseFindings {
             SampleOutcome::Rows | SampleOutcome::Empty => {
                 let now = counts.stats_for(catalog, **oid);
                 examined.schedule.needs_resample(now, counts.is_standby)
-                    || (was_away && (was_reset || examined.schedule.may_need_resample(now)))
+                    || (was_away
+                        && (was_reset || examined.schedule.needs_resample_ignoring_backoff(now)))
             }
         });
         // The oldest samples come first, so that every table gets its turn.
@@ -327,7 +337,7 @@ impl DatabaseFindings {
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
-    pub(super) fn schedule_empty_tables(&mut self) {
+    pub(super) fn schedule_empty_table_resampling(&mut self) {
         let empty =
             self.by_table.iter().filter(|(_, examined)| examined.outcome == SampleOutcome::Empty);
         let mut empty: Vec<_> =
@@ -339,25 +349,33 @@ impl DatabaseFindings {
 
     /// Returns the findings for all tables of a catalog in OID order, and whether all tables have
     /// been sampled.
-    pub(super) fn for_catalog(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
+    pub(super) fn findings_for_catalog(
+        &self,
+        catalog: &Catalog,
+    ) -> (Vec<ColumnClassification>, bool) {
         let tables = catalog.relations().iter().filter(|relation| can_be_sampled(relation));
         let mut tables: Vec<&Relation> = tables.collect();
         tables.sort_by_key(|relation| relation.oid);
-        let whole = tables.iter().all(|relation| self.is_current_for(relation));
-        (tables.into_iter().flat_map(|relation| self.for_relation(relation)).collect(), whole)
+        let whole = tables.iter().all(|relation| self.has_current_findings_for(relation));
+        (
+            tables.into_iter().flat_map(|relation| self.findings_for_relation(relation)).collect(),
+            whole,
+        )
     }
 
-    fn for_relation(&self, relation: &Relation) -> Vec<ColumnClassification> {
+    fn findings_for_relation(&self, relation: &Relation) -> Vec<ColumnClassification> {
         let from_before =
             self.pending_since_start.as_ref().is_none_or(|tables| tables.contains(&relation.oid));
         match self.by_table.get(&relation.oid) {
-            Some(known) if known.matches_definition(relation) => known.findings.clone(),
-            Some(known) => known.current_findings(relation),
+            Some(known) if known.matches_table_definition(relation) => known.findings.clone(),
+            Some(known) => known.findings_for_current_columns(relation),
             None if from_before => Vec::new(),
             // An earlier table of that name may have been reported.
-            None => {
-                relation.columns.iter().map(|c| unsampled_finding(relation, c, false)).collect()
-            }
+            None => relation
+                .columns
+                .iter()
+                .map(|c| classify_unsampled_column(relation, c, false))
+                .collect(),
         }
     }
 }
@@ -372,7 +390,7 @@ pub(super) async fn sample_due_tables(
     classifier: &ColumnClassifierFn,
     is_over: impl Fn() -> bool,
 ) -> Result<(), DatabaseReadError> {
-    let due = findings.lock().tables_due(catalog);
+    let due = findings.lock().tables_due_for_sampling(catalog);
     if due.is_empty() {
         return Ok(());
     }
@@ -386,7 +404,7 @@ pub(super) async fn sample_due_tables(
             Ok((seen, sampled)) => (seen, sampled, None),
             Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
         };
-        if seen.needs_retry() && !findings.lock().had_same_outcome(relation.oid, seen) {
+        if seen.needs_retry() && !findings.lock().had_same_sample_outcome(relation.oid, seen) {
             let table = format_args!("{}.{}", relation.schema, relation.name);
             tracing::warn!(%table, why = ?seen, "could not sample table; columns not identified by name or type are treated as sensitive");
         }
@@ -421,7 +439,7 @@ async fn classify_sample(
     classifier: &ColumnClassifierFn,
 ) -> Result<TableFindings, DatabaseReadError> {
     let mut schedule = SampleSchedule::new(counted, rows.len());
-    let table = table_sample(relation, rows);
+    let table = table_sample_from_rows(relation, rows);
     let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
@@ -432,7 +450,7 @@ async fn classify_sample(
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
             if finding.tag.is_none() {
-                *finding = unsampled_finding(relation, column, true);
+                *finding = classify_unsampled_column(relation, column, true);
                 if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
                     finding.tag = None;
                 }
@@ -479,7 +497,7 @@ async fn read_sample(
                     && !is_scattered
                     && relation.kind != RelationKind::ForeignTable
                 {
-                    let counted = count_rows(upstream, relation).await?;
+                    let counted = count_rows_up_to_limit(upstream, relation).await?;
                     if self::tablesample_clause(relation, counted).is_some() {
                         return Box::pin(read_sample(upstream, relation, counted, is_standby))
                             .await;
@@ -510,7 +528,7 @@ async fn read_sample(
 }
 
 /// Counts a table's rows, up to a number that is enough to choose a sampling rate. A table that cannot be counted has that many.
-async fn count_rows(
+async fn count_rows_up_to_limit(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
 ) -> Result<u64, DatabaseReadError> {
@@ -525,7 +543,9 @@ async fn count_rows(
     .await
     {
         Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => Ok(ENOUGH),
-        answer => super::single_text(answer?)?.parse().map_err(|_| DatabaseReadError::Shape),
+        answer => {
+            super::expect_single_text_value(answer?)?.parse().map_err(|_| DatabaseReadError::Shape)
+        }
     }
 }
 
@@ -543,7 +563,7 @@ fn is_key_or_flag(column: &Column) -> bool {
         || (is_named_id && (column.type_category == 'N' || column.type_name == "uuid"))
 }
 
-fn table_sample(relation: &Relation, rows: &[ResultRow]) -> TableSample {
+fn table_sample_from_rows(relation: &Relation, rows: &[ResultRow]) -> TableSample {
     let values = |index: usize| {
         let values = rows.iter().filter_map(|row| row.get(index)?.as_deref());
         values.map(|value| String::from_utf8_lossy(value).into_owned()).collect()

@@ -32,7 +32,7 @@ fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>
     let finding = |column| ColumnClassification {
         tag: tag.filter(|_| column == &relation.columns[0]).map(|t| t.parse().expect("a tag")),
         confidence_percent: 90,
-        ..unsampled_finding(relation, column, false)
+        ..classify_unsampled_column(relation, column, false)
     };
     TableFindings {
         schema: relation.schema.clone(),
@@ -45,7 +45,7 @@ fn table_findings(relation: &Relation, outcome: SampleOutcome, tag: Option<&str>
 }
 
 fn summarize(findings: &DatabaseFindings, relations: Vec<Relation>) -> (Vec<String>, bool) {
-    let (found, whole) = findings.for_catalog(&Catalog::new(150_000, relations, vec![]));
+    let (found, whole) = findings.findings_for_catalog(&Catalog::new(150_000, relations, vec![]));
     let line = |f: &ColumnClassification| {
         format!("{} {}", f.column, f.tag.as_ref().map_or("-", |tag| tag.as_str()))
     };
@@ -58,7 +58,7 @@ fn unsampled_columns_do_not_inherit_findings_by_name() {
     let old = table(20_001, "old", &[("t", 'S')]);
     let mut findings = DatabaseFindings::default();
     let first = Catalog::new(150_000, vec![people.clone(), old.clone()], vec![]);
-    assert_eq!(findings.tables_due(&first).len(), 2);
+    assert_eq!(findings.tables_due_for_sampling(&first).len(), 2);
     findings.record_sample(
         20_000,
         table_findings(&people, SampleOutcome::Rows, Some("pii.national_id")),
@@ -99,7 +99,7 @@ fn partition_inherits_its_parents_tags_and_keeps_them_when_detached() {
         [line("-")],
         "control: by its own rows"
     );
-    findings.tables_due(&Catalog::new(150_000, vec![all, part], vec![]));
+    findings.tables_due_for_sampling(&Catalog::new(150_000, vec![all, part], vec![]));
     assert_eq!(summarize(&findings, vec![alone.clone()]).0, [line("pii.national_id")], "detached");
     findings.record_sample(20_001, table_findings(&alone, SampleOutcome::Rows, None));
     assert_eq!(summarize(&findings, vec![alone]).0, [line("pii.national_id")], "looked at again");
@@ -110,14 +110,14 @@ fn inconclusive_sample_keeps_earlier_findings() {
     let people = table(20_000, "people", &[("ssn", 'S')]);
     let look = |seen, tag| table_findings(&people, seen, tag);
     let known = look(SampleOutcome::Rows, Some("pii.national_id"));
-    let after = look(SampleOutcome::Busy, Some(UNCLASSIFIED)).merge_earlier(&known);
+    let after = look(SampleOutcome::Busy, Some(UNCLASSIFIED)).merge_earlier_findings(&known);
     assert_eq!((after.outcome, after.findings), (SampleOutcome::Rows, known.findings));
     // Where it was locked from the start, the first sample counts.
     let after = look(SampleOutcome::Rows, None)
-        .merge_earlier(&look(SampleOutcome::Busy, Some(UNCLASSIFIED)));
+        .merge_earlier_findings(&look(SampleOutcome::Busy, Some(UNCLASSIFIED)));
     assert!(after.findings[0].tag.is_none());
     let after = look(SampleOutcome::Rows, None)
-        .merge_earlier(&look(SampleOutcome::Rows, Some(UNCLASSIFIED)));
+        .merge_earlier_findings(&look(SampleOutcome::Rows, Some(UNCLASSIFIED)));
     assert!(after.findings[0].tag.is_some(), "control");
 }
 
@@ -157,9 +157,11 @@ async fn columns_of_an_unreadable_table_are_tagged_unclassified() {
 fn a_table_that_was_empty_is_masked_once_its_rows_are_hidden() {
     let people = table(20_000, "people", &[("contact", 'S')]);
     let hidden = || table_findings(&people, SampleOutcome::Hidden, Some(UNCLASSIFIED));
-    let after = hidden().merge_earlier(&table_findings(&people, SampleOutcome::Empty, None));
+    let after =
+        hidden().merge_earlier_findings(&table_findings(&people, SampleOutcome::Empty, None));
     assert!(is_unclassified(&after.findings[0]));
-    let after = hidden().merge_earlier(&table_findings(&people, SampleOutcome::Rows, None));
+    let after =
+        hidden().merge_earlier_findings(&table_findings(&people, SampleOutcome::Rows, None));
     assert!(after.findings[0].tag.is_none(), "control: its values were seen earlier");
 }
 
@@ -181,11 +183,11 @@ fn a_large_database_is_sampled_in_the_order_of_need_and_in_bounded_rounds() {
     tables[7].row_estimate = 50.0;
     let mut findings = DatabaseFindings::default();
     let catalog = Catalog::new(150_000, tables.clone(), vec![]);
-    assert_eq!(findings.tables_due(&catalog)[0].oid, 20_007, "the table with rows");
+    assert_eq!(findings.tables_due_for_sampling(&catalog)[0].oid, 20_007, "the table with rows");
     tables.push(empty(30_000));
     let catalog = Catalog::new(150_000, tables.clone(), vec![]);
     assert_eq!(
-        findings.tables_due(&catalog)[0].oid,
+        findings.tables_due_for_sampling(&catalog)[0].oid,
         30_000,
         "a new table, which a session may wait for"
     );
@@ -195,8 +197,8 @@ fn a_large_database_is_sampled_in_the_order_of_need_and_in_bounded_rounds() {
         .iter()
         .for_each(|t| findings.record_sample(t.oid, table_findings(t, SampleOutcome::Empty, None)));
     for _ in 0..tables.len().div_ceil(EMPTY_TABLES_PER_ROUND_MAX) {
-        findings.schedule_empty_tables();
-        let due = findings.tables_due(&catalog);
+        findings.schedule_empty_table_resampling();
+        let due = findings.tables_due_for_sampling(&catalog);
         assert_eq!(due.len(), EMPTY_TABLES_PER_ROUND_MAX);
         for table in due {
             findings.record_sample(table.oid, table_findings(table, SampleOutcome::Empty, None));

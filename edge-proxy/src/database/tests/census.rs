@@ -57,7 +57,7 @@ async fn census_counts_a_session_that_bypassed_the_edge() {
     let target = || ConnectTarget { database: &database, credentials: &credentials };
     let written = Arc::new(Mutex::new(Written { refuses: true, bodies: Vec::new() }));
     let mut census = ServerCensus::new(ports(&written), database.clone(), Arc::clone(&credentials));
-    let mut reader = open_reader(target()).await.expect("connected");
+    let mut reader = open_read_only_connection(target()).await.expect("connected");
     let mut look = async |second: i64| {
         census.poll_if_due(&mut reader, Timestamp(second * SECOND_US)).await.expect("read");
     };
@@ -66,7 +66,7 @@ async fn census_counts_a_session_that_bypassed_the_edge() {
     look(1).await;
     let mut own = Vec::new();
     for _ in 0..3 {
-        own.push(open_reader(target()).await.expect("connected"));
+        own.push(open_read_only_connection(target()).await.expect("connected"));
     }
     let mut beside = server.connect().await;
     look(30).await;

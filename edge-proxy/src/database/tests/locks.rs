@@ -15,7 +15,7 @@ const MADE: &str = "
 /// Opens a session with the settings of the edge's own sessions.
 async fn reader(server: &Postgres) -> UpstreamConnection {
     let database = server.database();
-    open_reader((&database).into()).await.expect("connected")
+    open_read_only_connection((&database).into()).await.expect("connected")
 }
 
 fn view<'a>(catalog: &'a Catalog, name: &str) -> &'a str {
@@ -125,13 +125,13 @@ async fn view_definition_is_loaded_once_its_lock_is_released() {
     admin.query(change).await.expect("a function");
     let second = watch.refresh().await.expect("a view");
     assert_eq!(body(&second.catalog, "fresh"), "SELECT 1");
-    assert!(is_unread(view(&second.catalog, "kept")) && watch.as_of() >= asked);
+    assert!(is_unread(view(&second.catalog, "kept")) && watch.catalog_confirmed_at() >= asked);
     // The view is unchanged, so no decisions are invalidated while the lock is held.
     assert!(Arc::ptr_eq(&second, &watch.refresh().await.expect("a view")));
 
     other.query("ROLLBACK").await.expect("let go");
     let is_whole = |known: &DatabaseView| !is_unread(view(&known.catalog, "kept"));
-    wait_for_view(&mut watch.view(), is_whole).await;
+    wait_for_view(&mut watch.subscribe_to_catalog_view(), is_whole).await;
 }
 
 /// A client that keeps creating and locking tables neither delays other sessions nor exposes any
@@ -164,5 +164,5 @@ async fn locked_new_tables_stay_masked_and_do_not_delay_a_refresh() {
 
     other.query("ROLLBACK").await.expect("let go");
     let all_seen = |known: &DatabaseView| known.is_classified && tagged_columns(known).is_empty();
-    wait_for_view(&mut watch.view(), all_seen).await;
+    wait_for_view(&mut watch.subscribe_to_catalog_view(), all_seen).await;
 }

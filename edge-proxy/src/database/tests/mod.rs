@@ -192,7 +192,7 @@ fn all_findings(
     findings: &Mutex<DatabaseFindings>,
     catalog: &Catalog,
 ) -> Vec<ColumnClassification> {
-    findings.lock().for_catalog(catalog).0
+    findings.lock().findings_for_catalog(catalog).0
 }
 
 fn tagged_columns(view: &DatabaseView) -> Vec<String> {
@@ -233,7 +233,7 @@ async fn findings_are_updated_when_tables_change_or_are_dropped() {
     admin.query(change).await.expect("a column");
     watch.refresh().await.expect("a view");
     let is_new = |view: &DatabaseView| view.is_classified && tagged_columns(view).len() == 2;
-    let view = wait_for_view(&mut watch.view(), is_new).await;
+    let view = wait_for_view(&mut watch.subscribe_to_catalog_view(), is_new).await;
     assert_eq!(tagged_columns(&view), ["shop.people.E mail", "shop.people.second"]);
     assert!(view.catalog.relation("shop", "people").expect("there").column("second").is_some());
     let again: Vec<String> = seen.lock().iter().map(|table| table.relation.clone()).collect();
@@ -242,7 +242,7 @@ async fn findings_are_updated_when_tables_change_or_are_dropped() {
     // Without a refresh, the poll sees it.
     admin.query("DROP TABLE shop.people CASCADE").await.expect("dropped");
     let is_gone = |view: &DatabaseView| view.catalog.relation("shop", "people").is_none();
-    let view = wait_for_view(&mut watch.view(), is_gone).await;
+    let view = wait_for_view(&mut watch.subscribe_to_catalog_view(), is_gone).await;
     assert!(tagged_columns(&view).is_empty());
 }
 
@@ -269,15 +269,15 @@ async fn empty_tables_are_resampled_and_large_ones_sampled_throughout() {
     upstream.query("INSERT INTO public.mails VALUES ('a@example.com')").await.expect("a row");
     sample_all(&findings, &mut upstream, &catalog, &classifier).await;
     assert!(seen.lock().is_empty(), "nothing new, nothing noted");
-    findings.lock().schedule_empty_tables();
-    assert_eq!(findings.lock().tables_due(&catalog).len(), 1);
+    findings.lock().schedule_empty_table_resampling();
+    assert_eq!(findings.lock().tables_due_for_sampling(&catalog).len(), 1);
     sample_all(&findings, &mut upstream, &catalog, &classifier).await;
     assert_eq!(
         all_findings(&findings, &catalog).iter().filter(|finding| finding.tag.is_some()).count(),
         1
     );
-    findings.lock().schedule_empty_tables();
-    assert!(findings.lock().tables_due(&catalog).is_empty(), "none is empty any more");
+    findings.lock().schedule_empty_table_resampling();
+    assert!(findings.lock().tables_due_for_sampling(&catalog).is_empty(), "none is empty any more");
 }
 
 #[tokio::test]
@@ -303,7 +303,10 @@ async fn table_is_reclassified_after_it_grows() {
         .query(&format!("{}; {}", fill("later"), fill("parts")))
         .await
         .expect("rows");
-    let view = wait_for_view(&mut watch.view(), |view| tagged_columns(view).len() == 3).await;
+    let view = wait_for_view(&mut watch.subscribe_to_catalog_view(), |view| {
+        tagged_columns(view).len() == 3
+    })
+    .await;
     assert_eq!(tagged_columns(&view), ["public.later.v", "public.parts.v", "public.part.v"]);
 }
 
@@ -314,11 +317,15 @@ async fn a_column_that_was_empty_is_classified_when_a_few_rows_get_values() {
     server.connect().await.query(&format!("{table}; ANALYZE parcels")).await.expect("a table");
     let watch = watch(server.database(), email_classifier(&Arc::default()));
     watch.refresh().await.expect("a view");
-    let view = wait_for_view(&mut watch.view(), |view| view.is_classified).await;
+    let view =
+        wait_for_view(&mut watch.subscribe_to_catalog_view(), |view| view.is_classified).await;
     assert!(tagged_columns(&view).is_empty());
     let fill = "UPDATE parcels SET contact = 'a@example.com' WHERE id = 12345";
     server.connect().await.query(fill).await.expect("a value");
-    let view = wait_for_view(&mut watch.view(), |view| !tagged_columns(view).is_empty()).await;
+    let view = wait_for_view(&mut watch.subscribe_to_catalog_view(), |view| {
+        !tagged_columns(view).is_empty()
+    })
+    .await;
     assert_eq!(tagged_columns(&view), ["public.parcels.contact"]);
 }
 
@@ -341,10 +348,10 @@ async fn sensitive_tag_survives_flooding_the_table_with_harmless_rows() {
         INSERT INTO public.mails SELECT 'nothing' FROM generate_series(1, 9000)";
     server.connect().await.query(bury).await.expect("other rows");
     let outgrown = async {
-        while findings.lock().tables_due(&catalog).is_empty() {
+        while findings.lock().tables_due_for_sampling(&catalog).is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let counts = RowCounts::fetch(&mut upstream).await.expect("asked");
-            findings.lock().schedule_grown_tables(&counts, &catalog, false);
+            findings.lock().schedule_grown_table_resampling(&counts, &catalog, false);
         }
     };
     tokio::time::timeout(FOLLOW_MAX, outgrown).await.expect("in time");
@@ -372,7 +379,7 @@ async fn columns_stay_unclassified_until_the_edge_may_read_them() {
     // The right to read comes later, and nobody tells the edge.
     let grant = "GRANT pg_read_all_data TO reader; ALTER ROLE reader BYPASSRLS";
     admin.query(grant).await.expect("granted");
-    let mut views = watch.view();
+    let mut views = watch.subscribe_to_catalog_view();
     let looked = views.wait_for(|view| {
         view.as_ref().is_some_and(|view| !view.findings.iter().any(is_unclassified))
     });
@@ -409,7 +416,7 @@ async fn watcher_keeps_its_catalog_during_an_outage_and_then_catches_up() {
         Vec::new()
     });
     let watch = watch(server.database(), classifier);
-    let mut views = watch.view();
+    let mut views = watch.subscribe_to_catalog_view();
     wait_for_view(&mut views, |view| view.version == 1).await;
     assert!(server.pg_ctl("stop"));
     let error = watch.refresh().await.expect_err("away");
@@ -417,7 +424,7 @@ async fn watcher_keeps_its_catalog_during_an_outage_and_then_catches_up() {
     let error = watch.refresh().await.expect_err("still away");
     assert!(error.contains("cannot be reached"), "{error}");
     assert!(views.borrow().is_some());
-    let (as_of, away) = (watch.as_of(), now());
+    let (as_of, away) = (watch.catalog_confirmed_at(), now());
     assert!(as_of.0 > 0 && as_of < away, "what nobody could ask for is not of now");
     assert!(server.pg_ctl("start"));
     server.connect().await.query("CREATE TABLE back (a int)").await.expect("a table");
@@ -427,7 +434,7 @@ async fn watcher_keeps_its_catalog_during_an_outage_and_then_catches_up() {
     wait_for_view(&mut views, is_back).await;
     assert_eq!(looks.load(Ordering::Relaxed), 1);
     watch.refresh().await.expect("back");
-    assert!(watch.as_of() > away);
+    assert!(watch.catalog_confirmed_at() > away);
 }
 
 #[tokio::test]

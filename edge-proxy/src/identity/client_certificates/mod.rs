@@ -47,7 +47,7 @@ impl ClientCertVerifier for DeferredCertVerifier {
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // This authenticates nobody. `verify_principal` verifies the chain before the certificate identifies
+        // This authenticates nobody. `verify_chain_and_principal` verifies the chain before the certificate identifies
         // a principal.
         Ok(ClientCertVerified::assertion())
     }
@@ -88,7 +88,7 @@ pub(crate) fn presented_chain(stream: &ClientStream) -> Option<&[CertificateDer<
 
 /// Verifies a certificate chain as of `now` and returns the principal that it names, which must
 /// match `user`.
-pub(crate) fn verify_principal(
+pub(crate) fn verify_chain_and_principal(
     presented: &[CertificateDer<'_>],
     rule: &CertificateLogin,
     config: &EdgeConfig,

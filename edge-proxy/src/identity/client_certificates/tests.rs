@@ -42,7 +42,7 @@ fn verify_at(
 ) -> Result<String, String> {
     let rule = CertificateLogin { ca_pem: trusted.pem(), names: CertificateNames::UriOrCommonName };
     let now = Timestamp(seconds * 1_000_000);
-    verify_principal(chain, &rule, &EdgeConfig::default(), user, now)
+    verify_chain_and_principal(chain, &rule, &EdgeConfig::default(), user, now)
         .map(|id| id.to_string())
         .map_err(|refused| {
             assert_eq!(refused.code, sqlstate::AUTHENTICATION);

@@ -8,7 +8,7 @@ use writ_enforcement::{DiagnosticMessage, EndReason};
 
 use super::{PooledLink, SessionTask, UpstreamLink};
 use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
-use crate::database::{EstimateRequest, expected_rows};
+use crate::database::{EstimateRequest, estimate_rows_without_values};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
 use crate::supervision::{DRAINED_MESSAGE, shutdown_error};
@@ -17,7 +17,7 @@ use crate::upstream::pool::CancelInFlight;
 
 impl SessionTask {
     /// Asks the server to stop the running statement and any change that is queued behind it.
-    fn cancel_running(&mut self) {
+    fn cancel_running_statement(&mut self) {
         if closing::has_queued_change(&self.session) {
             self.terminate_upstream();
         } else if self.session.running_since().is_some() || closing::may_commit(&self.session) {
@@ -26,7 +26,7 @@ impl SessionTask {
     }
 
     /// Closes the session if its running statement has lost its access.
-    fn recheck_access(&mut self) {
+    fn close_if_access_lost(&mut self) {
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         if self.supervisor.closing.is_none()
@@ -41,11 +41,11 @@ impl SessionTask {
         if self.supervisor.closing.replace(Box::new((message, reason))).is_some() {
             return;
         }
-        self.cancel_running();
+        self.cancel_running_statement();
         // Waiting must not let a statement start.
         if closing::may_commit(&self.session) && self.outbox.to_upstream().is_empty() {
             // A deployment's backend that does not answer is terminated after half of this time.
-            self.supervisor.send_after(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
+            self.supervisor.send_event_after_delay(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
         } else {
             self.finish_closing();
         }
@@ -98,13 +98,14 @@ impl SessionTask {
             }
             SessionEvent::Recheck => {
                 match writ_edge_postgres::write_grace_period(&self.session, now) {
-                    Some(grace) => self
-                        .supervisor
-                        .send_after(Duration::from_millis(grace.0), SessionEvent::GraceEnded),
-                    None => self.recheck_access(),
+                    Some(grace) => self.supervisor.send_event_after_delay(
+                        Duration::from_millis(grace.0),
+                        SessionEvent::GraceEnded,
+                    ),
+                    None => self.close_if_access_lost(),
                 }
             }
-            SessionEvent::GraceEnded => self.recheck_access(),
+            SessionEvent::GraceEnded => self.close_if_access_lost(),
             SessionEvent::Drain => self.supervisor.draining = true,
             SessionEvent::Resume => self.supervisor.draining = false,
             SessionEvent::Kill if self.supervisor.closing.is_some() => {
@@ -123,16 +124,18 @@ impl SessionTask {
         match effect {
             Effect::Sync(seq) => self.supervisor.services.spool.request_sync(seq),
             Effect::Acquire => self.acquire_connection(),
-            Effect::StopAcquiring => self.stop_acquiring(),
+            Effect::StopAcquiring => self.stop_waiting_for_connection(),
             Effect::ConnectMainLogin => self.connect_main_login(),
-            Effect::ReturnToWriter => self.return_to_writer(),
-            Effect::Wake { at, refused } => self.supervisor.schedule_wakeup(at, refused),
+            Effect::ReturnToWriter => self.return_to_writer_role(),
+            Effect::Wake { at, refused } => self.supervisor.schedule_rate_limit_wakeup(at, refused),
             Effect::RequestApproval(ask) => self.request_approval(*ask),
             Effect::DryRun(request) => self.start_dry_run(request),
             Effect::UseGrant { number, id, digest, epoch } => {
                 self.supervisor.use_grant(number, id, digest, epoch)
             }
-            Effect::CancelApproval { reason, .. } => self.supervisor.withdraw_approval(reason),
+            Effect::CancelApproval { reason, .. } => {
+                self.supervisor.withdraw_approval_request(reason)
+            }
             Effect::Estimate { search_path, text, parameters } => {
                 self.start_row_estimate(search_path, text, parameters)
             }
@@ -152,7 +155,9 @@ impl SessionTask {
                     self.session.on_stop_target_missing(stop.process_id, &mut cx);
                 }
             }
-            Effect::Redefining => self.ddl_guard = Some(self.database.ddl_tracker().mark_ending()),
+            Effect::Redefining => {
+                self.ddl_guard = Some(self.database.ddl_tracker().mark_transaction_ending())
+            }
             Effect::Redefined => self.ddl_guard = None,
             Effect::RefreshDatabase => {
                 let served = Arc::clone(&self.database);
@@ -188,7 +193,12 @@ impl SessionTask {
                     sql: &text,
                     parameters: Default::default(),
                 };
-                expected_rows(served.session_target(login)?, request, parameters).await
+                estimate_rows_without_values(
+                    served.connect_target_for_login(login)?,
+                    request,
+                    parameters,
+                )
+                .await
             };
             let _ = events.send(SessionEvent::Estimate(rows.await));
         });
@@ -210,9 +220,13 @@ impl SessionTask {
         let Some((key, hold)) = self.backend_cancel_key() else { return };
         hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
         self.supervisor.services.background.spawn(async move {
-            let target = served.session_target(login).unwrap_or_else(|| served.target());
-            let terminated = Box::pin(crate::upstream::terminate(target, &key)).await;
-            if let Err(reason) = terminated.and(crate::upstream::cancel(target, &key).await) {
+            let target = served
+                .connect_target_for_login(login)
+                .unwrap_or_else(|| served.main_login_target());
+            let terminated = Box::pin(crate::upstream::terminate_backend(target, &key)).await;
+            if let Err(reason) =
+                terminated.and(crate::upstream::send_cancel_request(target, &key).await)
+            {
                 tracing::warn!(%reason, "could not terminate the backend of a closed session");
             }
         });
@@ -226,7 +240,8 @@ impl SessionTask {
         self.supervisor.services.background.spawn(async move {
             // Keep the connection from going to another session until the cancel request is done.
             let hold = hold;
-            let asked = crate::upstream::cancel(served.target(), &key).await;
+            let asked =
+                crate::upstream::send_cancel_request(served.main_login_target(), &key).await;
             if let Err(reason) = asked {
                 hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
                 tracing::warn!(%reason, "could not forward a cancel request");

@@ -21,7 +21,9 @@ use crate::refusal::ClientRefusal;
 use crate::session::main_login::{ConnectResult, MainLoginLink};
 use crate::spool::journal::SpoolJournal;
 use crate::stream::ClientStream;
-use crate::supervision::{DRAINED_MESSAGE, SessionSummary, SessionSupervisor, sync_failed_error};
+use crate::supervision::{
+    DRAINED_MESSAGE, SessionSummary, SessionSupervisor, audit_sync_failed_error,
+};
 use crate::telemetry::SessionWaits;
 use crate::upstream::buffering::buffer_pool::acquire_buffer;
 use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
@@ -100,7 +102,7 @@ impl UpstreamLink {
         side.stream.shutdown().await
     }
 
-    fn poll_acquired(&mut self, cx: &mut Context<'_>) -> Poll<AcquireResult> {
+    fn poll_pool_acquire(&mut self, cx: &mut Context<'_>) -> Poll<AcquireResult> {
         match self {
             Self::Shared(PooledLink { acquiring: Some(acquiring), .. }) => {
                 acquiring.as_mut().poll(cx)
@@ -171,15 +173,15 @@ impl SessionTask {
                     side.eof = true;
                 }
             }
-            SessionWakeup::Acquired(acquired) => self.on_acquired(*acquired),
+            SessionWakeup::Acquired(acquired) => self.on_pool_acquire_result(*acquired),
             SessionWakeup::MainLogin(connected) => self.on_main_login_connected(*connected),
             SessionWakeup::Durable(seq) => self.session.on_durable(seq),
             SessionWakeup::SyncFailed => {
-                self.begin_closing(sync_failed_error(), EndReason::Unavailable)
+                self.begin_closing(audit_sync_failed_error(), EndReason::Unavailable)
             }
             SessionWakeup::Event(event) => self.on_event(event),
         }
-        self.charge_buffers();
+        self.enforce_buffer_budget();
         self.process_input();
     }
 
@@ -193,7 +195,7 @@ impl SessionTask {
             if let Some(event) = self.supervisor.incoming.try_recv() {
                 return Poll::Ready(SessionWakeup::Event(event));
             }
-            if let Poll::Ready(acquired) = self.link.poll_acquired(cx) {
+            if let Poll::Ready(acquired) = self.link.poll_pool_acquire(cx) {
                 return Poll::Ready(SessionWakeup::Acquired(Box::new(acquired)));
             }
             if let Some(Poll::Ready(connected)) =
@@ -271,7 +273,7 @@ impl SessionTask {
             if idle || self.supervisor.end_reason.is_some() {
                 break;
             }
-            self.supervisor.note_activity(now);
+            self.supervisor.reset_idle_timeout(now);
         }
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let is_over = !self.session.is_withholding_result() && self.session.end_reason().is_none();
@@ -294,19 +296,20 @@ impl SessionTask {
             self.acquire_connection();
         }
         self.release_connection();
-        self.report_progress(before, now);
+        self.update_metrics_and_trace(before, now);
     }
 
     /// Updates the metrics and the trace after a step that began at `now`, with `before` statements decided.
-    fn report_progress(&mut self, before: u64, now: writ_model::Timestamp) {
+    fn update_metrics_and_trace(&mut self, before: u64, now: writ_model::Timestamp) {
         let screened = std::mem::take(&mut self.outbox.values_screened);
         if screened > 0 {
             self.supervisor.services.metrics.values_screened.add(screened);
         }
         let is_held = self.session.is_held();
         self.dry_run.take_if(|_| !is_held);
-        self.supervisor
-            .update_hold_tracking(is_held, |number| self.session.is_running_approved(number));
+        self.supervisor.update_hold_metrics_and_watch(is_held, |number| {
+            self.session.is_running_approved(number)
+        });
         if self.session.statement_count() > before {
             let took = self.supervisor.now().0.saturating_sub(now.0);
             self.journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));

@@ -81,7 +81,7 @@ impl SpoolDirectories {
     }
 
     /// Opens the first spool that no other process has locked.
-    pub fn open_unlocked(&self) -> Result<(Spool, SpoolRecoveryReport), SpoolError> {
+    pub fn open_first_unlocked_spool(&self) -> Result<(Spool, SpoolRecoveryReport), SpoolError> {
         let mut locked = None;
         for number in 1..=STREAMS_MAX {
             match Spool::open(self.spool_config(number)) {
@@ -105,7 +105,7 @@ impl SpoolDirectories {
     ) -> Result<(), SpoolError> {
         let name = unnumbered_stream_name(&self.source, id);
         // The lake may have answered just now.
-        if is_unnumbered_stream(spool.source()) || !spool.rename_source(name.clone()) {
+        if is_unnumbered_stream(spool.source_name()) || !spool.rename_source(name.clone()) {
             return Ok(());
         }
         tracing::warn!(stream = %name, "the lake is not responding; records will be shipped later as a new stream");
@@ -141,7 +141,8 @@ pub async fn ship_orphaned_spools(
             let dir = config.dir.clone();
             match tokio::task::spawn_blocking(move || Spool::open(config)).await {
                 Ok(Ok((spool, recovered))) => {
-                    let records = recovered.last_seq.saturating_sub(spool.acknowledged().seq);
+                    let records =
+                        recovered.last_seq.saturating_sub(spool.acknowledged_position().seq);
                     tracing::info!(dir = %dir.display(), records, "shipping records left behind by a previous process");
                     shipping.spawn(ship_and_close(spool, route.clone(), shutdown.child_token()));
                 }

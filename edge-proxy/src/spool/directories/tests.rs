@@ -107,19 +107,19 @@ fn append(spool: &Spool, count: usize) {
 fn each_process_has_a_spool_and_a_stream_of_its_own() {
     let dir = tempfile::tempdir().expect("a directory");
     let spools = spools(&dir);
-    let (one, _) = spools.open_unlocked().expect("the first");
-    let (two, _) = spools.open_unlocked().expect("the second");
-    assert_eq!((one.source(), two.source()), ("edge-1", "edge-1#2"));
+    let (one, _) = spools.open_first_unlocked_spool().expect("the first");
+    let (two, _) = spools.open_first_unlocked_spool().expect("the second");
+    assert_eq!((one.source_name(), two.source_name()), ("edge-1", "edge-1#2"));
     append(&two, 3);
     drop(one);
-    let (again, _) = spools.open_unlocked().expect("the first again");
-    assert_eq!((again.source(), again.last_seq()), ("edge-1", 0), "not the other's records");
+    let (again, _) = spools.open_first_unlocked_spool().expect("the first again");
+    assert_eq!((again.source_name(), again.last_seq()), ("edge-1", 0), "not the other's records");
     let others: Vec<_> =
-        (3..=STREAMS_MAX).map(|_| spools.open_unlocked().expect("one more")).collect();
-    let full = spools.open_unlocked().err().expect("no more");
+        (3..=STREAMS_MAX).map(|_| spools.open_first_unlocked_spool().expect("one more")).collect();
+    let full = spools.open_first_unlocked_spool().err().expect("no more");
     assert!(matches!(full, SpoolError::Locked(_)), "{full}");
     drop(others);
-    spools.open_unlocked().expect("room again");
+    spools.open_first_unlocked_spool().expect("room again");
 }
 
 #[test]
@@ -135,9 +135,9 @@ fn serving_lock_is_exclusive() {
 async fn orphaned_spool_is_shipped_once_and_a_live_one_is_skipped() {
     let dir = tempfile::tempdir().expect("a directory");
     let spools = spools(&dir);
-    let (killed, _) = spools.open_unlocked().expect("the first");
+    let (killed, _) = spools.open_first_unlocked_spool().expect("the first");
     append(&killed, 5);
-    let (lives, _) = spools.open_unlocked().expect("the second");
+    let (lives, _) = spools.open_first_unlocked_spool().expect("the second");
     append(&lives, 2);
     drop(killed);
     let lake = FakeLake::default();
@@ -165,7 +165,7 @@ async fn orphaned_spool_is_shipped_once_and_a_live_one_is_skipped() {
         }
     };
     let (next, recovered) = tokio::time::timeout(DEADLINE, opened).await.expect("let go");
-    assert_eq!((next.source(), recovered.last_seq, recovered.clean), ("edge-1", 5, true));
+    assert_eq!((next.source_name(), recovered.last_seq, recovered.clean), ("edge-1", 5, true));
     append(&next, 1);
     assert_eq!(next.last_seq(), 6);
 }
@@ -178,30 +178,30 @@ async fn empty_spool_resumes_at_the_lakes_position_or_starts_a_new_stream() {
     let route = lake.clone().serve().await;
     // An earlier disk of this edge, which is gone.
     let gone = tempfile::tempdir().expect("a directory");
-    let (spool, recovered) = spools(&gone).open_unlocked().expect("opened");
+    let (spool, recovered) = spools(&gone).open_first_unlocked_spool().expect("opened");
     assert!(recovered.fresh);
     append(&spool, 5);
     ship_until(&spool, &route, 5).await;
     drop(spool);
 
     let there = tempfile::tempdir().expect("a directory");
-    let (spool, _) = spools(&there).open_unlocked().expect("opened");
+    let (spool, _) = spools(&there).open_first_unlocked_spool().expect("opened");
     ship_until(&spool, &route, 5).await;
-    assert_eq!((spool.source(), spool.last_seq()), ("edge-1", 5), "the control");
+    assert_eq!((spool.source_name(), spool.last_seq()), ("edge-1", 5), "the control");
     spools(&there).switch_to_new_stream(&spool, ID).expect("not any more");
-    assert_eq!(spool.source(), "edge-1", "it knows its number");
+    assert_eq!(spool.source_name(), "edge-1", "it knows its number");
 
     // The lake is away.
     let dir = tempfile::tempdir().expect("a directory");
-    let (spool, _) = spools(&dir).open_unlocked().expect("opened");
+    let (spool, _) = spools(&dir).open_first_unlocked_spool().expect("opened");
     spools(&dir).switch_to_new_stream(&spool, ID).expect("alone");
-    assert_eq!((spool.source(), spool.last_seq()), (ALONE, 0));
+    assert_eq!((spool.source_name(), spool.last_seq()), (ALONE, 0));
     spool.resume_from("edge-1", 5, ChainHash([7; 32])).expect_err("an answer that came late");
     append(&spool, 3);
     // Its process is killed; the next one finds the lake.
     drop(spool);
-    let (spool, recovered) = spools(&dir).open_unlocked().expect("again");
-    assert_eq!((spool.source(), recovered.last_seq, recovered.fresh), (ALONE, 3, false));
+    let (spool, recovered) = spools(&dir).open_first_unlocked_spool().expect("again");
+    assert_eq!((spool.source_name(), recovered.last_seq, recovered.fresh), (ALONE, 3, false));
     ship_until(&spool, &route, 3).await;
     assert_eq!((lake.last_seq("edge-1"), lake.last_seq(ALONE)), (5, 3));
 }
@@ -211,7 +211,7 @@ async fn ship_until(spool: &Spool, route: &LakeRoute, last: u64) {
     let (status, _seen) = watch::channel(ShipStatus::default());
     let ports = ShipPorts { route: route.clone(), status, metrics: Default::default() };
     let shipped = async {
-        while spool.acknowledged().seq < last {
+        while spool.acknowledged_position().seq < last {
             tokio::time::sleep(SHIPPED_POLL_INTERVAL).await;
         }
     };

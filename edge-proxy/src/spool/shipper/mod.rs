@@ -71,7 +71,7 @@ pub struct ShipPorts {
 
 /// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the
 /// configuration does not list lakes.
-fn is_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool {
+fn is_lake_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool {
     let known = lake.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     !config.names_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
 }
@@ -79,14 +79,14 @@ fn is_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool
 /// Returns a route that connects to an enrolled lake at `https://host:port` over mutual TLS, using
 /// the edge's current certificate.
 #[must_use]
-pub fn lake_route(
+pub fn mtls_route_to_lake(
     identity: watch::Receiver<Arc<NodeIdentity>>,
     config: watch::Receiver<Arc<EdgeConfig>>,
     lake_url: String,
 ) -> LakeRoute {
     let seen = config.clone();
     let enrolled: EnrollmentCheck =
-        Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
+        Arc::new(move |lake, key| is_lake_enrolled(&seen.borrow(), lake, key));
     let connect = move || {
         let lake = ExpectedPeer::require_enrolled(PeerRole::Lake, Arc::clone(&enrolled));
         identity.borrow().channel(&lake_url, lake).map_err(|error| error.to_string())
@@ -95,7 +95,7 @@ pub fn lake_route(
 }
 
 /// Waits until the set of enrolled lakes changes.
-async fn wait_for_lake_change(mut config: watch::Receiver<Arc<EdgeConfig>>) {
+async fn wait_for_lake_enrollment_change(mut config: watch::Receiver<Arc<EdgeConfig>>) {
     let before = Arc::clone(&config.borrow_and_update());
     let lakes = |config: &EdgeConfig| (config.names_lakes, config.nodes.clone());
     if config.wait_for(|now| lakes(now) != lakes(&before)).await.is_err() {
@@ -119,7 +119,7 @@ pub enum ShipStatus {
 impl ShipStatus {
     /// Returns a description of the divergence, or an empty string if there is none.
     #[must_use]
-    pub fn divergence(&self) -> String {
+    pub fn divergence_description(&self) -> String {
         match self {
             Self::Diverged(divergence) => divergence.to_string(),
             Self::Connecting | Self::Shipping => String::new(),
@@ -194,7 +194,7 @@ pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
             ended = ship_over_connection(&spool, &ports) => ended,
             // C6: the lake's certificate was checked only at the handshake, so reconnect to check
             // it again.
-            () = wait_for_lake_change(ports.route.config.clone()) => {
+            () = wait_for_lake_enrollment_change(ports.route.config.clone()) => {
                 Err(ShipError::Connection("the set of enrolled lakes changed".to_owned()))
             }
         };
@@ -240,7 +240,7 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
     let mut client = IngestServiceClient::new(channel)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let source = spool.source();
+    let source = spool.source_name();
     let request = v1::ResumeRequest { source: source.to_owned() };
     let reply = tokio::time::timeout(RESUME_TIMEOUT, client.resume(request))
         .await
@@ -248,7 +248,7 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
         .into_inner();
     let from = match find_resume_point(spool, source, &reply) {
         // The spool switched to a new stream in the meantime, so the reply does not apply.
-        Err(_) if spool.source() != source => return Ok(()),
+        Err(_) if spool.source_name() != source => return Ok(()),
         settled => settled?,
     };
     spool.set_lake_format_version(u8::try_from(reply.record_version).unwrap_or(u8::MAX));
@@ -292,14 +292,14 @@ fn find_resume_point(
         );
         return Ok(lake.seq);
     }
-    let (acked, last) = (spool.acknowledged().seq, spool.last_seq());
+    let (acked, last) = (spool.acknowledged_position().seq, spool.last_seq());
     if lake.seq < acked {
         return Err(ChainDivergence::LakeBehind { lake: lake.seq, acked }.into());
     }
     if lake.seq > last {
         return Err(ChainDivergence::LakeAhead { lake: lake.seq, last }.into());
     }
-    if spool.chain_at(lake.seq) != Some(lake.chain) {
+    if spool.chain_hash_at(lake.seq) != Some(lake.chain) {
         return Err(ChainDivergence::Forked { seq: lake.seq }.into());
     }
     // L1: this replaces any acknowledgement that was lost, so records are not sent twice.
@@ -324,11 +324,11 @@ async fn send_batches(
             permit.forget(); // given back by the acknowledgement
             let limits =
                 ReadLimits { up_to, bytes_max: BATCH_BYTES_MAX, records_max: BATCH_RECORDS_MAX };
-            let records = spool.read_within(sent, limits)?;
+            let records = spool.read_after_with_limits(sent, limits)?;
             let Some(last) = records.last() else { break };
             sent = last.seq;
             flight.sent.lock().push_back(sent);
-            if send.send(build_batch(spool.source(), records, &ports.metrics)).await.is_err() {
+            if send.send(build_batch(spool.source_name(), records, &ports.metrics)).await.is_err() {
                 return Err(ShipError::Connection("the lake ended the stream".to_owned()));
             }
         }
@@ -372,7 +372,7 @@ fn handle_ack(
     flight: &InFlightBatches,
 ) -> Result<(), ShipError> {
     let mut sent = flight.sent.lock();
-    let newest = sent.back().copied().unwrap_or(0).max(spool.acknowledged().seq);
+    let newest = sent.back().copied().unwrap_or(0).max(spool.acknowledged_position().seq);
     if acked > newest {
         return Err(ShipError::FalseAck { acked, sent: newest });
     }

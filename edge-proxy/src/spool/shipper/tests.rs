@@ -198,7 +198,7 @@ impl Rig {
         let done = || self.spool.stats().records_unshipped == 0;
         wait_until("shipping", done).await;
         let lake = *self.lake.state.lock();
-        assert_eq!(lake, self.spool.acknowledged(), "the same chain on both sides");
+        assert_eq!(lake, self.spool.acknowledged_position(), "the same chain on both sides");
     }
 
     async fn wait_diverged(&mut self) -> ChainDivergence {
@@ -378,7 +378,7 @@ async fn only_durable_records_are_shipped() {
         released: parking_lot::Condvar::new(),
         entered: AtomicUsize::new(0),
     });
-    let spool = Spool::open_with(config(&dir), port.clone()).expect("open").0;
+    let spool = Spool::open_with_custom_sync(config(&dir), port.clone()).expect("open").0;
     let mut rig = Rig::start(spool, Arc::default(), Some(dir)).await;
     rig.wait_shipping().await;
     *port.holds.lock() = true;
@@ -437,11 +437,11 @@ async fn shipper_reconnects_when_the_enrolled_lakes_change() {
 fn lake_must_be_enrolled_with_its_key_if_the_config_lists_lakes() {
     let lake = |name: &str| PeerIdentity { role: PeerRole::Lake, name: name.to_owned() };
     let mut config = EdgeConfig::default();
-    assert!(is_enrolled(&config, &lake("l"), &[1; 32]), "an earlier control plane names none");
+    assert!(is_lake_enrolled(&config, &lake("l"), &[1; 32]), "an earlier control plane names none");
     config.names_lakes = true;
-    assert!(!is_enrolled(&config, &lake("l"), &[1; 32]));
+    assert!(!is_lake_enrolled(&config, &lake("l"), &[1; 32]));
     let node = EnrolledNode { key: Some([1; 32]), environment: None };
     config.nodes.insert("l".parse().expect("id"), node);
-    assert!(is_enrolled(&config, &lake("l"), &[1; 32]));
-    assert!(!is_enrolled(&config, &lake("l"), &[2; 32]), "its name is another key's");
+    assert!(is_lake_enrolled(&config, &lake("l"), &[1; 32]));
+    assert!(!is_lake_enrolled(&config, &lake("l"), &[2; 32]), "its name is another key's");
 }

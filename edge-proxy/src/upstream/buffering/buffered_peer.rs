@@ -57,7 +57,7 @@ pub(crate) fn poll_io(
     }
     if let Some(upstream) = &mut upstream {
         if !outbox.to_upstream().is_empty() {
-            upstream.stop_batching();
+            upstream.stop_read_batching();
         }
         if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.to_upstream(), cx) {
             return Poll::Ready(Err(FailedPeer::Upstream));
@@ -65,7 +65,7 @@ pub(crate) fn poll_io(
     }
     let mut read = false;
     if !client.eof
-        && client.inbox.len() < client.inbox_limit()
+        && client.inbox.len() < client.receive_buffer_limit()
         && outbox.to_upstream().len() < BACKLOG_BYTES_MAX
     {
         match client.poll_receive(cx) {
@@ -82,7 +82,7 @@ pub(crate) fn poll_io(
         match upstream.poll_receive(cx) {
             Poll::Ready(Ok(())) => {
                 read = true;
-                upstream.update_batching(upstream.inbox.len() - before);
+                upstream.update_read_batching(upstream.inbox.len() - before);
             }
             Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Upstream)),
             Poll::Pending => upstream.poll_batch_timeout(cx),
@@ -103,7 +103,7 @@ pub(crate) fn poll_io(
 
 impl BufferedPeer<UpstreamStream> {
     /// Stops read batching, because the next bytes belong to another request or session.
-    pub(crate) fn stop_batching(&mut self) {
+    pub(crate) fn stop_read_batching(&mut self) {
         if let Some(mut bulk) = self.batching.take()
             && let Some(tcp) = self.stream.tcp()
         {
@@ -111,7 +111,7 @@ impl BufferedPeer<UpstreamStream> {
         }
     }
 
-    fn update_batching(&mut self, count: usize) {
+    fn update_read_batching(&mut self, count: usize) {
         // The read size grows only for large results.
         if self.batching.is_none() && self.read_bytes > READ_BYTES_MIN {
             self.batching = Some(Box::default());
@@ -148,7 +148,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
 
     /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
     /// be inspected whole.
-    fn inbox_limit(&self) -> usize {
+    fn receive_buffer_limit(&self) -> usize {
         match writ_edge_postgres::wire::frame::scan_header(&self.inbox) {
             writ_edge_postgres::wire::frame::FrameScan::Frame(header)
                 if header.total_len <= writ_edge_postgres::client_message_bytes_max(header.tag) =>
@@ -198,7 +198,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
             Poll::Ready(Ok(())) => {
                 let count = buffer.filled().len();
                 self.eof = count == 0;
-                self.extend_inbox(count);
+                self.extend_receive_buffer(count);
                 if count == room {
                     self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
                 } else if count < room / 4 {
@@ -211,7 +211,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
 
     /// Extends the receive buffer by `count` bytes that were read into its spare capacity.
     #[allow(unsafe_code)]
-    fn extend_inbox(&mut self, count: usize) {
+    fn extend_receive_buffer(&mut self, count: usize) {
         let length = self.inbox.len() + count;
         // SAFETY: the preceding read initialized the first `count` bytes of the spare capacity, as
         // its `ReadBuf` reports, so the new length is within the capacity.

@@ -15,7 +15,7 @@ pub struct CredentialAllowList {
 }
 
 /// Returns the name under which a source must be listed. Files and variables have their own restrictions.
-fn listed_name(credential: &CredentialRef) -> Option<String> {
+fn credential_allow_list_name(credential: &CredentialRef) -> Option<String> {
     match credential {
         CredentialRef::Vault(reference) => Some(format!("vault:{}", reference.path())),
         CredentialRef::Cloud(CloudCredential::RdsIam(_)) => {
@@ -26,7 +26,7 @@ fn listed_name(credential: &CredentialRef) -> Option<String> {
     }
 }
 
-fn parse_host(text: &str) -> Option<ServerAddress> {
+fn parse_allowed_host_pattern(text: &str) -> Option<ServerAddress> {
     let (host, port) =
         text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "5432"));
     let name = host.strip_prefix("*.").unwrap_or(host);
@@ -41,14 +41,16 @@ impl CredentialAllowList {
     /// Parses the options. The error names the invalid entry.
     pub fn new(sources: Vec<String>, hosts: &[String]) -> Result<Self, String> {
         let host = |it: &String| {
-            parse_host(it).ok_or_else(|| {
+            parse_allowed_host_pattern(it).ok_or_else(|| {
                 format!(
                     "invalid entry {it:?} in credential_hosts; use HOST[:PORT] or *.DOMAIN[:PORT]"
                 )
             })
         };
         // An entry may be written as in `--password-from`.
-        let source = |it: String| it.parse().ok().and_then(|it| listed_name(&it)).unwrap_or(it);
+        let source = |it: String| {
+            it.parse().ok().and_then(|it| credential_allow_list_name(&it)).unwrap_or(it)
+        };
         Ok(Self {
             sources: sources.into_iter().map(source).collect(),
             hosts: hosts.iter().map(host).collect::<Result<_, _>>()?,
@@ -63,7 +65,7 @@ impl CredentialAllowList {
             })
         };
         let mut missing = Vec::new();
-        match listed_name(&database.credential) {
+        match credential_allow_list_name(&database.credential) {
             None if self.hosts.is_empty() => return Ok(()),
             Some(name) if !is_listed(&name) => {
                 missing.push(format!("{name:?} to credential_sources"))
@@ -124,7 +126,7 @@ mod tests {
                 host: host.into(),
                 port: 5432,
                 credential: source.parse().expect(source),
-                ..crate::upstream::error::tests::database()
+                ..crate::upstream::error::tests::test_database()
             };
             assert_eq!(list.check_database(&database).is_ok(), is_allowed, "{source} to {host}");
             assert!(CredentialAllowList::default().check_database(&database).is_err());

@@ -37,7 +37,7 @@ impl<'a> RequestSigner<'a> {
         Self { keys, time, scope: format!("{day}/{region}/{service}/aws4_request") }
     }
 
-    fn scoped_credential(&self) -> String {
+    fn key_id_with_scope(&self) -> String {
         format!("{}/{}", self.keys.key_id, self.scope)
     }
 
@@ -65,7 +65,7 @@ impl<'a> RequestSigner<'a> {
     }
 
     fn rds_token(&self, address: &str, user: &str) -> String {
-        let credential = self.scoped_credential();
+        let credential = self.key_id_with_scope();
         let mut query = BTreeMap::from([
             ("Action", "connect"),
             ("DBUser", user),
@@ -117,7 +117,7 @@ impl AwsIdentity {
     }
 
     /// Returns a token for the user and the one server of `database`.
-    pub(super) async fn rds_login(
+    pub(super) async fn generate_rds_iam_login(
         &self,
         database: &Database,
         named: Option<&str>,
@@ -158,7 +158,7 @@ impl AwsIdentity {
         let (names, signature) = signer.sign("POST", "", &headers, &body);
         let authorization = format!(
             "{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}",
-            signer.scoped_credential()
+            signer.key_id_with_scope()
         );
         let request = store::build_http_client(url.as_str())?
             .post(url.clone())

@@ -78,7 +78,7 @@ impl CredentialSources {
         let name = source.to_string();
         match source {
             CloudCredential::RdsIam(region) => {
-                self.aws.rds_login(database, region.as_deref()).await
+                self.aws.generate_rds_iam_login(database, region.as_deref()).await
             }
             CloudCredential::AwsSecret(id) => {
                 self.cloud_cache
@@ -163,17 +163,17 @@ pub(super) struct UsedCredentials {
     pub(super) certificate: Option<Vec<u8>>,
 }
 
-fn check_allowed(target: ConnectTarget<'_>) -> Result<(), ConnectError> {
+fn check_target_on_allow_list(target: ConnectTarget<'_>) -> Result<(), ConnectError> {
     target.credentials.allowed.check_database(target.database).map_err(ConnectError::NotAllowed)
 }
 
 impl UsedCredentials {
     /// Prepares an attempt on one server. Returns the user that the secret names, if it is not the configured one.
-    pub(super) async fn prepare_attempt(
+    pub(super) async fn prepare_login_attempt(
         &mut self,
         target: ConnectTarget<'_>,
     ) -> Result<Option<String>, ConnectError> {
-        check_allowed(target)?;
+        check_target_on_allow_list(target)?;
         let is_needed = match target.database.credential {
             // It is signed for one server.
             CredentialRef::Cloud(CloudCredential::RdsIam(_)) => true,
@@ -181,7 +181,7 @@ impl UsedCredentials {
             CredentialRef::File(_) | CredentialRef::Variable(_) | CredentialRef::None => false,
         };
         if is_needed {
-            self.login = Some(read_login(target, false).await?);
+            self.login = Some(read_stored_credential(target, false).await?);
         }
         Ok(self
             .login
@@ -197,7 +197,7 @@ impl UsedCredentials {
     ) -> Result<Secret<String>, ConnectError> {
         let login = match self.login.take() {
             Some(login) => login,
-            None => read_login(target, false).await?,
+            None => read_stored_credential(target, false).await?,
         };
         Ok(self.login.insert(login).password.clone())
     }
@@ -206,7 +206,7 @@ impl UsedCredentials {
     pub(super) async fn reload_after_rejection(&mut self, target: ConnectTarget<'_>) -> bool {
         if let Some(used) = self.login.take() {
             self.rejected.push(used);
-            self.login = self.untried_login(target).await;
+            self.login = self.fetch_untried_credential(target).await;
         }
         match (&self.login, &self.certificate, &target.database.client_certificate) {
             (None, Some(used), Some(files)) => target
@@ -218,7 +218,7 @@ impl UsedCredentials {
         }
     }
 
-    async fn untried_login(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
+    async fn fetch_untried_credential(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
         let ConnectTarget { database: Database { credential, .. }, credentials } = target;
         let reads = match credential {
             CredentialRef::Cloud(CloudCredential::RdsIam(_)) => 0,
@@ -231,7 +231,7 @@ impl UsedCredentials {
         for pause in ROTATION_PAUSES_MS.into_iter().take(reads) {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             let is_new = |it: &StoredLogin| !self.rejected.contains(it);
-            let mut found = Some(read_login(target, true).await.ok()?).filter(is_new);
+            let mut found = Some(read_stored_credential(target, true).await.ok()?).filter(is_new);
             if let (None, CredentialRef::Cloud(CloudCredential::AwsSecret(id))) =
                 (&found, credential)
             {
@@ -255,12 +255,15 @@ impl UsedCredentials {
 pub(crate) async fn read_password(
     target: ConnectTarget<'_>,
 ) -> Result<Secret<String>, ConnectError> {
-    Ok(read_login(target, true).await?.password)
+    Ok(read_stored_credential(target, true).await?.password)
 }
 
 /// Reads the source that the database's `credential` names. If `again` is true, the cache is bypassed.
-async fn read_login(target: ConnectTarget<'_>, again: bool) -> Result<StoredLogin, ConnectError> {
-    check_allowed(target)?;
+async fn read_stored_credential(
+    target: ConnectTarget<'_>,
+    again: bool,
+) -> Result<StoredLogin, ConnectError> {
+    check_target_on_allow_list(target)?;
     let ConnectTarget { database, credentials } = target;
     let (place, found) = match &database.credential {
         CredentialRef::File(name) => {

@@ -45,7 +45,7 @@ async fn a_password_that_changed_in_the_vault_is_read_again() {
         vault: Some(fake.vault()),
         allowed: super::CredentialAllowList::new(
             vec!["vault:secret/data/shop".into()],
-            &[crate::upstream::address(&server.database())],
+            &[crate::upstream::format_host_port(&server.database())],
         )
         .expect("valid"),
         ..Default::default()
@@ -102,8 +102,8 @@ async fn client_certificate_logs_in_only_as_the_role_it_names() {
     let mut admin = server.connect().await;
     admin.query("CREATE ROLE certified LOGIN").await.expect("a role");
     let files = |name: &str| ClientCertificate {
-        certificate_file: server.file(&format!("{name}.crt")),
-        key_file: server.file(&format!("{name}.key")),
+        certificate_file: server.certificate_or_key_path(&format!("{name}.crt")),
+        key_file: server.certificate_or_key_path(&format!("{name}.key")),
     };
     let [own, stranger] = ROLES_WITH_CERTIFICATES;
     let mut database = Database {
@@ -126,15 +126,18 @@ async fn client_certificate_logs_in_only_as_the_role_it_names() {
     let other = Database { client_certificate: Some(files(stranger)), ..database.clone() };
     let error = try_connect(&other).await.expect_err("another's certificate");
     assert!(error.to_string().contains("28000"), "{error}");
-    let mixed = ClientCertificate { key_file: server.file("stranger.key"), ..files(own) };
+    let mixed = ClientCertificate {
+        key_file: server.certificate_or_key_path("stranger.key"),
+        ..files(own)
+    };
     let mixed = Database { client_certificate: Some(mixed), ..database.clone() };
     let error = try_connect(&mixed).await.expect_err("another's key");
     assert!(error.to_string().contains("not a matching certificate and key"), "{error}");
     // A renewed pair is used for the next connection.
     for kind in ["crt", "key"] {
         std::fs::copy(
-            server.file(&format!("{stranger}.{kind}")),
-            server.file(&format!("{own}.{kind}")),
+            server.certificate_or_key_path(&format!("{stranger}.{kind}")),
+            server.certificate_or_key_path(&format!("{own}.{kind}")),
         )
         .expect("copied");
     }
@@ -177,7 +180,7 @@ async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
     let dir = tempfile::tempdir().expect("a directory");
     let credentials =
         CredentialSources { dir: dir.path().to_owned(), vault: None, ..Default::default() };
-    let file = CredentialRef::File(server.file("password"));
+    let file = CredentialRef::File(server.certificate_or_key_path("password"));
     let variable = CredentialRef::Variable("HOME".into());
     for (credential, said) in [(file, "credentials_dir"), (variable, "WRIT_CREDENTIAL_")] {
         let database = Database { credential, ..server.database() };
@@ -188,8 +191,8 @@ async fn arbitrary_files_and_variables_cannot_be_used_as_credentials() {
     // The same restriction applies to client certificates.
     let [own, _] = ROLES_WITH_CERTIFICATES;
     let shown = ClientCertificate {
-        certificate_file: server.file(&format!("{own}.crt")),
-        key_file: server.file(&format!("{own}.key")),
+        certificate_file: server.certificate_or_key_path(&format!("{own}.crt")),
+        key_file: server.certificate_or_key_path(&format!("{own}.key")),
     };
     let database = Database {
         username: own.into(),

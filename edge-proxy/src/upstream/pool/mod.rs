@@ -94,7 +94,7 @@ impl Hasher for PrecomputedHasher {
 type PoolKeyMap<T> = HashMap<PoolKey, T, BuildHasherDefault<PrecomputedHasher>>;
 
 impl PoolKey {
-    fn permits(&self) -> &Arc<PermitCount> {
+    fn held_permit_count(&self) -> &Arc<PermitCount> {
         &self.0.permits
     }
 
@@ -319,13 +319,13 @@ impl ConnectionPool {
     pub fn try_acquire(self: &Arc<Self>, key: &PoolKey) -> Option<LeasedConnection> {
         loop {
             let mut shelf = self.state.lock();
-            let is_free = shelf.queue.can_acquire(key.permits());
+            let is_free = shelf.queue.can_acquire(key.held_permit_count());
             let idle =
                 is_free.then(|| shelf.take_idle_on_thread(key, thread_number::current()))??;
-            shelf.queue.try_acquire(key.permits());
+            shelf.queue.try_acquire(key.held_permit_count());
             drop(shelf);
-            let right = PoolPermit(self, key.permits());
-            if let Some(pooled) = idle.into_usable() {
+            let right = PoolPermit(self, key.held_permit_count());
+            if let Some(pooled) = idle.into_connection_if_healthy() {
                 return Some(right.into_lease(pooled));
             }
         }
@@ -339,59 +339,61 @@ impl ConnectionPool {
         connect: impl Fn() -> F,
     ) -> Result<LeasedConnection, AcquireError<E>> {
         let began = Instant::now();
-        let served = self.wait_for_permit(key.permits()).await;
+        let served = self.wait_for_permit(key.held_permit_count()).await;
         self.metrics.pool_wait.observe_since(began);
         if !served {
             self.metrics.pool_timeouts.add(1);
             return Err(AcquireError::Busy);
         }
-        let right = PoolPermit(self, key.permits());
+        let right = PoolPermit(self, key.held_permit_count());
         loop {
-            match self.next_acquire_step(key) {
+            match self.choose_reuse_or_connect(key) {
                 AcquireStep::Take(idle) => {
-                    if let Some(pooled) = idle.into_usable() {
+                    if let Some(pooled) = idle.into_connection_if_healthy() {
                         return Ok(right.into_lease(pooled));
                     }
                 }
                 AcquireStep::Connect(slot, evicted) => {
                     self.close_in_background(evicted);
                     let (upstream, names) = connect().await.map_err(AcquireError::Connect)?;
-                    return Ok(right.into_lease(self.adopt_connection(key, upstream, names, slot)));
+                    return Ok(
+                        right.into_lease(self.register_new_connection(key, upstream, names, slot))
+                    );
                 }
             }
         }
     }
 
-    fn next_acquire_step(self: &Arc<Self>, key: &PoolKey) -> AcquireStep {
+    fn choose_reuse_or_connect(self: &Arc<Self>, key: &PoolKey) -> AcquireStep {
         let mut shelf = self.state.lock();
         if let Some(idle) = shelf.take_idle_on_thread(key, thread_number::current()) {
             return AcquireStep::Take(idle);
         }
         if self.open.load(Ordering::Relaxed) < self.connections_max {
-            return AcquireStep::Connect(self.reserve_slot(key), None);
+            return AcquireStep::Connect(self.reserve_connection_slot(key), None);
         }
         if let Some(idle) = shelf.take_any_idle(key) {
             return AcquireStep::Take(idle);
         }
         // A permit guarantees a connection, so evict an idle connection of another key.
         let evicted = shelf.take_oldest_idle();
-        AcquireStep::Connect(self.reserve_slot(key), evicted)
+        AcquireStep::Connect(self.reserve_connection_slot(key), evicted)
     }
 
-    fn reserve_slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
+    fn reserve_connection_slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.metrics.pool_connections.add(1);
         let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
         ConnectionSlot {
             pool,
             metrics,
-            permits: Arc::clone(key.permits()),
+            permits: Arc::clone(key.held_permit_count()),
             is_leased: false,
             owner_thread: thread_number::current(),
         }
     }
 
-    fn adopt_connection(
+    fn register_new_connection(
         &self,
         key: &PoolKey,
         upstream: UpstreamConnection,
@@ -450,7 +452,7 @@ impl ConnectionPool {
         let idle = IdleConnection { pooled, idle_since: now };
         let mut shelf = self.state.lock();
         if worn {
-            self.release_permit(shelf, key.permits(), home);
+            self.release_permit(shelf, key.held_permit_count(), home);
             return self.close_in_background(Some(idle));
         }
         let of_key = match shelf.idle.get_mut(key) {
@@ -458,7 +460,7 @@ impl ConnectionPool {
             None => shelf.idle.entry(key.clone()).or_default(),
         };
         of_key.push(idle);
-        self.release_permit(shelf, key.permits(), home);
+        self.release_permit(shelf, key.held_permit_count(), home);
     }
 
     /// Starts a task that closes the connections which have been idle for `idle_max`. The task ends
@@ -533,7 +535,7 @@ impl ConnectionPoolState {
 impl IdleConnection {
     /// Returns the connection if the server sent nothing while it was idle. An unsolicited message
     /// means that the connection is closing or has changed.
-    fn into_usable(mut self) -> Option<Box<PooledConnection>> {
+    fn into_connection_if_healthy(mut self) -> Option<Box<PooledConnection>> {
         let mut byte = [std::mem::MaybeUninit::uninit(); 1];
         let mut buffer = ReadBuf::uninit(&mut byte);
         let mut cx = Context::from_waker(Waker::noop());
@@ -567,7 +569,7 @@ impl PooledConnection {
 
 /// Returns the database's pool size, or `None` if it does not use transaction pooling.
 #[must_use]
-pub fn connections_max(database: &Database) -> Option<usize> {
+pub fn transaction_pool_size(database: &Database) -> Option<usize> {
     match database.pooling {
         writ_model::config::ConnectionPooling::Session => None,
         writ_model::config::ConnectionPooling::Transaction { connections_max } => {

@@ -226,7 +226,7 @@ impl ConnectionPool {
         let watched = std::mem::replace(&mut shelf.queue.has_deadline_task, true);
         drop(shelf);
         if !watched {
-            self.background.spawn(enforce_deadlines(Arc::downgrade(self)));
+            self.background.spawn(run_waiter_timeout_loop(Arc::downgrade(self)));
         }
         Some(PoolWaiterGuard { pool: self, waiter, is_done: false })
     }
@@ -247,7 +247,7 @@ impl ConnectionPool {
 }
 
 /// Enforces the deadlines of all waiters with one timer, until the queue is empty.
-async fn enforce_deadlines(pool: Weak<ConnectionPool>) {
+async fn run_waiter_timeout_loop(pool: Weak<ConnectionPool>) {
     while let Some(next) = pool.upgrade().and_then(|pool| pool.expire_waiters()) {
         tokio::time::sleep_until(next).await;
     }
