@@ -246,7 +246,7 @@ impl ResourceLimiter {
             // clients.
             vain.clear();
         }
-        let _ = vain.entry(address).or_insert_with(new_cancel_limiter).take_now(now);
+        let _ = vain.entry(address).or_insert_with(new_cancel_limiter).try_take_token(now);
     }
 }
 
@@ -423,15 +423,15 @@ mod tests {
         let rate = || {
             limits.acquire_session_slot(&agent).expect("a place").rate_limiter().expect("a rate")
         };
-        while rate().take_now(NOW) {}
-        assert!(!rate().take_now(NOW), "a new session has the old bucket");
+        while rate().try_take_token(NOW) {}
+        assert!(!rate().try_take_token(NOW), "a new session has the old bucket");
         assert!(
             limits
                 .acquire_session_slot(&id("agent:b"))
                 .expect("a place")
                 .rate_limiter()
                 .expect("a rate")
-                .take_now(NOW)
+                .try_take_token(NOW)
         );
         assert!(
             limits.acquire_session_slot(&id("user:ada")).expect("a place").rate_limiter().is_none(),

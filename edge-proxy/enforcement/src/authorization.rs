@@ -39,13 +39,14 @@ pub struct ConnectingClient {
 
 impl ConnectingClient {
     /// Returns the person of the session's delegation, if it has one.
-    pub fn person(&self) -> Option<&PrincipalId> {
+    pub fn delegating_person(&self) -> Option<&PrincipalId> {
         self.delegated.as_ref()?.delegation.acts_for()
     }
 
     /// Resolves the session's principal and its chain, with the groups that they have at `now`.
     fn actor(&self, config: &EdgeConfig, now: Timestamp) -> Result<Actor, ActorError> {
-        Ok(resolve_delegated_actor(config, &self.principal, self.person())?.with_groups_at(now))
+        Ok(resolve_delegated_actor(config, &self.principal, self.delegating_person())?
+            .with_groups_at(now))
     }
 
     fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {
@@ -61,7 +62,7 @@ impl ConnectingClient {
         }
     }
 
-    fn check_connect(
+    fn check_may_connect(
         &self,
         inputs: PolicyInputs<'_>,
         now: Timestamp,
@@ -101,15 +102,18 @@ impl<'a> PolicyInputs<'a> {
 
     /// Returns the environment's fallback if the control plane has been silent for too long.
     #[inline]
-    pub fn stale_action(self, silence: impl FnOnce() -> DurationMs) -> Option<StaleConfigAction> {
+    pub fn stale_config_action(
+        self,
+        silence: impl FnOnce() -> DurationMs,
+    ) -> Option<StaleConfigAction> {
         let rules = self.config.environment.as_ref()?;
         (rules.when_stale != StaleConfigAction::GoOn && silence() > rules.staleness_max)
             .then_some(rules.when_stale)
     }
 
-    /// Returns a refusal if the result of [`Self::stale_action`] does not allow the statement.
+    /// Returns a refusal if the result of [`Self::stale_config_action`] does not allow the statement.
     #[must_use]
-    pub fn stale_refusal(
+    pub fn stale_config_refusal(
         self,
         action: StaleConfigAction,
         facts: &StatementFacts,
@@ -141,23 +145,27 @@ impl Authorization {
         ledger: Arc<UsageLedger>,
         now: Timestamp,
     ) -> Result<Self, Denial> {
-        let usage = ledger.account(&client.principal, now).last_hour(now);
-        let (actor, limits) = client.check_connect(inputs, now, usage)?;
+        let usage = ledger.account(&client.principal, now).local_usage_in_last_hour(now);
+        let (actor, limits) = client.check_may_connect(inputs, now, usage)?;
         let delegated = client.delegated.as_deref();
         let role = mapped_role(inputs.database, &actor, delegated)?;
         let is_read_only =
             limits.read_only || delegated.is_some_and(|it| it.channel == SessionChannel::Query);
         let mut accounts =
             UsageAccounts::new(ledger, delegated.map(|it| Arc::clone(&it.delegation)));
-        accounts.open(&actor, now);
+        accounts.open_accounts_for_chain(&actor, now);
         Ok(Self { client, actor, limits: Box::new(limits), role, is_read_only, accounts })
     }
 
     /// Checks the connection again. Returns true if the principal or its chain has changed. An error ends the session.
-    pub fn renew(&mut self, inputs: PolicyInputs<'_>, now: Timestamp) -> Result<bool, String> {
-        let usage = self.accounts.last_hour(now);
+    pub fn reauthorize(
+        &mut self,
+        inputs: PolicyInputs<'_>,
+        now: Timestamp,
+    ) -> Result<bool, String> {
+        let usage = self.accounts.usage_in_last_hour(now);
         let (actor, limits) =
-            self.client.check_connect(inputs, now, usage).map_err(|denial| denial.reason)?;
+            self.client.check_may_connect(inputs, now, usage).map_err(|denial| denial.reason)?;
         if limits.read_only && !self.is_read_only {
             return Err("this principal's sessions are now read-only".into());
         }
@@ -168,7 +176,7 @@ impl Authorization {
         *self.limits = limits;
         let has_changed = actor != self.actor;
         if has_changed {
-            self.accounts.open(&actor, now);
+            self.accounts.open_accounts_for_chain(&actor, now);
             self.actor = actor;
         }
         Ok(has_changed)
@@ -176,7 +184,7 @@ impl Authorization {
 
     /// Takes over the tags that the delegation has read in any session, and returns true if some are new. Fails if the
     /// delegation has ended.
-    pub fn renew_delegation(&mut self, now: Timestamp) -> Result<bool, String> {
+    pub fn refresh_delegation_tags(&mut self, now: Timestamp) -> Result<bool, String> {
         let Some(known) = &mut self.client.delegated else { return Ok(false) };
         if now >= known.delegation.expires_at {
             return Err(match known.delegation.deployment {
@@ -201,7 +209,7 @@ impl Authorization {
     /// Returns the context of a request at `now`.
     #[must_use]
     pub fn request_context(&self, now: Timestamp) -> RequestContext {
-        self.client.context(now, self.accounts.last_hour(now))
+        self.client.context(now, self.accounts.usage_in_last_hour(now))
     }
 
     /// Returns everything that deciding a statement needs, other than its facts.

@@ -64,14 +64,14 @@ pub trait EngineDecision: Deref<Target = StatementDecision> {
 impl StatementDecision {
     /// The ids of the determining rules, comma-separated.
     #[must_use]
-    pub fn rules(&self) -> String {
+    pub fn joined_rule_ids(&self) -> String {
         self.policy.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the details of an error or a notice about this statement.
     #[must_use]
-    pub fn detail(&self, request: Option<&ApprovalId>) -> String {
-        let (rules, epoch) = (self.rules(), self.policy.epoch);
+    pub fn diagnostic_detail(&self, request: Option<&ApprovalId>) -> String {
+        let (rules, epoch) = (self.joined_rule_ids(), self.policy.epoch);
         match request {
             Some(id) => format!("rule={rules} request={id} epoch={epoch}"),
             None => format!("rule={rules} epoch={epoch}"),

@@ -48,6 +48,6 @@ impl DiagnosticMessage {
     /// Adds the rules and the epoch of a decision, and its approval request.
     #[must_use]
     pub fn with_decision(self, decision: &StatementDecision, request: Option<&ApprovalId>) -> Self {
-        Self { detail: decision.detail(request), ..self }
+        Self { detail: decision.diagnostic_detail(request), ..self }
     }
 }

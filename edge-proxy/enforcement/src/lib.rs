@@ -18,7 +18,10 @@ mod session_control;
 pub mod throttle;
 pub mod usage;
 
-pub use admission::attempt::{abandon, admit, admit_continuation, withhold};
+pub use admission::attempt::{
+    abandon_pending_admission, admit_fetch_under_used_grant, record_unrunnable_statement,
+    try_admit_statement,
+};
 pub use admission::enforcer::Enforcer;
 pub use admission::engine::{
     AdmissionEvent, AdmissionKind, Engine, EngineContext, HoldCheck, HoldPlan, SubmissionResult,

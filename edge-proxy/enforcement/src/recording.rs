@@ -119,7 +119,7 @@ impl<D> RunningStatement<D> {
 
     /// Stores the summary of one result, which reported this many rows.
     #[inline]
-    pub fn note_tag(&mut self, tag: &[u8], rows: u64) {
+    pub fn note_command_tag(&mut self, tag: &[u8], rows: u64) {
         self.rows = self.rows.saturating_add(rows);
         self.tag = match std::str::from_utf8(tag) {
             Ok(tag) => SmolStr::new(tag),
@@ -198,7 +198,7 @@ impl StatementRecorder {
 
     /// Allocates the next statement number.
     #[inline]
-    pub fn next_number(&mut self) -> u64 {
+    pub fn next_statement_number(&mut self) -> u64 {
         self.statement_count += 1;
         self.statement_count
     }

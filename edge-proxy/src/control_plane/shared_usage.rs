@@ -50,7 +50,7 @@ impl SharedUsage {
         let path = data_dir.join("guesses.pb");
         let urgent = Arc::new(Notify::new());
         let signal = Arc::clone(&urgent);
-        ledger.on_urgent(move || signal.notify_one());
+        ledger.set_urgent_report_callback(move || signal.notify_one());
         let shared = Self { process, path, ledger, clock, sync_state: Mutex::default(), urgent };
         let before =
             files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
@@ -136,7 +136,7 @@ mod tests {
         };
         let (shared, ledger) = open(dir.path(), "one");
         assert_eq!(shared.save_and_build_report(), None);
-        ledger.account(&who, NOW).charge_bits(NOW, 900);
+        ledger.account(&who, NOW).charge_leaked_bits(NOW, 900);
         ledger.account(&who, NOW).charge_budget(&budget, NOW, 70, 0);
         let report = shared.save_and_build_report().expect("counts");
         assert_eq!(shared.save_and_build_report(), None, "told once");

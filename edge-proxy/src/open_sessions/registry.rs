@@ -200,7 +200,7 @@ impl SessionRegistry {
             return CancelDelivery::InVain;
         }
         // Rate limited, because each request opens a database connection.
-        if !cancels.take_now(now) {
+        if !cancels.try_take_token(now) {
             return CancelDelivery::TooMany;
         }
         let (done, over) = oneshot::channel();
@@ -243,7 +243,7 @@ impl SessionRegistry {
             return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
         }
         // If the rate limit is exceeded, an earlier request is already cancelling the statement.
-        !cancels.take_now(now)
+        !cancels.try_take_token(now)
             || handle.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()
     }
 

@@ -20,48 +20,51 @@ pub(super) type Outcome<E> = AdmissionOutcome<<E as Engine>::Decision>;
 
 /// Tries to admit the client's current statement. Call it again after each event.
 #[inline]
-pub fn admit<E: Engine>(engine: &mut E, decision: &Arc<E::Decision>) -> Outcome<E> {
+pub fn try_admit_statement<E: Engine>(engine: &mut E, decision: &Arc<E::Decision>) -> Outcome<E> {
     let mut attempt = AdmissionAttempt { engine, decision };
-    match attempt.take_pending() {
-        None => attempt.start(),
-        Some(PendingAdmission::Held(held)) => attempt.resume(held),
+    match attempt.take_matching_admission() {
+        None => attempt.apply_verdict_and_budgets(),
+        Some(PendingAdmission::Held(held)) => attempt.advance_hold(held),
         Some(PendingAdmission::Recorded { seq, run }) => attempt.permit_if_durable(seq, run),
     }
 }
 
 /// Admits a further fetch from a statement whose grant was already used. It is recorded, but needs no new approval.
-pub fn admit_continuation<E: Engine>(
+pub fn admit_fetch_under_used_grant<E: Engine>(
     engine: &mut E,
     decision: &Arc<E::Decision>,
     _: UsedGrant,
 ) -> Outcome<E> {
     let mut attempt = AdmissionAttempt { engine, decision };
-    if let Some(PendingAdmission::Recorded { seq, run }) = attempt.take_pending() {
+    if let Some(PendingAdmission::Recorded { seq, run }) = attempt.take_matching_admission() {
         return attempt.permit_if_durable(seq, run);
     }
-    let number = attempt.next_number();
+    let number = attempt.next_statement_number();
     match &decision.policy.verdict {
-        Verdict::Deny(denial) => attempt.deny(number, denial),
+        Verdict::Deny(denial) => attempt.deny_or_request_pre_approval(number, denial),
         Verdict::Allow | Verdict::Hold(_) => {
-            attempt.record(number, decision, None, AdmissionKind::Covered)
+            attempt.record_intent_and_admit(number, decision, None, AdmissionKind::Covered)
         }
     }
 }
 
 /// Records a statement that the engine cannot run, whatever policy has decided.
-pub fn withhold<E: Engine>(
+pub fn record_unrunnable_statement<E: Engine>(
     engine: &mut E,
     decision: &Arc<E::Decision>,
     error: DiagnosticMessage,
 ) -> RunningStatement<E::Decision> {
     let mut attempt = AdmissionAttempt { engine, decision };
-    let number = attempt.next_number();
+    let number = attempt.next_statement_number();
     attempt.record_refusal(number, decision, None, error)
 }
 
 /// Abandons the pending admission, records this, and cancels its approval request. Returns the error for the client if
 /// the statement was held.
-pub fn abandon<E: Engine>(engine: &mut E, reason: &'static str) -> Option<DiagnosticMessage> {
+pub fn abandon_pending_admission<E: Engine>(
+    engine: &mut E,
+    reason: &'static str,
+) -> Option<DiagnosticMessage> {
     let pending = engine.context().enforcer.admission.pending.take()?;
     let run = match pending {
         PendingAdmission::Recorded { run, .. } => run,
@@ -94,7 +97,7 @@ pub fn abandon<E: Engine>(engine: &mut E, reason: &'static str) -> Option<Diagno
         }
     };
     let cx = engine.context();
-    cx.enforcer.finish(&run, true, cx.budgets, cx.journal, cx.now);
+    cx.enforcer.record_outcome_and_charge(&run, true, cx.budgets, cx.journal, cx.now);
     run.refusal.map(|error| *error)
 }
 
@@ -107,37 +110,47 @@ pub(super) struct AdmissionAttempt<'a, E: Engine> {
 impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Takes the pending admission if it is for this statement, and abandons it otherwise.
     #[inline]
-    fn take_pending(&mut self) -> Option<PendingAdmission<E::Decision>> {
-        if !self.engine.context().enforcer.admission.pending.as_ref()?.is_for(self.decision) {
-            abandon(self.engine, "another statement replaced it");
+    fn take_matching_admission(&mut self) -> Option<PendingAdmission<E::Decision>> {
+        if !self
+            .engine
+            .context()
+            .enforcer
+            .admission
+            .pending
+            .as_ref()?
+            .is_for_statement(self.decision)
+        {
+            abandon_pending_admission(self.engine, "another statement replaced it");
         }
         self.engine.context().enforcer.admission.pending.take()
     }
 
     #[inline]
-    pub(super) fn next_number(&mut self) -> u64 {
-        self.engine.context().enforcer.recorder.next_number()
+    pub(super) fn next_statement_number(&mut self) -> u64 {
+        self.engine.context().enforcer.recorder.next_statement_number()
     }
 
     #[inline]
-    fn start(&mut self) -> Outcome<E> {
-        let (number, decision) = (self.next_number(), self.decision);
+    fn apply_verdict_and_budgets(&mut self) -> Outcome<E> {
+        let (number, decision) = (self.next_statement_number(), self.decision);
         let exhausted = self.engine.check_leak_budget(decision).or_else(|| {
             let cx = self.engine.context();
             check_budgets(decision, cx.budgets, cx.now)
         });
         match (&decision.policy.verdict, exhausted) {
-            (Verdict::Deny(denial), _) => self.deny(number, denial),
+            (Verdict::Deny(denial), _) => self.deny_or_request_pre_approval(number, denial),
             (Verdict::Allow | Verdict::Hold(_), Some(error)) => self.deny_by_budget(number, error),
-            (Verdict::Allow, None) => self.record(number, decision, None, AdmissionKind::Allowed),
-            (Verdict::Hold(terms), None) => self.hold(number, terms),
+            (Verdict::Allow, None) => {
+                self.record_intent_and_admit(number, decision, None, AdmissionKind::Allowed)
+            }
+            (Verdict::Hold(terms), None) => self.hold_for_approval(number, terms),
         }
     }
 
     /// Writes the intent, and admits the statement once the record is as durable as its class requires. The record has the
     /// decision `recorded`.
     #[inline]
-    pub(super) fn record(
+    pub(super) fn record_intent_and_admit(
         &mut self,
         number: u64,
         recorded: &StatementDecision,
@@ -161,13 +174,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         };
         let run = RunningStatement::new(number, decision, now);
         let Ok(seq) = enforcer.recorder.write_intent(recorded, &parts, journal, now) else {
-            return AdmissionOutcome::Refuse(refuse_unrecorded(run));
+            return AdmissionOutcome::Refuse(refuse_for_full_spool(run));
         };
         if decision.policy.strict || is_approved {
             enforcer.recorder.last_strict_seq = seq;
         }
         let awaited = enforcer.recorder.last_strict_seq;
-        if enforcer.recorder.is_durable(awaited) || (!is_approved && self.may_run_before_sync()) {
+        if enforcer.recorder.is_durable(awaited)
+            || (!is_approved && self.may_run_before_intent_durable())
+        {
             return AdmissionOutcome::Go(Permit::new(decision), run);
         }
         self.engine.emit(AdmissionEvent::Sync(awaited));
@@ -175,7 +190,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     /// Returns true if nothing that the statement does can outlast a crash of the edge, which rolls its transaction back (E6).
-    fn may_run_before_sync(&self) -> bool {
+    fn may_run_before_intent_durable(&self) -> bool {
         let decision = self.decision;
         decision.policy.verdict == Verdict::Allow
             && (!decision.policy.strict || decision.may_sync_at_commit)
@@ -195,9 +210,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     #[cold]
-    pub(super) fn deny(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
+    pub(super) fn deny_or_request_pre_approval(
+        &mut self,
+        number: u64,
+        denial: &Denial,
+    ) -> Outcome<E> {
         let error = match self.engine.submitted_change(self.decision) {
-            Some(Ok((change, recorded))) => return self.request_change(number, change, recorded),
+            Some(Ok((change, recorded))) => {
+                return self.request_pre_approval(number, change, recorded);
+            }
             Some(Err(error)) => error,
             None => {
                 DiagnosticMessage::error(self.decision.sqlstate, &denial.reason, &denial.next_step)
@@ -206,7 +227,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         // A refusal without a next step imitates the server's own error, so it names no rule.
         let error =
             if error.hint.is_empty() { error } else { error.with_decision(self.decision, None) };
-        self.refuse(number, None, error)
+        self.record_and_refuse(number, None, error)
     }
 
     #[cold]
@@ -221,7 +242,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         ))
     }
 
-    pub(super) fn refuse(
+    pub(super) fn record_and_refuse(
         &mut self,
         number: u64,
         approval: Option<&ApprovalId>,
@@ -251,14 +272,14 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         match enforcer.recorder.write_intent(recorded, &parts, journal, now) {
             Ok(_) => RunningStatement { refusal: Some(Box::new(error)), ..run },
             // The statement is refused either way, but the error now reports the full spool.
-            Err(_full) => refuse_unrecorded(run),
+            Err(_full) => refuse_for_full_spool(run),
         }
     }
 }
 
 /// Refuses a statement whose intent did not fit in the spool. It gets no outcome record, because no
 /// space was reserved for one.
-fn refuse_unrecorded<D>(run: RunningStatement<D>) -> RunningStatement<D> {
+fn refuse_for_full_spool<D>(run: RunningStatement<D>) -> RunningStatement<D> {
     RunningStatement {
         refusal: Some(Box::new(messages::spool_full_error())),
         recorded: false,

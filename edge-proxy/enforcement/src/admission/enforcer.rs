@@ -40,8 +40,8 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     /// Returns true if an approval limits the rows of this statement.
     #[inline]
     #[must_use]
-    pub fn has_approved_limit(&self, decision: &StatementDecision) -> bool {
-        self.admission.approved.limit_of(decision).is_some()
+    pub fn has_approved_row_limit(&self, decision: &StatementDecision) -> bool {
+        self.admission.approved.row_limit_for(decision).is_some()
     }
 
     /// Starts metering a statement that is about to be forwarded. `portal` is the cursor that it executes, if any.
@@ -54,7 +54,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     ) {
         self.usage.start_meter(
             run,
-            self.admission.approved.limit_of(&run.decision),
+            self.admission.approved.row_limit_for(&run.decision),
             portal,
             budgets,
             now,
@@ -63,7 +63,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
 
     /// Writes a statement's outcome, and charges its output to the budgets.
     #[inline]
-    pub fn finish(
+    pub fn record_outcome_and_charge(
         &mut self,
         run: &RunningStatement<D>,
         cancelled: bool,
@@ -73,7 +73,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     ) {
         let output = (
             self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows),
-            self.usage.take_bytes(),
+            self.usage.take_sent_byte_count(),
         );
         self.recorder.write_outcome(run, output, cancelled, journal, now);
         if self.usage.counting {

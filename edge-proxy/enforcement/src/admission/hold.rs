@@ -126,7 +126,7 @@ impl<D: EngineDecision> HeldStatement<D> {
 
     /// Returns true if the statement claims a position in a pre-approved change.
     #[must_use]
-    pub fn is_part_of_change(&self) -> bool {
+    pub fn is_in_pre_approved_change(&self) -> bool {
         self.kind == HoldKind::Approved && self.template().is_none()
     }
 
@@ -184,7 +184,7 @@ impl<D: EngineDecision> HeldStatement<D> {
 
     /// Returns true if the statement was assumed to be part of a pre-approved change, but that
     /// claim was rejected.
-    pub(super) fn is_claim_rejected(&self) -> bool {
+    pub(super) fn is_pre_approval_claim_rejected(&self) -> bool {
         self.kind == HoldKind::Approved
             && self.id.is_none()
             && matches!(self.stage, HoldStage::Ended(_))
@@ -197,7 +197,7 @@ impl<D: EngineDecision> HeldStatement<D> {
                 approval_ended_error(decision, id.as_ref(), reason)
             }
             (_, Some(id), HoldKind::Change) => messages::change_requested_error(decision, id),
-            (_, Some(id), _) => messages::run_later_error(decision, id),
+            (_, Some(id), _) => messages::rerun_after_approval_error(decision, id),
             (_, None, _) => approval_ended_error(decision, None, BASIS_CHANGED_MESSAGE),
         }
     }

@@ -44,12 +44,15 @@ pub(super) fn approval_ended_error(
             )
         }),
     );
-    message.detail = decision.detail(id);
+    message.detail = decision.diagnostic_detail(id);
     message
 }
 
 /// Returns the error for a statement that needs approval but could not be held.
-pub(super) fn run_later_error(decision: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+pub(super) fn rerun_after_approval_error(
+    decision: &StatementDecision,
+    id: &ApprovalId,
+) -> DiagnosticMessage {
     let mut message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
@@ -58,7 +61,7 @@ pub(super) fn run_later_error(decision: &StatementDecision, id: &ApprovalId) -> 
             migration_hint(decision)
         ),
     );
-    message.detail = decision.detail(Some(id));
+    message.detail = decision.diagnostic_detail(Some(id));
     message
 }
 
@@ -72,13 +75,13 @@ pub(super) fn change_requested_error(
         format!("approval {id} was requested; nothing has run yet"),
         format!("run the change once it is approved: writ approvals show {id}"),
     );
-    message.detail = decision.detail(Some(id));
+    message.detail = decision.diagnostic_detail(Some(id));
     message
 }
 
 /// Returns the error for an approved statement that cannot be forwarded. Its grant is already
 /// consumed.
-pub(super) fn not_run_error(
+pub(super) fn approved_but_not_run_error(
     decision: &StatementDecision,
     id: Option<&ApprovalId>,
     reason: &str,
@@ -88,7 +91,7 @@ pub(super) fn not_run_error(
         format!("the statement was approved but did not run: {reason}"),
         "nothing was changed; run it again to ask for another approval",
     );
-    message.detail = decision.detail(id);
+    message.detail = decision.diagnostic_detail(id);
     message
 }
 

@@ -2,7 +2,7 @@
 //! required.
 //!
 //! The client's message stays in the engine's input buffer while admission waits. The engine decides it and calls
-//! [`crate::admit`] again after each event.
+//! [`crate::try_admit_statement`] again after each event.
 
 pub(crate) mod attempt;
 pub(crate) mod enforcer;
@@ -47,7 +47,7 @@ enum PendingAdmission<D> {
 
 impl<D: EngineDecision> PendingAdmission<D> {
     /// Returns true if this admission is for exactly the statement that `decision` would send (E1).
-    fn is_for(&self, decision: &D) -> bool {
+    fn is_for_statement(&self, decision: &D) -> bool {
         match self {
             Self::Held(held) => held.decision.text == decision.text,
             Self::Recorded { run, .. } => {
@@ -97,7 +97,7 @@ impl<D: EngineDecision> Admission<D> {
 
     /// Returns the statement that waits for its record, with the record's sequence number.
     #[must_use]
-    pub fn awaiting_durable(&self) -> Option<(u64, &RunningStatement<D>)> {
+    pub fn statement_awaiting_durability(&self) -> Option<(u64, &RunningStatement<D>)> {
         let PendingAdmission::Recorded { seq, run } = self.pending.as_ref()? else { return None };
         Some((*seq, run))
     }

@@ -10,7 +10,7 @@ pub struct Permit {
     grant: Option<UsedGrant>,
 }
 
-/// The proof that a statement was admitted under a grant, which [`crate::admit_continuation`] needs.
+/// The proof that a statement was admitted under a grant, which [`crate::admit_fetch_under_used_grant`] needs.
 #[derive(Debug, Clone, Copy)]
 pub struct UsedGrant(());
 
@@ -32,7 +32,7 @@ impl Permit {
 
     /// Returns the permission to plan the statement before it runs.
     #[must_use]
-    pub fn for_preparing(&self) -> PreparePermit {
+    pub fn to_prepare_permit(&self) -> PreparePermit {
         PreparePermit(())
     }
 }

@@ -27,16 +27,21 @@ type Held<E> = HeldStatement<<E as Engine>::Decision>;
 impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Requests approval, unless the statement is too large to show to approvers in full.
     #[cold]
-    pub(super) fn hold(&mut self, number: u64, terms: &HoldTerms) -> Outcome<E> {
+    pub(super) fn hold_for_approval(&mut self, number: u64, terms: &HoldTerms) -> Outcome<E> {
         let decision = self.decision;
         match self.engine.can_hold(decision) {
             HoldCheck::Wait => return AdmissionOutcome::Wait,
-            HoldCheck::Refuse(error) => return self.refuse(number, None, error),
+            HoldCheck::Refuse(error) => return self.record_and_refuse(number, None, error),
             HoldCheck::DropsNoData => {
                 if self.engine.context().enforcer.admission.deployment.is_some()
                     && let Some(allowed) = decision.overridden_by(APPROVED_RULE, Verdict::Allow)
                 {
-                    return self.record(number, &allowed, None, AdmissionKind::Covered);
+                    return self.record_intent_and_admit(
+                        number,
+                        &allowed,
+                        None,
+                        AdmissionKind::Covered,
+                    );
                 }
             }
             HoldCheck::Hold => {}
@@ -44,7 +49,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let plan = self.engine.plan_hold(decision, true);
         if let Some(mut error) = plan.approver_view.too_long_refusal() {
             error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
-            return self.refuse(number, None, error.with_decision(decision, None));
+            return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
         self.request_approval(number, terms, plan, 0, None)
     }
@@ -76,12 +81,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let mut held =
             HeldStatement::new(&request, Arc::clone(decision), self.engine.context().version);
         (held.voided_requests, held.unsent_request) = (repeats, Some(request));
-        self.send_when_measured(&mut held, measured);
+        self.send_request_after_dry_run(&mut held, measured);
         self.keep_waiting(Box::new(held))
     }
 
     /// Replaces a request. A new statement number makes the session ignore updates for the old one.
-    fn request_again(
+    fn replace_approval_request(
         &mut self,
         may_reuse: bool,
         repeats: u32,
@@ -90,12 +95,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let Verdict::Hold(terms) = &self.decision.policy.verdict else {
             return AdmissionOutcome::Wait;
         };
-        let (number, plan) = (self.next_number(), self.engine.plan_hold(self.decision, may_reuse));
+        let (number, plan) =
+            (self.next_statement_number(), self.engine.plan_hold(self.decision, may_reuse));
         self.request_approval(number, terms, plan, repeats, measured)
     }
 
     /// Requests the approval of a change or a template that the statement only submits.
-    pub(super) fn request_change(
+    pub(super) fn request_pre_approval(
         &mut self,
         number: u64,
         change: ChangeSubmission,
@@ -163,7 +169,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
-    fn send_when_measured(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
+    fn send_request_after_dry_run(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
         let Some(mut request) = held.unsent_request.take() else { return };
         if held.kind != HoldKind::Approved {
             let (mut dry_run, mut limit) = (None, None);
@@ -178,17 +184,17 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             let approved = &mut self.engine.context().enforcer.admission.approved;
             if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
                 // The real run may differ from a dry run for good, as under another time zone.
-                if let Some(counts) = approved.measured_excess(digest) {
+                if let Some(counts) = approved.last_over_limit_row_counts(digest) {
                     tables.raise_to_at_least(counts);
                 }
                 let margin = request.terms.row_margin.unwrap_or_default();
                 limit = Some(margin.row_limits_with_margin(
                     tables,
-                    &mark_own_changes(&self.decision.facts, tables),
+                    &fallback_counts_for_empty_dry_run(&self.decision.facts, tables),
                 ));
                 held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
             }
-            approved.forget_excess();
+            approved.forget_over_limit_statement();
             request.impact =
                 self.engine.impact(self.decision).map(|impact| Impact { dry_run, limit, ..impact });
         }
@@ -197,20 +203,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     /// Advances a hold after an event.
     #[cold]
-    pub(super) fn resume(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
+    pub(super) fn advance_hold(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
         let decision = self.decision;
-        if let Some(outcome) = self.check_basis(&mut held) {
+        if let Some(outcome) = self.cancel_if_basis_changed(&mut held) {
             return outcome;
         }
-        if held.is_claim_rejected() {
+        if held.is_pre_approval_claim_rejected() {
             // No pre-approved change or template covers the statement, so it needs its own approval.
             if let (Some(template), HoldStage::Ended(reason)) = (held.template(), &held.stage) {
                 let text = format!("template {} does not apply: {reason}", template.terms.name);
-                self.notify(
+                self.send_client_notice(
                     DiagnosticMessage::notice(text, "").with_decision(&held.decision, None),
                 );
             }
-            return self.request_again(false, 0, None);
+            return self.replace_approval_request(false, 0, None);
         }
         if let Verdict::Deny(denial) = &decision.policy.verdict
             && held.kind != HoldKind::Change
@@ -218,13 +224,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         {
             // E1: a catalog change or the time can turn a hold into a denial within one epoch. No approval overrides that.
             self.cancel_request(&held, "policy now refuses the statement");
-            return self.deny(held.number, denial);
+            return self.deny_or_request_pre_approval(held.number, denial);
         }
         match &held.stage {
-            HoldStage::Asked => self.send_when_measured(&mut held, None),
+            HoldStage::Asked => self.send_request_after_dry_run(&mut held, None),
             HoldStage::Waiting | HoldStage::Using => {}
             HoldStage::Granted => {
-                if let Some(outcome) = self.use_grant(&mut held) {
+                if let Some(outcome) = self.use_grant_unless_impact_grew(&mut held) {
                     return outcome;
                 }
             }
@@ -232,10 +238,10 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 None => {}
                 Some(Ok(())) => return self.record_approved(&held),
                 Some(Err(reason)) => {
-                    return self.refuse(
+                    return self.record_and_refuse(
                         held.number,
                         held.id(),
-                        messages::not_run_error(decision, held.id(), &reason),
+                        messages::approved_but_not_run_error(decision, held.id(), &reason),
                     );
                 }
             },
@@ -244,14 +250,18 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                 let decision =
                     if held.kind == HoldKind::Change { &held.decision } else { decision };
                 let mut attempt = AdmissionAttempt { engine: &mut *self.engine, decision };
-                return attempt.refuse(held.number, held.id(), held.final_error(decision));
+                return attempt.record_and_refuse(
+                    held.number,
+                    held.id(),
+                    held.final_error(decision),
+                );
             }
         }
         self.keep_waiting(held)
     }
 
     /// Cancels the request if its basis has changed (C4, E5). Returns the outcome of a new request, if there is one.
-    fn check_basis(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
+    fn cancel_if_basis_changed(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
         let version = self.engine.context().version;
         if matches!(held.stage, HoldStage::Ended(_))
             || held.version == version
@@ -267,12 +277,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let can_repeat = matches!(self.decision.policy.verdict, Verdict::Hold(_))
             && held.recheck == RecheckState::Open
             && held.voided_requests < REPEATED_REQUESTS_MAX;
-        can_repeat.then(|| self.request_again(true, held.voided_requests + 1, None))
+        can_repeat.then(|| self.replace_approval_request(true, held.voided_requests + 1, None))
     }
 
     /// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval instead and returns the
     /// outcome of that.
-    fn use_grant(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
+    fn use_grant_unless_impact_grew(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
         let (id, binding) = (held.id.clone()?, self.grant_binding(held.basis));
         // This check only spares the client an error. The run itself is checked before it commits.
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
@@ -283,11 +293,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
                 self.cancel_request(held, MORE_ROWS_REASON);
                 let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
-                self.notify(
+                self.send_client_notice(
                     DiagnosticMessage::notice(format!("{MORE_ROWS_REASON}; asking again"), hint)
                         .with_decision(self.decision, Some(&id)),
                 );
-                return Some(self.request_again(false, held.voided_requests + 1, Some(result)));
+                return Some(self.replace_approval_request(
+                    false,
+                    held.voided_requests + 1,
+                    Some(result),
+                ));
             }
         }
         let (number, epoch) = (held.number, held.decision.policy.epoch);
@@ -301,7 +315,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let decision = self.decision;
         let rule = held.template().map(|it| format!("{RULE_PREFIX}{}", it.terms.name));
         let allowed = rule.and_then(|rule| decision.overridden_by(&rule, Verdict::Allow));
-        let outcome = self.record(
+        let outcome = self.record_intent_and_admit(
             held.number,
             allowed.as_ref().unwrap_or(decision),
             held.id(),
@@ -317,13 +331,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         self.engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
     }
 
-    fn notify(&mut self, notice: DiagnosticMessage) {
+    fn send_client_notice(&mut self, notice: DiagnosticMessage) {
         self.engine.emit(AdmissionEvent::Notice(Box::new(notice)));
     }
 }
 
 /// Marks the changes that a statement makes to its own tables, if its dry run changed nothing.
-fn mark_own_changes(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
+fn fallback_counts_for_empty_dry_run(facts: &StatementFacts, measured: &RowCounts) -> RowCounts {
     let has = |kind| u64::from(facts.kinds.contains(&kind));
     let changes = RowChanges {
         inserted: has(StatementKind::Insert),

@@ -90,7 +90,7 @@ fn limit_reached_error(
 ) -> DiagnosticMessage {
     let hint = format!("{next}, or ask a policy author about the named rules");
     let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = decision.detail(None);
+    message.detail = decision.diagnostic_detail(None);
     message
 }
 

@@ -43,10 +43,10 @@ pub struct StatementMeter<S> {
 impl<S> StatementMeter<S> {
     /// Counts one row of `bytes`. Returns the limit that it exceeds, if any.
     pub fn on_row(&mut self, bytes: u64) -> Option<CutoffReason> {
-        self.count_row(bytes).inspect(|_| self.stage = MeterStage::Cut)
+        self.count_row_against_limits(bytes).inspect(|_| self.stage = MeterStage::Cut)
     }
 
-    fn count_row(&mut self, bytes: u64) -> Option<CutoffReason> {
+    fn count_row_against_limits(&mut self, bytes: u64) -> Option<CutoffReason> {
         let (rows, sum) = (self.rows + 1, self.bytes.saturating_add(bytes));
         if self.rows_left.is_some_and(|max| rows > max) {
             return Some(CutoffReason::Rows(self.limits.rows_max.unwrap_or(rows)));
@@ -80,12 +80,16 @@ impl<S> StatementMeter<S> {
         let charged = stored.saturating_add(if changes_rows(facts) { changed } else { 0 });
         let charge =
             || (!budgets.charge_changed(charged, now)).then_some(CutoffReason::ChangedOfDelegation);
-        self.check_rows_changed(facts, is_partial)
+        self.check_changed_row_limit(facts, is_partial)
             .or_else(charge)
             .inspect(|_| self.stage = MeterStage::Cut)
     }
 
-    fn check_rows_changed(&self, facts: &StatementFacts, is_partial: bool) -> Option<CutoffReason> {
+    fn check_changed_row_limit(
+        &self,
+        facts: &StatementFacts,
+        is_partial: bool,
+    ) -> Option<CutoffReason> {
         if let Some(check) = self.check.as_ref().filter(|check| check.is_within_limit != Some(true))
         {
             return Some(CutoffReason::Approved(check.statement.limit.clone()));

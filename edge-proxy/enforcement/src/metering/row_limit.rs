@@ -49,7 +49,7 @@ impl RowLimit {
         };
         let message = format!("the statement was rolled back: it changed more rows than {what}");
         DiagnosticMessage {
-            detail: decision.detail(None),
+            detail: decision.diagnostic_detail(None),
             ..DiagnosticMessage::error(code, message, RUN_AGAIN_HINT)
         }
     }
@@ -75,13 +75,13 @@ pub struct ApprovedLimits {
 impl ApprovedLimits {
     /// Returns the limit of a statement that was held and approved.
     #[inline]
-    pub fn limit_of(&self, decision: &StatementDecision) -> Option<&Arc<LimitedStatement>> {
+    pub fn row_limit_for(&self, decision: &StatementDecision) -> Option<&Arc<LimitedStatement>> {
         let is_held = matches!(decision.policy.verdict, Verdict::Hold(_));
         is_held.then(|| self.statements.iter().find(|it| it.text == decision.text))?
     }
 
     /// Returns true if this statement is the last one that exceeded its limit.
-    pub fn has_exceeded(&self, decision: &StatementDecision, values: &[u8]) -> bool {
+    pub fn was_last_to_exceed_limit(&self, decision: &StatementDecision, values: &[u8]) -> bool {
         self.exceeded.as_deref().is_some_and(|(statement, _)| {
             statement.text == decision.text && *statement.bind == *values
         })
@@ -89,12 +89,12 @@ impl ApprovedLimits {
 
     /// Returns the rows that the last statement over its limit changed, if a dry run with this digest
     /// set that limit. Any other run's counts may depend on masked values (E3).
-    pub(crate) fn measured_excess(&self, digest: JointDigest) -> Option<&RowCounts> {
+    pub(crate) fn last_over_limit_row_counts(&self, digest: JointDigest) -> Option<&RowCounts> {
         let (statement, counts) = self.exceeded.as_deref()?;
         matches!(statement.limit, RowLimit::Measured(_, its) if its == digest).then_some(counts)
     }
 
-    pub(crate) fn forget_excess(&mut self) {
+    pub(crate) fn forget_over_limit_statement(&mut self) {
         self.exceeded = None;
     }
 
@@ -112,7 +112,7 @@ impl ApprovedLimits {
     }
 
     /// Completes a check with the server's counts after the statement, and the rows that the statement itself reported.
-    pub fn complete_check(
+    pub fn complete_row_limit_check(
         &mut self,
         check: &mut RowCheck,
         after: Option<RowCounts>,
@@ -139,9 +139,9 @@ pub struct RowCheck {
 }
 
 impl RowCheck {
-    /// Returns true until [`ApprovedLimits::complete_check`] is called.
+    /// Returns true until [`ApprovedLimits::complete_row_limit_check`] is called.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.is_within_limit.is_none()
     }
 }

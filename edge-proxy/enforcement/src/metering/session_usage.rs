@@ -60,7 +60,7 @@ impl<S: Default> SessionUsage<S> {
 
     /// Returns the bytes sent to the client since the previous statement ended.
     #[inline]
-    pub(crate) fn take_bytes(&mut self) -> u64 {
+    pub(crate) fn take_sent_byte_count(&mut self) -> u64 {
         let bytes = self.bytes_to_client.saturating_sub(self.bytes_recorded);
         self.bytes_recorded = self.bytes_to_client;
         bytes
@@ -128,7 +128,7 @@ impl<S: Default> SessionUsage<S> {
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
     #[inline]
-    pub fn drop_cursors(&mut self) {
+    pub fn drop_non_holdable_cursors(&mut self) {
         if !self.cursors.is_empty() {
             self.cursors.retain(|_, cursor| cursor.with_hold);
         }
@@ -136,7 +136,7 @@ impl<S: Default> SessionUsage<S> {
 
     /// Sets whether any rule reads or limits usage over time.
     #[inline]
-    pub fn set_counting(&mut self, counting: bool) {
+    pub fn set_usage_counting(&mut self, counting: bool) {
         if counting && !self.counting {
             self.bytes_charged = self.bytes_to_client;
         }

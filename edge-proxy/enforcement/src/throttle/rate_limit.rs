@@ -77,7 +77,7 @@ impl TokenBucket {
 
 impl TokenBucket {
     /// Takes a token if one is available now. Never waits.
-    pub fn take_now(&self, now: Timestamp) -> bool {
+    pub fn try_take_token(&self, now: Timestamp) -> bool {
         // Two concurrent callers may both see the last token.
         self.has_token(now) && self.take(now) == RateLimitOutcome::Now
     }

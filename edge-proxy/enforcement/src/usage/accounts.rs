@@ -30,14 +30,17 @@ impl UsageAccounts {
         }
     }
 
-    pub(crate) fn open(&mut self, actor: &Actor, now: Timestamp) {
+    pub(crate) fn open_accounts_for_chain(&mut self, actor: &Actor, now: Timestamp) {
         let all = std::iter::once(&actor.principal).chain(&actor.chain);
         self.accounts = all.map(|it| (it.id.clone(), self.ledger.account(&it.id, now))).collect();
     }
 
     /// Returns the connected principal's usage in the last hour.
-    pub(crate) fn last_hour(&self, now: Timestamp) -> Usage {
-        self.accounts.first().map(|(_, account)| account.last_hour(now)).unwrap_or_default()
+    pub(crate) fn usage_in_last_hour(&self, now: Timestamp) -> Usage {
+        self.accounts
+            .first()
+            .map(|(_, account)| account.local_usage_in_last_hour(now))
+            .unwrap_or_default()
     }
 
     fn account(&self, principal: &PrincipalId) -> Option<&UsageAccount> {
@@ -59,13 +62,13 @@ impl UsageAccounts {
     }
 
     /// Remembers that the delegation reads these tags. Call this before any of the values reaches the agent.
-    pub fn remember_tags<'t>(&self, tags: impl IntoIterator<Item = &'t Tag>, now: Timestamp) {
+    pub fn note_tags_read<'t>(&self, tags: impl IntoIterator<Item = &'t Tag>, now: Timestamp) {
         let Some((delegation, account)) = self.delegation() else { return };
         let is_new = |tag: &&Tag| {
-            account.try_charge((&delegation.id, DelegationMeter::Read(tag)), (1, 1), now)
+            account.try_charge_delegation((&delegation.id, DelegationMeter::Read(tag)), (1, 1), now)
         };
         if tags.into_iter().filter(is_new).count() > 0 {
-            self.ledger.notify_urgent();
+            self.ledger.request_urgent_report();
         }
     }
 }
@@ -124,14 +127,14 @@ impl Budgets for UsageAccounts {
     fn charge_changed(&self, rows: u64, now: Timestamp) -> bool {
         self.delegation().filter(|_| rows > 0).is_none_or(|(delegation, account)| {
             let meter = (&delegation.id, DelegationMeter::RowsChanged);
-            account.try_charge(meter, (rows, delegation.budget.rows_changed), now)
+            account.try_charge_delegation(meter, (rows, delegation.budget.rows_changed), now)
         })
     }
 
     #[inline]
     fn charge_statement(&self, facts: &StatementFacts, now: Timestamp) {
         if let Some((delegation, account)) = self.delegation() {
-            account.try_charge(
+            account.try_charge_delegation(
                 (&delegation.id, DelegationMeter::Statements),
                 (statement_cost(facts), u64::MAX),
                 now,
@@ -140,7 +143,7 @@ impl Budgets for UsageAccounts {
     }
 
     fn charge_bits(&self, now: Timestamp, bits: u64) {
-        self.accounts.iter().for_each(|(_, account)| account.charge_bits(now, bits));
+        self.accounts.iter().for_each(|(_, account)| account.charge_leaked_bits(now, bits));
     }
 }
 

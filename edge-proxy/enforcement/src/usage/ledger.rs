@@ -32,11 +32,11 @@ pub struct UsageLedger {
 
 impl UsageLedger {
     /// Sets the function that is called when a count must be saved and shared without delay.
-    pub fn on_urgent(&self, notify: impl Fn() + Send + Sync + 'static) {
+    pub fn set_urgent_report_callback(&self, notify: impl Fn() + Send + Sync + 'static) {
         self.on_urgent.get_or_init(|| Box::new(notify));
     }
 
-    pub(crate) fn notify_urgent(&self) {
+    pub(crate) fn request_urgent_report(&self) {
         self.on_urgent.get().into_iter().for_each(|notify| notify());
     }
 
@@ -64,7 +64,7 @@ impl UsageLedger {
         let mut all = Vec::new();
         for (principal, account) in accounts.iter() {
             for (of, window) in lock(&account.shared_counters).iter_mut() {
-                window.slide(now);
+                window.drop_expired_steps(now);
                 if !window.steps.is_empty() {
                     let steps = window
                         .steps
@@ -122,13 +122,13 @@ impl UsageAccount {
     }
 
     /// Charges the bits of masked values that rolled-back changes could have leaked.
-    pub fn charge_bits(&self, now: Timestamp, bits: u64) {
+    pub fn charge_leaked_bits(&self, now: Timestamp, bits: u64) {
         self.charge_counter(UsageCounter::Bits, now, Usage { bits, ..Usage::default() });
     }
 
     /// Adds `amount` to a delegation's counter, unless its total on all edges would exceed `max`.
     /// Returns true if it was added.
-    pub fn try_charge(
+    pub fn try_charge_delegation(
         &self,
         (delegation, meter): (&DelegationId, DelegationMeter<'_>),
         (amount, max): (u64, u64),
@@ -177,7 +177,7 @@ impl UsageAccount {
 
     /// Returns the usage on this edge in the last hour.
     #[must_use]
-    pub fn last_hour(&self, now: Timestamp) -> Usage {
+    pub fn local_usage_in_last_hour(&self, now: Timestamp) -> Usage {
         lock(&self.local_total).sum(now)
     }
 
@@ -243,7 +243,7 @@ impl SlidingWindow {
     }
 
     fn add(&mut self, now: Timestamp, more: Usage) {
-        let current = self.slide(now);
+        let current = self.drop_expired_steps(now);
         self.local_sum = add_usage(self.local_sum, more);
         match self.steps.back_mut() {
             // If the clock went backwards, charge the newest step.
@@ -253,8 +253,10 @@ impl SlidingWindow {
     }
 
     fn sum(&mut self, now: Timestamp) -> Usage {
-        let oldest =
-            self.slide(now).saturating_sub(self.step_count).saturating_mul(self.step_minutes);
+        let oldest = self
+            .drop_expired_steps(now)
+            .saturating_sub(self.step_count)
+            .saturating_mul(self.step_minutes);
         self.remote_steps
             .range(oldest..)
             .fold(self.local_sum, |sum, (_, usage)| add_usage(sum, *usage))
@@ -265,7 +267,7 @@ impl SlidingWindow {
     }
 
     /// Drops steps that are older than the window. Returns the number of the current step.
-    fn slide(&mut self, now: Timestamp) -> i64 {
+    fn drop_expired_steps(&mut self, now: Timestamp) -> i64 {
         let current = now.seconds().div_euclid(60 * self.step_minutes);
         while let Some((number, usage)) = self.steps.front().copied() {
             if number >= current.saturating_sub(self.step_count) {
@@ -309,9 +311,15 @@ mod tests {
         let account = UsageAccount::default();
         account.charge(at(0), 5, 50);
         account.charge(at(1_800), 7, 70);
-        assert_eq!(account.last_hour(at(3_600)), Usage { rows: 12, bytes: 120, bits: 0 });
-        assert_eq!(account.last_hour(at(3_660)), Usage { rows: 7, bytes: 70, bits: 0 });
-        assert_eq!(account.last_hour(at(1_800 + 3_660)), Usage::default());
+        assert_eq!(
+            account.local_usage_in_last_hour(at(3_600)),
+            Usage { rows: 12, bytes: 120, bits: 0 }
+        );
+        assert_eq!(
+            account.local_usage_in_last_hour(at(3_660)),
+            Usage { rows: 7, bytes: 70, bits: 0 }
+        );
+        assert_eq!(account.local_usage_in_last_hour(at(1_800 + 3_660)), Usage::default());
     }
 
     #[test]
@@ -319,7 +327,7 @@ mod tests {
         let account = UsageAccount::default();
         account.charge(at(10_000), 5, 0);
         account.charge(at(0), 7, 0);
-        assert_eq!(account.last_hour(at(10_000)).rows, 12);
+        assert_eq!(account.local_usage_in_last_hour(at(10_000)).rows, 12);
     }
 
     #[test]
@@ -327,8 +335,8 @@ mod tests {
         let ledger = UsageLedger::default();
         let account = |name: &str| ledger.account(&name.parse().expect("id"), at(0));
         account("user:a").charge(at(0), 1, 1);
-        assert_eq!(account("user:a").last_hour(at(0)).rows, 1);
-        assert_eq!(account("user:b").last_hour(at(0)).rows, 0);
+        assert_eq!(account("user:a").local_usage_in_last_hour(at(0)).rows, 1);
+        assert_eq!(account("user:b").local_usage_in_last_hour(at(0)).rows, 0);
     }
 
     #[test]
@@ -336,7 +344,7 @@ mod tests {
         let ledger = UsageLedger::default();
         let who: PrincipalId = "user:a".parse().expect("id");
         let told = |bits| Usage { bits, ..Usage::default() };
-        ledger.account(&who, at(0)).charge_bits(at(0), 3);
+        ledger.account(&who, at(0)).charge_leaked_bits(at(0), 3);
         let own = (who.clone(), UsageCounter::Bits, UsageByStep::from([(0, told(3))]));
         assert_eq!(ledger.local_usage(at(0)), [own]);
         let elsewhere = |minute| {
@@ -347,7 +355,7 @@ mod tests {
         let bits = |seconds| ledger.account(&who, at(seconds)).leaked_bits(at(seconds));
         assert_eq!((bits(60), bits(3_660), bits(3_720)), (8, 5, 0));
         assert_eq!(ledger.local_usage(at(3_660)), [], "what others counted is not this edge's own");
-        ledger.account(&who, at(60)).charge_bits(at(3_720), 2);
+        ledger.account(&who, at(60)).charge_leaked_bits(at(3_720), 2);
         ledger.set_remote_usage(BTreeMap::new(), at(3_720));
         assert_eq!(bits(3_720), 2, "control: told anew");
     }
@@ -370,7 +378,11 @@ mod tests {
         assert_eq!((rows(&day, 0), rows(&budget("b", BudgetWindow::Day), 0)), (5, 0));
         assert_eq!((rows(&hour, 1), rows(&hour, 2)), (5, 0));
         assert_eq!((rows(&day, 24), rows(&day, 25)), (5, 0));
-        assert_eq!(account.last_hour(at(0)), Usage::default(), "that is all that was taken");
+        assert_eq!(
+            account.local_usage_in_last_hour(at(0)),
+            Usage::default(),
+            "that is all that was taken"
+        );
     }
 
     proptest! {
@@ -388,7 +400,7 @@ mod tests {
                 let since = |age: i64| -> u64 {
                     all.iter().filter(|(t, _)| *t > now - age).map(|(_, rows)| rows).sum()
                 };
-                let found = account.last_hour(at(now)).rows;
+                let found = account.local_usage_in_last_hour(at(now)).rows;
                 prop_assert!(found >= since(3_600) && found <= since(3_660 + 1));
                 prop_assert!(lock(&account.local_total).steps.len() <= 61);
             }

@@ -44,13 +44,13 @@ impl<J: Journal> ToySession<'_, J> {
     /// Returns the number of rows or the error, or `None` while the statement waits.
     pub(crate) fn step(&mut self, text: &str) -> Option<Result<u64, String>> {
         let (inputs, now) = (self.inputs, self.now);
-        let renewed = self.authorization.renew_delegation(now);
-        if let Err(reason) = renewed.and(self.authorization.renew(inputs, now)) {
+        let renewed = self.authorization.refresh_delegation_tags(now);
+        if let Err(reason) = renewed.and(self.authorization.reauthorize(inputs, now)) {
             return Some(Err(reason));
         }
         let (verb, rows) = text.split_once(' ').expect("two words");
         let decision = Arc::new(self.decide(verb, text));
-        let run = match admit(self, &decision) {
+        let run = match try_admit_statement(self, &decision) {
             AdmissionOutcome::Wait => return None,
             AdmissionOutcome::Refuse(run) => run,
             AdmissionOutcome::Go(permit, mut run) => {
@@ -59,7 +59,13 @@ impl<J: Journal> ToySession<'_, J> {
                 run
             }
         };
-        self.enforcer.finish(&run, false, self.authorization.accounts(), &mut self.journal, now);
+        self.enforcer.record_outcome_and_charge(
+            &run,
+            false,
+            self.authorization.accounts(),
+            &mut self.journal,
+            now,
+        );
         Some(run.refusal.map_or(Ok(run.rows), |error| Err(error.message)))
     }
 
@@ -108,7 +114,7 @@ impl<J: Journal> ToySession<'_, J> {
         let (budgets, facts) = (self.authorization.accounts(), &run.decision.facts);
         self.enforcer.start_meter(run, None, budgets, self.now);
         let usage = &mut self.enforcer.usage;
-        usage.set_counting(true);
+        usage.set_usage_counting(true);
         let meter = usage.meter.as_mut()?;
         if changes_rows(facts) {
             return meter.on_rows_changed(facts, (run.rows, 0), false, budgets, self.now);

@@ -532,7 +532,7 @@ impl Gate for PolicyGate {
 
     fn counts_usage(&self) -> bool {
         self.evaluator.state.policies.needs_usage_counters()
-            || self.evaluator.authorization.client().person().is_some()
+            || self.evaluator.authorization.client().delegating_person().is_some()
     }
 
     #[inline]
@@ -553,7 +553,7 @@ impl Gate for PolicyGate {
                     self.evaluator.sensitive_columns(),
                     masks,
                 );
-                self.evaluator.authorization.accounts().remember_tags(&tags, now);
+                self.evaluator.authorization.accounts().note_tags_read(&tags, now);
             }
         }
     }
@@ -563,7 +563,7 @@ impl Gate for PolicyGate {
             self.evaluator
                 .authorization
                 .accounts()
-                .remember_tags(&UNTRUSTED_TEXT.parse().ok(), now);
+                .note_tags_read(&UNTRUSTED_TEXT.parse().ok(), now);
         }
     }
 

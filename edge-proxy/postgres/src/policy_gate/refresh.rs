@@ -41,7 +41,7 @@ impl PolicyGate {
     #[inline]
     pub(super) fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), String> {
         if self.evaluator.authorization.client().delegated.is_some()
-            && self.evaluator.authorization.renew_delegation(now)?
+            && self.evaluator.authorization.refresh_delegation_tags(now)?
         {
             self.switch_scope(now);
         }
@@ -81,7 +81,7 @@ impl PolicyGate {
             self.evaluator.state = state;
         }
         self.evaluator.period = period;
-        if self.evaluator.authorization.renew(self.evaluator.state.policy_inputs(), now)? {
+        if self.evaluator.authorization.reauthorize(self.evaluator.state.policy_inputs(), now)? {
             self.changes.has_access_changed = true;
             self.evaluator.chain_digest =
                 Arc::new(basis::chain_digest(self.evaluator.authorization.actor()));

@@ -66,7 +66,7 @@ impl PolicyGate {
             .evaluator
             .state
             .policy_inputs()
-            .stale_action(|| now.since(self.source.last_contact_at(now)));
+            .stale_config_action(|| now.since(self.source.last_contact_at(now)));
         let catalog = now.since(self.source.catalog_as_of()) > CATALOG_AGE_MAX;
         StaleInputs { configuration, catalog, needs_reload: false }
     }
@@ -78,7 +78,7 @@ impl StatementEvaluator {
         if let Some(refusal) = self
             .stale
             .configuration
-            .and_then(|it| self.state.policy_inputs().stale_refusal(it, facts))
+            .and_then(|it| self.state.policy_inputs().stale_config_refusal(it, facts))
         {
             return Some(refusal);
         }

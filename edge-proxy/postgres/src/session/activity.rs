@@ -30,7 +30,7 @@ fn current_activity<'s>(
     if let Some(held) = enforcer.admission.held() {
         return (SessionState::Held { request: held.id().cloned() }, Some(held.decision()));
     }
-    if let Some((_, run)) = enforcer.admission.awaiting_durable() {
+    if let Some((_, run)) = enforcer.admission.statement_awaiting_durability() {
         return (SessionState::Recording, Some(&run.decision));
     }
     let running = replies.pending.iter().find_map(|pending| match pending {

@@ -62,7 +62,7 @@ impl<G: Gate> Session<G> {
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        writ_enforcement::admit(&mut self.engine(protocol, bind, cx), decision)
+        writ_enforcement::try_admit_statement(&mut self.engine(protocol, bind, cx), decision)
     }
 
     /// See [`writ_enforcement::abandon`].
@@ -71,7 +71,10 @@ impl<G: Gate> Session<G> {
         reason: &'static str,
         cx: &mut StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
-        writ_enforcement::abandon(&mut self.engine(ProtocolKind::Simple, None, cx), reason)
+        writ_enforcement::abandon_pending_admission(
+            &mut self.engine(ProtocolKind::Simple, None, cx),
+            reason,
+        )
     }
 }
 

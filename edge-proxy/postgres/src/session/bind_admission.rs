@@ -65,7 +65,7 @@ impl<G: Gate> Session<G> {
         };
         match self.admit(decision, protocol, Some(bind), cx) {
             AdmissionOutcome::Go(permit, run) => {
-                AdmissionOutcome::Go(permit.for_preparing(), Some(Box::new((permit, run))))
+                AdmissionOutcome::Go(permit.to_prepare_permit(), Some(Box::new((permit, run))))
             }
             AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
             AdmissionOutcome::Wait => AdmissionOutcome::Wait,

@@ -184,7 +184,10 @@ impl<G: Gate> Session<G> {
     /// in a portal.
     #[must_use]
     pub fn is_running_approved(&self, number: u64) -> bool {
-        self.enforcer.admission.awaiting_durable().is_some_and(|(_, run)| run.number == number)
+        self.enforcer
+            .admission
+            .statement_awaiting_durability()
+            .is_some_and(|(_, run)| run.number == number)
             || self
                 .protocol
                 .replies
@@ -201,7 +204,7 @@ impl<G: Gate> Session<G> {
     /// server reply, which a caller that waited only for the journal would never read.
     #[must_use]
     pub fn awaited_record_seq(&self) -> Option<u64> {
-        match self.enforcer.admission.awaiting_durable() {
+        match self.enforcer.admission.statement_awaiting_durability() {
             Some((seq, _)) => Some(seq).filter(|seq| !self.enforcer.recorder.is_durable(*seq)),
             None => self
                 .enforcer

@@ -52,7 +52,7 @@ pub(crate) fn finish_statement(
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) {
-    enforcer.finish(run, cancelled, gate.budgets(), cx.journal, cx.now);
+    enforcer.record_outcome_and_charge(run, cancelled, gate.budgets(), cx.journal, cx.now);
     if !cancelled && run.error_code().is_none() {
         prepared.note_deallocated(&run.decision.facts, login);
         cx.out.effects.extend(run.decision.stop_request.map(Effect::Stop));

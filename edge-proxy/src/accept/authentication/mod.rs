@@ -224,7 +224,7 @@ impl AuthExchange<'_> {
     /// counted. A token cannot be guessed, so call it only for an invalid one.
     async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
         let verdict = || {
-            self.authenticator.throttle.lock().verdict(
+            self.authenticator.throttle.lock().decide_login_attempt(
                 self.user,
                 self.address,
                 (self.authenticator.clock)(),

@@ -161,7 +161,12 @@ impl LoginThrottle {
     /// Decides whether to process a login as `name` from `address`. The name does not have to
     /// exist.
     #[must_use]
-    pub fn verdict(&self, name: &str, address: IpAddr, now: Timestamp) -> LoginVerdict {
+    pub fn decide_login_attempt(
+        &self,
+        name: &str,
+        address: IpAddr,
+        now: Timestamp,
+    ) -> LoginVerdict {
         let [of_name, of_network, everywhere] = self.counter_keys(name, address);
         let above = |key, most| {
             self.failures.get(key, now).filter(|(number, _)| *number >= most).map(|(_, left)| left)

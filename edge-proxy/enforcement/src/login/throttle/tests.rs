@@ -18,7 +18,7 @@ impl World {
     }
 
     fn verdict(&self, name: &str, address: &str) -> LoginVerdict {
-        self.attempts.verdict(name, address.parse().expect("an address"), self.now)
+        self.attempts.decide_login_attempt(name, address.parse().expect("an address"), self.now)
     }
 
     fn fail(&mut self, times: u32, name: &str, address: &str) {

@@ -218,7 +218,7 @@ impl DatabaseState {
         // rarely are.
         let is_over = |known: &ScopeKey| {
             let is_same_actor = known.client.principal == key.client.principal
-                && known.client.person() == key.client.person();
+                && known.client.delegating_person() == key.client.delegating_person();
             known.period < key.period || (is_same_actor && known.chain_digest != key.chain_digest)
         };
         scopes.retain(|known, _| !is_over(known));

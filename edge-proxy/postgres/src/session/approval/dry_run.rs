@@ -108,7 +108,7 @@ fn record_intent(
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
     let obstacles = gate.check_dry_run(decision)?;
-    let (number, values) = (enforcer.recorder.next_number(), bind.unwrap_or_default());
+    let (number, values) = (enforcer.recorder.next_statement_number(), bind.unwrap_or_default());
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
     let parts = IntentParts {
         number,

@@ -48,7 +48,10 @@ pub(crate) fn covering_template(
         && changes
             .settings
             .preserves_meaning(decision, bind, || gate.may_use_time_settings(decision))
-        && !enforcer.admission.approved.has_exceeded(decision, bind.unwrap_or_default().tail);
+        && !enforcer
+            .admission
+            .approved
+            .was_last_to_exceed_limit(decision, bind.unwrap_or_default().tail);
     may_match.then(|| gate.matching_template(decision))?
 }
 

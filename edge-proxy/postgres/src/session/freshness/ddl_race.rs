@@ -504,7 +504,7 @@ fn commits_without_rows(
         it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
     };
     let is_limited = |it: &Arc<PostgresDecision>| {
-        it.policy.limits.rows_affected_max.is_some() || enforcer.has_approved_limit(it)
+        it.policy.limits.rows_affected_max.is_some() || enforcer.has_approved_row_limit(it)
     };
     let can_undo = protocol.replies.transaction == TransactionStatus::Open
         || (enforcer.usage.meter.is_some() && running.iter().any(is_limited));
@@ -582,6 +582,6 @@ pub(in crate::session) fn ddl_race_error(
         RESULT_WITHHELD_MESSAGE,
         if changes { CHECK_BEFORE_RETRY_HINT } else { RETRY_HINT },
     );
-    message.detail = decision.detail(None);
+    message.detail = decision.diagnostic_detail(None);
     message
 }

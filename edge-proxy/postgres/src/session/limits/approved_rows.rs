@@ -29,7 +29,7 @@ const NO_TRANSACTION_SQLSTATE: &[u8] = b"25P01";
 /// Returns the place for the withheld completion, if the statement's check is open.
 fn withheld_completion(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>> {
     let meter = usage.meter.as_mut()?;
-    meter.check.as_ref()?.is_open().then_some(&mut meter.engine.completion)
+    meter.check.as_ref()?.is_pending().then_some(&mut meter.engine.completion)
 }
 
 /// Sends `texts`, and returns the replies to expect.
@@ -127,13 +127,13 @@ pub(crate) fn on_row_counts<G: Gate>(
     let counts =
         row.and_then(frame::read_data_row).and_then(|row| session.gate.parse_row_counts(&row));
     let Some(meter) = &mut session.enforcer.usage.meter else { return };
-    let Some(check) = meter.check.as_mut().filter(|it| it.is_open()) else { return };
+    let Some(check) = meter.check.as_mut().filter(|it| it.is_pending()) else { return };
     let Some(completion) = meter.engine.completion.take() else {
         check.before = counts;
         return;
     };
     let body = frame::body(&completion);
-    session.enforcer.admission.approved.complete_check(
+    session.enforcer.admission.approved.complete_row_limit_check(
         check,
         counts,
         rows_affected(body.strip_suffix(b"\0").unwrap_or(body)),

@@ -367,7 +367,7 @@ pub(crate) fn route_and_recheck<G: Gate>(
             && !may_name_temporary(&session.gate, decision)
             && writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
-        let is_of_change = held.is_part_of_change();
+        let is_of_change = held.is_in_pre_approved_change();
         let is_needed = exceeds_writer_rights(decision);
         if is_free && (is_needed || (is_of_change && session.changes.is_granted_on_main_login())) {
             let refused = change_login(

@@ -77,7 +77,7 @@ impl UncommittedGuesses {
             ),
             "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
         );
-        message.detail = decision.detail(None);
+        message.detail = decision.diagnostic_detail(None);
         Some(message)
     }
 

@@ -112,7 +112,7 @@ impl<G: Gate> Session<G> {
             decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
         let types = types.as_deref().unwrap_or_default();
         let bind = bind.map(|tail| BindParameters { tail, types });
-        let run = writ_enforcement::withhold(
+        let run = writ_enforcement::record_unrunnable_statement(
             &mut self.engine(protocol, bind, cx),
             &decision,
             message.clone(),

@@ -90,7 +90,7 @@ impl<G: Gate> Session<G> {
                 if self.gate.version() != stamp {
                     self.freshness.ddl_race.note_config_refreshed(&self.protocol.replies);
                 }
-                self.enforcer.usage.set_counting(self.gate.counts_usage());
+                self.enforcer.usage.set_usage_counting(self.gate.counts_usage());
                 true
             }
             Err(reason) => {

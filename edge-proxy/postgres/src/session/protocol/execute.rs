@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_enforcement::{Permit, UsedGrant, admit_continuation};
+use writ_enforcement::{Permit, UsedGrant, admit_fetch_under_used_grant};
 use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
@@ -125,7 +125,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 &session.freshness,
                 &session.enforcer.usage,
             )
-            || session.enforcer.has_approved_limit(&ruled.decision);
+            || session.enforcer.has_approved_row_limit(&ruled.decision);
         if ruled.metered
             && let Some((what, next)) = why_unenforceable(facts, &policy.limits)
         {
@@ -157,7 +157,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
         let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
         if let Some(grant) = *grant {
-            admit_continuation(
+            admit_fetch_under_used_grant(
                 &mut session.engine(ProtocolKind::Execute, Some(bind), cx),
                 decision,
                 grant,
@@ -177,7 +177,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     ) {
         run.row_limit = self.row_limit;
         // Admission may have set a limit since `bounds` ran.
-        if metered || session.enforcer.has_approved_limit(&decision) {
+        if metered || session.enforcer.has_approved_row_limit(&decision) {
             session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
             approved_rows::count_rows_before(
                 &mut session.protocol,

@@ -90,7 +90,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                 &session.gate,
                 &session.freshness,
                 &session.enforcer.usage,
-            ) || session.enforcer.has_approved_limit(&ruled.decision));
+            ) || session.enforcer.has_approved_row_limit(&ruled.decision));
         match ruled
             .metered
             .then(|| {
@@ -135,7 +135,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             cx,
         );
         // Admission may have set a limit since `bounds` ran.
-        if metered || session.enforcer.has_approved_limit(&decision) {
+        if metered || session.enforcer.has_approved_row_limit(&decision) {
             session.enforcer.start_meter(&run, None, session.gate.budgets(), cx.now);
             if session.protocol.replies.needs_implicit_tx(&decision.facts) {
                 return session.protocol.begin_implicit_tx(

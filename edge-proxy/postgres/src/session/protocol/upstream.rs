@@ -300,21 +300,21 @@ impl<G: Gate> ReplyHandler<'_, G> {
             if let Some(PendingReply::Query(run)) =
                 self.session.protocol.replies.pending.front_mut()
             {
-                run.note_tag(command, frame::tag_row_count(command));
+                run.note_command_tag(command, frame::tag_row_count(command));
             }
             return;
         }
         send_to_client(&mut self.session.enforcer.usage, whole, cx);
         match self.session.protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
-                run.note_tag(command, frame::tag_row_count(command))
+                run.note_command_tag(command, frame::tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
                 let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
                 if let Some(mut run) =
                     protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
-                    run.note_tag(command, frame::tag_row_count(command));
+                    run.note_command_tag(command, frame::tag_row_count(command));
                     if tag == b's' {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));

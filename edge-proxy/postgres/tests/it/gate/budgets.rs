@@ -112,7 +112,10 @@ fn policy_can_deny_on_usage_in_the_last_hour() {
     let insert = "INSERT INTO orders VALUES (1, 'x')";
     dana.refresh(Timestamp(NOW.0 + 10_000_000)).expect("still there");
     let refused = dana.decide(insert.as_bytes(), NOW);
-    assert_eq!((refused.policy.verdict.as_str(), &*refused.rules()), ("deny", "site.looked"));
+    assert_eq!(
+        (refused.policy.verdict.as_str(), &*refused.joined_rule_ids()),
+        ("deny", "site.looked")
+    );
     dana.refresh(AN_HOUR_LATER).expect("still there");
     let decision = dana.decide(insert.as_bytes(), AN_HOUR_LATER);
     assert!(matches!(decision.policy.verdict, Verdict::Allow), "an hour later");

@@ -237,7 +237,7 @@ fn a_rule_keeps_text_and_binds_out_of_the_record() {
 
 fn verdict_and_rules(gate: &mut PolicyGate, text: &str) -> (String, String) {
     let decision = gate.decide(text.as_bytes(), NOW);
-    (decision.policy.verdict.as_str().to_owned(), decision.rules())
+    (decision.policy.verdict.as_str().to_owned(), decision.joined_rule_ids())
 }
 
 const READ_ONLY: &str = "@access_mode(\"read_only\") permit (principal == User::\"dana\", action == Action::\"Connect\", resource);";
@@ -494,7 +494,7 @@ fn rule_can_hold_a_statement_on_the_planners_row_estimate() {
         assert!(gate.needs_estimate(&first), "{sql}");
         let big = gate.decide_with_estimate(sql.as_bytes(), Some(5_000), NOW);
         assert_eq!(big.policy.verdict.as_str(), "hold", "{sql}");
-        assert!(big.rules().ends_with("site.big"), "{}", big.rules());
+        assert!(big.joined_rule_ids().ends_with("site.big"), "{}", big.joined_rule_ids());
         let again = gate.decide(sql.as_bytes(), NOW);
         assert!(!gate.needs_estimate(&again) && again.policy.verdict.as_str() == "hold", "{sql}");
     }

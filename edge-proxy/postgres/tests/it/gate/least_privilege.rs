@@ -54,7 +54,7 @@ fn storing_code_is_held_for_everybody_in_every_environment() {
         {
             let decision = gate.decide(text.as_bytes(), NOW);
             assert_eq!(decision.policy.verdict.as_str(), "hold", "{who}: {text}");
-            assert!(decision.rules().contains("pack.hold-code"), "{who}: {text}");
+            assert!(decision.joined_rule_ids().contains("pack.hold-code"), "{who}: {text}");
         }
         assert_eq!(
             verdict(&mut gate, "CREATE TEMP TABLE t (a date DEFAULT now())"),

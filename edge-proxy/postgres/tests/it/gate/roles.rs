@@ -101,7 +101,7 @@ fn connect(rules: &[&str], who: &str, role: &str) -> Result<PolicyGate, writ_mod
 
 fn denying_rule(gate: &mut PolicyGate, text: &str) -> Option<String> {
     let decision = gate.decide(text.as_bytes(), NOW);
-    matches!(decision.policy.verdict, Verdict::Deny(_)).then(|| decision.rules())
+    matches!(decision.policy.verdict, Verdict::Deny(_)).then(|| decision.joined_rule_ids())
 }
 
 #[test]
