@@ -55,19 +55,20 @@ impl ServerSettings {
 #[async_trait::async_trait]
 impl ToolRunner for Tools {
     async fn run(&self, tool: &str, arguments: JsonObject, extensions: &Extensions) -> ToolOutput {
-        match request_caller(extensions) {
+        match caller_from_request(extensions) {
             Some(caller) => self.call(caller, tool, &arguments).await,
             None => Refusal::invalid_token("the request has no token").into(),
         }
     }
 
     async fn templates(&self, extensions: &Extensions) -> Vec<Tool> {
-        let templates = request_caller(extensions).map(|caller| self.gateway.templates(caller));
+        let templates =
+            caller_from_request(extensions).map(|caller| self.gateway.templates(caller));
         templates.iter().flatten().map(crate::schemas::template_tool).collect()
     }
 }
 
-fn request_caller(extensions: &Extensions) -> Option<&Caller> {
+fn caller_from_request(extensions: &Extensions) -> Option<&Caller> {
     extensions.get::<Parts>()?.extensions.get()
 }
 
@@ -89,10 +90,10 @@ pub async fn serve(
 
 async fn run_cleanup_loop(tools: &Tools) {
     for round in 0_u64.. {
-        tools.clean_up();
+        tools.evict_idle_and_expired();
         if round.is_multiple_of(CLEANUPS_PER_FILE_SWEEP) {
             let changes = Arc::clone(&tools.changes);
-            tokio::task::spawn_blocking(move || changes.delete_old_files());
+            tokio::task::spawn_blocking(move || changes.delete_expired_attempt_files());
         }
         tokio::time::sleep(CLEANUP_INTERVAL).await;
     }

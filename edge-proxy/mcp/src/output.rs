@@ -39,7 +39,7 @@ impl ToolOutput {
     }
 
     /// Starts a result that can contain values from a database.
-    pub(crate) fn untrusted() -> Self {
+    pub(crate) fn with_untrusted_data_warning() -> Self {
         Self(json!({ "untrusted": true, "warning": UNTRUSTED_DATA_WARNING }))
     }
 }
@@ -47,13 +47,17 @@ impl ToolOutput {
 impl From<Refusal> for ToolOutput {
     fn from(refusal: Refusal) -> Self {
         // A database's error can quote a value.
-        let start = if refusal.rule.is_empty() { Self::untrusted() } else { Self(json!({})) };
+        let start = if refusal.rule.is_empty() {
+            Self::with_untrusted_data_warning()
+        } else {
+            Self(json!({}))
+        };
         start.with_fields(json!({ "error": refusal }))
     }
 }
 
 /// Returns the size that `value` adds to a result, as JSON and as the text of that JSON.
-pub(crate) fn size_in_result(value: &impl Serialize) -> usize {
+pub(crate) fn serialized_size_in_result(value: &impl Serialize) -> usize {
     let text = serde_json::to_string(value).unwrap_or_default();
     let escapes = text.chars().filter(|c| matches!(c, '"' | '\\')).count();
     2 * (text.chars().count() + 1) + escapes
@@ -73,18 +77,20 @@ pub struct ResultRows {
 impl ResultRows {
     /// Sets the names of the columns.
     pub fn set_columns(&mut self, mut names: Vec<String>) {
-        while size_in_result(&names) > LIST_CHARS_MAX / 2 {
+        while serialized_size_in_result(&names) > LIST_CHARS_MAX / 2 {
             names.truncate(names.len() * 9 / 10);
             self.truncated = true;
         }
-        self.size += size_in_result(&names);
+        self.size += serialized_size_in_result(&names);
         self.columns = names;
     }
 
     /// Adds a notice, if there is room.
     pub fn add_notice(&mut self, text: &str) {
         let notice = truncate_text(text, NOTICE_CHARS_MAX);
-        if self.notices.len() < NOTICES_MAX && self.try_reserve(size_in_result(&notice)) {
+        if self.notices.len() < NOTICES_MAX
+            && self.try_reserve_result_space(serialized_size_in_result(&notice))
+        {
             self.notices.push(notice);
         }
     }
@@ -99,7 +105,7 @@ impl ResultRows {
         row.truncate(self.columns.len());
         let mut chars_max = LIST_CHARS_MAX;
         while self.rows.len() < ROWS_MAX && chars_max > 0 {
-            if self.try_reserve(size_in_result(&row)) {
+            if self.try_reserve_result_space(serialized_size_in_result(&row)) {
                 return self.rows.push(row);
             }
             self.truncated = true;
@@ -113,7 +119,7 @@ impl ResultRows {
         self.truncated = true;
     }
 
-    fn try_reserve(&mut self, size: usize) -> bool {
+    fn try_reserve_result_space(&mut self, size: usize) -> bool {
         let fits = self.size + size <= LIST_CHARS_MAX;
         self.size += if fits { size } else { 0 };
         fits
@@ -127,7 +133,7 @@ impl ResultRows {
         let Self { columns, rows, notices, truncated, .. } = self;
         let output = json!({ "columns": columns, "rows": rows, "row_count": rows.len(), "truncated": truncated });
         let notices = if notices.is_empty() { json!({}) } else { json!({ "notices": notices }) };
-        ToolOutput::untrusted().with_fields(output).with_fields(notices)
+        ToolOutput::with_untrusted_data_warning().with_fields(output).with_fields(notices)
     }
 }
 

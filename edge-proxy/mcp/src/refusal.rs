@@ -68,7 +68,7 @@ impl Refusal {
 
     /// Marks the refusal as Writ's own, made by these rules.
     #[must_use]
-    pub fn decided_by(self, rules: &str) -> Self {
+    pub fn with_deciding_rules(self, rules: &str) -> Self {
         let refusal =
             if self.code == "cancelled" { Self::not_approved(&self.message) } else { self };
         Self { rule: truncate_text(rules, 300), ..refusal }

@@ -25,7 +25,7 @@ struct EdgeClient {
 }
 
 impl EdgeClient {
-    async fn post(
+    async fn post_json_rpc(
         &self,
         method: &str,
         params: Value,
@@ -46,7 +46,7 @@ impl EdgeClient {
 impl ToolRunner for EdgeClient {
     async fn run(&self, tool: &str, arguments: JsonObject, _: &Extensions) -> ToolOutput {
         let params = json!({ "name": tool, "arguments": arguments });
-        let (status, mut reply) = match self.post("tools/call", params).await {
+        let (status, mut reply) = match self.post_json_rpc("tools/call", params).await {
             Ok(answer) => answer,
             Err(error) => {
                 return Refusal::unavailable(&format!(
@@ -75,8 +75,11 @@ impl ToolRunner for EdgeClient {
 
     /// If the edge does not answer, the client still gets the built-in tools.
     async fn templates(&self, _: &Extensions) -> Vec<Tool> {
-        let reply =
-            self.post("tools/list", json!({})).await.map(|(_, reply)| reply).unwrap_or_default();
+        let reply = self
+            .post_json_rpc("tools/list", json!({}))
+            .await
+            .map(|(_, reply)| reply)
+            .unwrap_or_default();
         let all: Vec<Tool> =
             serde_json::from_value(reply["result"]["tools"].clone()).unwrap_or_default();
         all.into_iter().skip(crate::schemas::builtin_tools().len()).collect()

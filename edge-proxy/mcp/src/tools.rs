@@ -14,7 +14,7 @@ use writ_model::{DelegationId, DurationMs, SessionChannel, Timestamp, sqlstate};
 use crate::changes::{ChangeKey, ChangeState, Changes, Handle};
 use crate::gateway::{Caller, Gateway, RefusedCall, SessionRequest};
 use crate::gateway::{Failed, GatewaySession};
-use crate::output::{LIST_CHARS_MAX, ROWS_MAX, ToolOutput, size_in_result};
+use crate::output::{LIST_CHARS_MAX, ROWS_MAX, ToolOutput, serialized_size_in_result};
 use crate::refusal::truncate_text;
 use crate::{CALL_TIME_MAX, Refusal};
 
@@ -91,7 +91,7 @@ impl Arguments<'_> {
     }
 
     /// Returns the text of a template's parameter, or `None` for null.
-    fn template_value(&self, name: &str) -> Result<Option<String>, Refusal> {
+    fn template_parameter_value(&self, name: &str) -> Result<Option<String>, Refusal> {
         match self.0.get(name) {
             Some(Value::Null) => Ok(None),
             Some(scalar @ (Value::Number(_) | Value::Bool(_))) => Ok(Some(scalar.to_string())),
@@ -134,7 +134,7 @@ impl Tools {
         arguments: &JsonObject,
     ) -> ToolOutput {
         let arguments = Arguments(arguments);
-        let calls = (tool != "query").then(|| self.count_call(caller));
+        let calls = (tool != "query").then(|| self.count_call_for_rate_limit(caller));
         let result = match calls {
             Some(calls) if calls > CALLS_PER_SECOND_MAX => {
                 let message = format!("more than {CALLS_PER_SECOND_MAX} calls in one second");
@@ -151,7 +151,8 @@ impl Tools {
         };
         // A flood leaves a bounded number of records each second, the last of which names it.
         if refusal.is_by_mcp_rule()
-            && calls.unwrap_or_else(|| self.count_call(caller)) <= CALLS_PER_SECOND_MAX + 1
+            && calls.unwrap_or_else(|| self.count_call_for_rate_limit(caller))
+                <= CALLS_PER_SECOND_MAX + 1
         {
             let (delegation, tool) = (&caller.delegation, truncate_text(tool, 40));
             self.gateway.record_refusal(RefusedCall {
@@ -169,7 +170,7 @@ impl Tools {
     }
 
     /// Counts a call, and returns the number of calls in the current second.
-    fn count_call(&self, caller: &Caller) -> u32 {
+    fn count_call_for_rate_limit(&self, caller: &Caller) -> u32 {
         let (now, mut calls) = (self.gateway.now().seconds(), self.call_counts.lock());
         let (second, count) = calls.entry(caller.delegation.id.clone()).or_default();
         *count = if *second == now { count.saturating_add(1) } else { 1 };
@@ -192,7 +193,7 @@ impl Tools {
             "wait" => {
                 arguments.reject_unknown(&["handle", "seconds"])?;
                 Ok(self
-                    .wait_and_report(
+                    .wait_and_describe_change(
                         caller,
                         &handle()?,
                         arguments.wait_timeout()?,
@@ -204,7 +205,12 @@ impl Tools {
                 arguments.reject_unknown(&["handle"])?;
                 self.changes.cancel(&handle()?);
                 let mut output = self
-                    .wait_and_report(caller, &handle()?, CALL_TIME_MAX, ChangeState::is_final)
+                    .wait_and_describe_change(
+                        caller,
+                        &handle()?,
+                        CALL_TIME_MAX,
+                        ChangeState::is_final,
+                    )
                     .await;
                 // A change that did not run is the aim of this tool, not its failure.
                 output.0.as_object_mut().map(|fields| fields.shift_remove("error"));
@@ -233,7 +239,7 @@ impl Tools {
         let mut names: Vec<&str> = template.terms.parameters.iter().map(String::as_str).collect();
         let values = names
             .iter()
-            .map(|name| arguments.template_value(name))
+            .map(|name| arguments.template_parameter_value(name))
             .collect::<Result<Vec<_>, _>>()?;
         names.push("idempotency_key");
         arguments.reject_unknown(&names)?;
@@ -290,7 +296,8 @@ impl Tools {
         let (mut tables, mut has_more) =
             self.gateway.tables(caller, (&database, search), TABLES_MAX).await?;
         // The best match is always shown, if only in part.
-        while let Some(first) = tables.first_mut().filter(|it| size_in_result(it) > LIST_CHARS_MAX)
+        while let Some(first) =
+            tables.first_mut().filter(|it| serialized_size_in_result(it) > LIST_CHARS_MAX)
         {
             first.columns.truncate(first.columns.len() * 9 / 10);
             has_more = true;
@@ -365,14 +372,16 @@ impl Tools {
             self.changes.propose(caller, key, (database, sql.to_owned())).await?;
         let patience = CALL_TIME_MAX.saturating_sub(began.elapsed());
         let output = self
-            .wait_and_report(caller, &handle, patience, |state| *state != ChangeState::Running)
+            .wait_and_describe_change(caller, &handle, patience, |state| {
+                *state != ChangeState::Running
+            })
             .await;
         let repeated = "this call started nothing, and reports the same earlier call; to run the SQL again, pass a new idempotency_key";
         Ok(if is_repeated { output.with_fields(json!({ "repeated": repeated })) } else { output })
     }
 
     /// Waits for a change as [`Changes::wait_for_state`] does, and describes its state.
-    async fn wait_and_report(
+    async fn wait_and_describe_change(
         &self,
         caller: &Caller,
         handle: &Handle,
@@ -389,7 +398,7 @@ impl Tools {
     }
 
     /// Closes idle sessions, and drops old results and counters.
-    pub(crate) fn clean_up(&self) {
+    pub(crate) fn evict_idle_and_expired(&self) {
         let now = self.gateway.now();
         self.idle_sessions.lock().retain(|_, sessions| {
             sessions.retain(|(_, since)| since.plus(IDLE_SESSION_TTL) > now);
@@ -412,7 +421,7 @@ async fn with_call_timeout(
 fn truncate_to_fit<T: serde::Serialize>(mut items: Vec<T>) -> (Vec<T>, bool) {
     let (count, mut size) = (items.len(), 0);
     items.retain(|item| {
-        size += size_in_result(item);
+        size += serialized_size_in_result(item);
         size <= LIST_CHARS_MAX
     });
     let is_cut = items.len() < count;

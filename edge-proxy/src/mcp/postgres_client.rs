@@ -272,7 +272,7 @@ impl Diagnostic<'_> {
         };
         let refusal = Refusal::from_sqlstate(&self.field(b'C'), message, self.field(b'H'));
         match rule {
-            Some(rules) => refusal.decided_by(&rules),
+            Some(rules) => refusal.with_deciding_rules(&rules),
             None => refusal,
         }
     }

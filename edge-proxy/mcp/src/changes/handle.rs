@@ -15,7 +15,7 @@ pub(crate) struct ChangeKey {
     call_digest: [u8; 12],
 }
 
-fn digest<const N: usize>(parts: &[&str]) -> [u8; N] {
+fn truncated_sha256<const N: usize>(parts: &[&str]) -> [u8; N] {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());
@@ -26,16 +26,19 @@ fn digest<const N: usize>(parts: &[&str]) -> [u8; N] {
 
 /// Returns the start of all handles of a delegation.
 fn handle_prefix(delegation: &DelegationId) -> String {
-    format!("chg_{}", hex::encode(digest::<4>(&[delegation.as_str()])))
+    format!("chg_{}", hex::encode(truncated_sha256::<4>(&[delegation.as_str()])))
 }
 
 impl ChangeKey {
     pub(crate) fn new(delegation: &DelegationId, arguments: &[&str]) -> Self {
-        Self { delegation: delegation.clone(), call_digest: digest(arguments) }
+        Self { delegation: delegation.clone(), call_digest: truncated_sha256(arguments) }
     }
 
     pub(super) fn file_name(&self) -> String {
-        hex::encode(digest::<16>(&[self.delegation.as_str(), &hex::encode(self.call_digest)]))
+        hex::encode(truncated_sha256::<16>(&[
+            self.delegation.as_str(),
+            &hex::encode(self.call_digest),
+        ]))
     }
 }
 

@@ -79,7 +79,7 @@ impl Changes {
             let handle = Handle { key: key.clone(), session };
             let stands = match done {
                 Some((_, at)) => at.plus(RESULT_TTL) > self.gateway.now(),
-                None => !self.recover_state(caller, &handle).await.did_not_run(),
+                None => !self.recover_attempt_state(caller, &handle).await.did_not_run(),
             };
             if stands {
                 return Ok((handle, true));
@@ -112,13 +112,14 @@ impl Changes {
         let handle = Handle { key, session: attempt.session.clone() };
         let (changes, caller, own) = (Arc::clone(self), caller.clone(), handle.clone());
         tokio::spawn(async move {
-            let state = changes.run_attempt(&caller, (&own, &attempt), (&database, &sql)).await;
+            let state =
+                changes.run_change_attempt(&caller, (&own, &attempt), (&database, &sql)).await;
             changes.finish_attempt(&own, &attempt, state).await;
         });
         Ok((handle, false))
     }
 
-    async fn run_attempt(
+    async fn run_change_attempt(
         &self,
         caller: &Caller,
         (handle, attempt): (&Handle, &Attempt),
@@ -174,7 +175,7 @@ impl Changes {
                 drop(self.save_attempt(handle, Some((it.command.clone(), now))).await)
             }
             ChangeState::NotRun(_) => {
-                drop(tokio::fs::remove_file(self.attempt_path(&handle.key)).await)
+                drop(tokio::fs::remove_file(self.attempt_file_path(&handle.key)).await)
             }
             _ => {}
         }
@@ -197,7 +198,7 @@ impl Changes {
     ) -> ChangeState {
         let Some(attempt) = self.find_attempt(handle) else {
             let began = tokio::time::Instant::now();
-            let state = self.recover_state(caller, handle).await;
+            let state = self.recover_attempt_state(caller, handle).await;
             if !is_wanted(&state) {
                 // Another edge has the change. The agent must not poll in a tight loop.
                 tokio::time::sleep_until(began + patience / 4).await;
@@ -226,7 +227,7 @@ impl Changes {
     }
 
     /// Returns the state of an attempt that is not in memory.
-    async fn recover_state(&self, caller: &Caller, handle: &Handle) -> ChangeState {
+    async fn recover_attempt_state(&self, caller: &Caller, handle: &Handle) -> ChangeState {
         match self.load_attempt(&handle.key) {
             Ok(Some(SavedAttempt { session, done: Some((command, _)) }))
                 if session == handle.session =>
@@ -243,21 +244,21 @@ impl Changes {
         let Some(orphan) =
             requests.last().filter(|it| it.stage == RequestStage::Open { is_here: true })
         else {
-            return ChangeState::from_requests(&requests);
+            return ChangeState::from_approval_requests(&requests);
         };
         // The grant is bound to the session, so nobody could use it. Approvers are spared the request.
         let reason = "its session ended while it waited";
         let _elapsed =
             timeout(CONTROL_PLANE_TIMEOUT, self.gateway.cancel_approval(orphan, reason)).await;
-        ChangeState::from_requests(&self.approval_requests(caller, session).await)
+        ChangeState::from_approval_requests(&self.approval_requests(caller, session).await)
     }
 
-    fn attempt_path(&self, key: &ChangeKey) -> PathBuf {
+    fn attempt_file_path(&self, key: &ChangeKey) -> PathBuf {
         self.directory.join(key.file_name())
     }
 
     fn load_attempt(&self, key: &ChangeKey) -> Result<Option<SavedAttempt>, Refusal> {
-        let bytes = writ_node::read_file(&self.attempt_path(key))
+        let bytes = writ_node::read_file(&self.attempt_file_path(key))
             .map_err(|error| disk_failure_refusal(&error))?;
         bytes
             .map(|bytes| {
@@ -273,7 +274,7 @@ impl Changes {
     ) -> Result<(), Refusal> {
         let saved = SavedAttempt { session: handle.session.clone(), done };
         let (path, bytes) =
-            (self.attempt_path(&handle.key), serde_json::to_vec(&saved).unwrap_or_default());
+            (self.attempt_file_path(&handle.key), serde_json::to_vec(&saved).unwrap_or_default());
         let written =
             tokio::task::spawn_blocking(move || writ_node::write_file(&path, &bytes)).await;
         written
@@ -290,7 +291,7 @@ impl Changes {
     }
 
     /// Deletes the files of delegations that must have ended. It blocks.
-    pub(crate) fn delete_old_files(&self) {
+    pub(crate) fn delete_expired_attempt_files(&self) {
         let lifetime = Duration::from_millis(LIFETIME_MAX.0);
         for file in std::fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             let age =

@@ -33,7 +33,7 @@ impl ChangeState {
     ///
     /// A session that has been held runs its statement only with a grant. A session that made no
     /// request may have run it at once.
-    pub(super) fn from_requests(requests: &[HeldRequest]) -> Self {
+    pub(super) fn from_approval_requests(requests: &[HeldRequest]) -> Self {
         match requests.last() {
             Some(HeldRequest { stage: RequestStage::Open { .. }, id, .. }) => {
                 Self::Held(id.clone())
@@ -128,7 +128,7 @@ mod tests {
                 seconds_left: 1,
                 stage: stage.clone(),
             };
-            ChangeState::from_requests(&stages.iter().map(request).collect::<Vec<_>>())
+            ChangeState::from_approval_requests(&stages.iter().map(request).collect::<Vec<_>>())
         };
         let ended = || RequestStage::Ended("it expired".into());
         assert!(state(&[ended()]).did_not_run());
