@@ -35,7 +35,7 @@ fn render_bind_values(bind: BindParameters<'_>, redacts: bool) -> String {
     }
     let mut shown = Vec::new();
     let mut index = 0;
-    let count = frame::walk_values(bind.tail, |binary, value| {
+    let count = frame::for_each_bind_value(bind.tail, |binary, value| {
         let oid = bind.type_at(index);
         index += 1;
         let value = match value {

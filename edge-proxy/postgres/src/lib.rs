@@ -24,6 +24,6 @@ pub mod wire;
 pub use gate::{Gate, PostgresDecision, SessionNames};
 pub use outbox::{Effect, Outbox};
 pub use session::{
-    BackendStatements, Session, StepContext, can_change_meaning, client_message_bytes_max, closing,
-    login_change, lost_access_reason, write_grace_period,
+    BackendStatements, Session, StepContext, can_change_sql_meaning, client_message_bytes_max,
+    closing, login_change, lost_access_reason, write_grace_period,
 };

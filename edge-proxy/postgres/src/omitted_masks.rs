@@ -15,12 +15,12 @@ use crate::wire::{binary, frame};
 
 /// Returns the parameters whose values would leave their masked columns unchanged.
 #[cold]
-pub(crate) fn find_mask_parameters(
+pub(crate) fn find_parameters_holding_masks(
     assigned: &[MaskWriteBack],
     bind: BindParameters<'_>,
 ) -> ParameterValues {
     let (mut kept, mut index) = (BTreeSet::new(), 0);
-    frame::walk_values(bind.tail, |is_binary, value| {
+    frame::for_each_bind_value(bind.tail, |is_binary, value| {
         let (oid, number) = (bind.type_at(index), index + 1);
         index = number;
         for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
@@ -45,7 +45,7 @@ pub(crate) fn find_mask_parameters(
 }
 
 /// Returns `decision` with the SQL to send for these values.
-pub(crate) fn rewrite_for_values(
+pub(crate) fn rewrite_for_bind_values(
     gate: &mut impl Gate,
     decision: Arc<PostgresDecision>,
     values: &ParameterValues,
@@ -58,5 +58,9 @@ pub(crate) fn rewrite_for_values(
     let hints = StatementHints { parameters: values.clone(), ..StatementHints::default() };
     let omitting = gate.decide_with_hints(&decision.text, hints, now);
     // That decision lacks the row estimate and the session's other hints, so only its SQL is used.
-    if is_denied(&omitting) { omitting } else { Arc::new(decision.with_sql_of(&omitting)) }
+    if is_denied(&omitting) {
+        omitting
+    } else {
+        Arc::new(decision.with_rewritten_sql_of(&omitting))
+    }
 }

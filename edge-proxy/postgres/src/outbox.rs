@@ -10,7 +10,7 @@ use crate::gate::approval_support::DryRunRequest;
 /// An action that the I/O shell must perform for the session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Acquire an upstream connection and pass it to [`crate::session::Session::attach`].
+    /// Acquire an upstream connection and pass it to [`crate::session::Session::attach_pooled_connection`].
     Acquire,
     /// Stop waiting for an upstream connection.
     StopAcquiring,
@@ -58,11 +58,11 @@ pub enum Effect {
     /// whether or not it succeeded.
     CancelUpstream,
     /// Cancel or terminate another session of the same principal. If there is no such session, call
-    /// [`crate::session::Session::on_stop_target_missing`].
+    /// [`crate::session::Session::warn_no_session_to_stop`].
     Stop(StopRequest),
     /// Reload and reclassify the database's catalog. Call
-    /// [`crate::session::Session::on_reload_done`] on success, or
-    /// [`crate::session::Session::on_reload_failed`] on failure.
+    /// [`crate::session::Session::on_catalog_reloaded`] on success, or
+    /// [`crate::session::Session::on_catalog_reload_failed`] on failure.
     RefreshDatabase,
     /// The session is about to commit DDL that may invalidate other sessions' decisions. Their
     /// gates report this until [`Effect::Redefined`] or the end of the session.
@@ -94,7 +94,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// Bytes for the server; the shell writes and clears them.
-    pub fn to_upstream(&mut self) -> &mut BytesMut {
+    pub fn upstream_bytes_mut(&mut self) -> &mut BytesMut {
         &mut self.to_upstream
     }
 

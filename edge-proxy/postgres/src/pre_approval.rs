@@ -59,15 +59,15 @@ impl DependencyDigestBuilder {
         let mut footing = DependencyDigests::default();
         for ((sort, thing), (name, mut parts)) in self.0 {
             parts.sort_unstable();
-            let thing = half_digest([format!("{sort:?}").as_str(), &thing]);
-            footing.definitions.insert(thing, half_digest(parts.iter().map(String::as_str)));
+            let thing = truncated_sha256([format!("{sort:?}").as_str(), &thing]);
+            footing.definitions.insert(thing, truncated_sha256(parts.iter().map(String::as_str)));
             footing.aspects.insert(thing, (sort, name));
         }
         footing
     }
 }
 
-fn half_digest<'t>(texts: impl IntoIterator<Item = &'t str>) -> HalfDigest {
+fn truncated_sha256<'t>(texts: impl IntoIterator<Item = &'t str>) -> HalfDigest {
     let mut hash = Sha256::new();
     for text in texts {
         hash.update((text.len() as u64).to_be_bytes());
@@ -139,7 +139,7 @@ pub fn statement_digest(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
 
 /// Returns the [`DependencyDigests`] key which records that `rule` held `statement` when approval was
 /// requested.
-pub(crate) fn hold_rule_key(statement: &[u8; 32], rule: &str) -> HalfDigest {
+pub(crate) fn statement_held_by_rule_key(statement: &[u8; 32], rule: &str) -> HalfDigest {
     let mut hash = Sha256::new();
     hash.update(b"held by");
     hash.update(statement);

@@ -98,8 +98,8 @@ pub struct ScreeningPlan {
 impl ScreeningPlan {
     /// Builds a plan from a RowDescription. If the description is malformed, every column is
     /// screened.
-    pub fn from_description(screen: &ScreeningRules, description: &[u8]) -> Self {
-        Self { columns: plan_columns(screen, description).unwrap_or_default().into() }
+    pub fn from_row_description(screen: &ScreeningRules, description: &[u8]) -> Self {
+        Self { columns: plan_column_screening(screen, description).unwrap_or_default().into() }
     }
 
     fn column_screening(&self, column: usize) -> ColumnScreening {
@@ -107,7 +107,10 @@ impl ScreeningPlan {
     }
 }
 
-fn plan_columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScreening>> {
+fn plan_column_screening(
+    screen: &ScreeningRules,
+    description: &[u8],
+) -> Option<Vec<ColumnScreening>> {
     let columns = frame::read_row_description(description)?;
     let look = |column: DescribedColumn| {
         let DescribedColumn { table, column, type_oid, is_binary } = column;
@@ -168,12 +171,12 @@ pub fn redact_copy_data(
     }
     let header = if body.starts_with(COPY_SIGNATURE) { COPY_HEADER_BYTES } else { 0 };
     // The number of fields comes first.
-    redact_binary_parts(body, header + 2, 0, screen, detect)
+    redact_length_prefixed_values(body, header + 2, 0, screen, detect)
 }
 
 /// Hides sensitive values in a sequence of length-prefixed parts. Each length is preceded by
 /// `before` bytes.
-fn redact_binary_parts(
+fn redact_length_prefixed_values(
     value: &mut [u8],
     from: usize,
     before: usize,
@@ -215,10 +218,12 @@ fn redact_value(
         ColumnScreening::Not => return false,
         ColumnScreening::Elements => {
             let from = array_elements_offset(value);
-            return redact_binary_parts(value, from, 0, screen, detect) > 0;
+            return redact_length_prefixed_values(value, from, 0, screen, detect) > 0;
         }
         // A record starts with its field count, and each field starts with its type.
-        ColumnScreening::Fields => return redact_binary_parts(value, 4, 4, screen, detect) > 0,
+        ColumnScreening::Fields => {
+            return redact_length_prefixed_values(value, 4, 4, screen, detect) > 0;
+        }
         ColumnScreening::Text | ColumnScreening::Json => {}
     }
     if value.len() < VALUE_BYTES_MIN {
@@ -346,7 +351,7 @@ mod tests {
             (0, 0, 25),
         ]);
         let screen = rules_for_tags(&[0, 1]);
-        let plan = ScreeningPlan::from_description(&screen, &description);
+        let plan = ScreeningPlan::from_row_description(&screen, &description);
         let value = Some("a SECRETS 9991 b");
         let mut message =
             data_row(&[value, value, value, value, value, value, value, value, value, None]);
@@ -363,7 +368,7 @@ mod tests {
     #[test]
     fn values_with_permitted_tags_are_not_redacted() {
         let screen = rules_for_tags(&[1]);
-        let plan = ScreeningPlan::from_description(&screen, &row_description(&[(0, 0, 25)]));
+        let plan = ScreeningPlan::from_row_description(&screen, &row_description(&[(0, 0, 25)]));
         let mut message = data_row(&[Some("SECRETS 999")]);
         assert_eq!(redact_row(&mut message, &plan, &screen, &detector()), 1);
         assert_eq!(message, data_row(&[Some("SECRETS ***")]));
@@ -420,7 +425,7 @@ mod tests {
         let screen = rules_for_tags(&[0]);
         for cut in 0..40 {
             let description = row_description(&[(20_070, 1, 25), (20_070, 2, 25)]);
-            let plan = ScreeningPlan::from_description(
+            let plan = ScreeningPlan::from_row_description(
                 &screen,
                 description.get(..cut).unwrap_or(&description),
             );

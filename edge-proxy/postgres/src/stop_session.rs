@@ -31,14 +31,14 @@ pub(crate) fn parse_stop_request(text: &str) -> Option<StopRequest> {
     Some(StopRequest { process_id, terminates })
 }
 
-fn function_name(stop: StopRequest) -> &'static str {
+fn stop_function_name(stop: StopRequest) -> &'static str {
     if stop.terminates { "pg_terminate_backend" } else { "pg_cancel_backend" }
 }
 
 /// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
 /// session.
 pub(crate) fn replacement_sql(stop: StopRequest, stops: bool) -> String {
-    format!("SELECT {stops} AS {}", function_name(stop))
+    format!("SELECT {stops} AS {}", stop_function_name(stop))
 }
 
 /// Returns the facts for policy evaluation and the audit record.
@@ -47,7 +47,7 @@ pub(crate) fn policy_facts(stop: StopRequest) -> StatementFacts {
         kinds: BTreeSet::from([StatementKind::Select]),
         statements: 1,
         extent: WriteExtent::Bounded,
-        functions: BTreeSet::from([format!("pg_catalog.{}", function_name(stop))]),
+        functions: BTreeSet::from([format!("pg_catalog.{}", stop_function_name(stop))]),
         ..StatementFacts::default()
     }
 }

@@ -19,7 +19,7 @@ impl UsedColumns {
 
     /// Returns a number that grows with each new use.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub fn use_count(&self) -> usize {
         let uses = self.lock();
         uses.read.len() + uses.written.len() + uses.assignments.len()
     }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use writ_classify::propagate_tags;
 use writ_edge_postgres::catalog::{
     CATALOG_FINGERPRINT_QUERY, DefinitionOids, LOCKED_DEFINITIONS_QUERY, ParsedCatalog,
-    catalog_query_without, parse_definitions, parse_partial_catalog,
+    catalog_query_without, parse_locked_definition_oids, parse_partial_catalog,
 };
 use writ_model::Catalog;
 use writ_model::config::Database;
@@ -66,7 +66,7 @@ pub(super) async fn read_catalog(
 pub(super) async fn query_locked_definitions(
     upstream: &mut UpstreamConnection,
 ) -> Result<DefinitionOids, DatabaseReadError> {
-    Ok(parse_definitions(&expect_single_text_value(
+    Ok(parse_locked_definition_oids(&expect_single_text_value(
         run_query(upstream, LOCKED_DEFINITIONS_QUERY).await?,
     )?)?)
 }

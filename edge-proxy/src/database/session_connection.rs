@@ -1,7 +1,7 @@
 //! Opens a connection for a session, and checks that it has the expected role.
 
 use writ_edge_postgres::SessionNames;
-use writ_edge_postgres::catalog::{NAME_RESOLUTION_QUERY, parse_names};
+use writ_edge_postgres::catalog::{NAME_RESOLUTION_QUERY, parse_name_resolution_row};
 use writ_edge_postgres::policy_gate::hardening::{RoleFault, role_faults_query};
 use writ_model::config::{BEHIND_POOLER_REASON, LoginKind};
 use writ_model::sqlstate::{self, SqlState};
@@ -87,7 +87,7 @@ pub(crate) async fn connect(
     let rows = upstream.query(NAME_RESOLUTION_QUERY).await.map_err(|e| failed(e.to_string()))?;
     let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
     let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
-    let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
+    let names = parse_name_resolution_row(&columns).map_err(|e| failed(e.to_string()))?;
     Ok((upstream, names.into()))
 }
 

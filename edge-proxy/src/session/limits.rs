@@ -19,10 +19,14 @@ impl SessionTask {
         let bytes = self.client.inbox.capacity()
             + from_upstream
             + self.outbox.to_client.capacity()
-            + self.outbox.to_upstream().capacity();
+            + self.outbox.upstream_bytes_mut().capacity();
         let grows = self.supervisor.buffers.set_size(bytes);
         let full = self.supervisor.buffers.budget().is_full();
-        self.session.set_message_limit(if full { GUARANTEED_BUFFER_BYTES } else { usize::MAX });
+        self.session.set_message_size_limit(if full {
+            GUARANTEED_BUFFER_BYTES
+        } else {
+            usize::MAX
+        });
         let ends = full && grows && from_upstream > GUARANTEED_BUFFER_BYTES;
         if !ends || self.session.end_reason().is_some() {
             return;

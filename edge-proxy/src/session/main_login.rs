@@ -68,7 +68,7 @@ impl SessionTask {
             .map_err(|refusal| format!("the main login could not connect: {}", refusal.reason));
         let now = self.supervisor.now();
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        login_change::on_connected(&mut self.session, names, &mut cx);
+        login_change::on_main_login_connect_result(&mut self.session, names, &mut cx);
     }
 
     pub(crate) fn return_to_writer_role(&mut self) {

@@ -75,7 +75,11 @@ impl SessionTask {
             trace.set_server(&self.database.database().dbname, server);
         }
         let backend = std::mem::take(&mut leased.pooled.backend);
-        self.session.attach(backend, &greeting.names, client_encoding(&greeting.parameters));
+        self.session.attach_pooled_connection(
+            backend,
+            &greeting.names,
+            client_encoding(&greeting.parameters),
+        );
         sharing.leased = Some(leased);
     }
 
@@ -94,11 +98,11 @@ impl SessionTask {
             let side = &leased.pooled.peer;
             side.inbox.is_empty() && !side.eof && !side.unflushed
         };
-        if !leased.as_mut().is_some_and(quiet) || !self.outbox.to_upstream().is_empty() {
+        if !leased.as_mut().is_some_and(quiet) || !self.outbox.upstream_bytes_mut().is_empty() {
             return;
         }
         if let Some(pool) = self.database.pool()
-            && let Some(backend) = self.session.detach()
+            && let Some(backend) = self.session.detach_pooled_connection()
             && let Some(mut given) = leased.take()
         {
             given.pooled.backend = backend;

@@ -185,21 +185,22 @@ impl<J: Journal> Hot<J> {
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         let mut used = 0;
         if let Some(backend) = self.backend.take() {
-            used = self.session.on_client(client, &mut cx);
+            used = self.session.on_client_bytes(client, &mut cx);
             assert!(matches!(cx.out.effects.pop(), Some(Effect::Acquire)), "it asks for one");
-            self.session.attach(backend, &self.names, "UTF8");
-            used += self.session.on_client(&client[used..], &mut cx);
+            self.session.attach_pooled_connection(backend, &self.names, "UTF8");
+            used += self.session.on_client_bytes(&client[used..], &mut cx);
             assert_eq!(used, client.len());
-            assert_eq!(self.session.on_upstream(server, &mut cx), server.len());
-            self.backend = Some(self.session.detach().expect("nothing is left in it"));
+            assert_eq!(self.session.on_upstream_bytes(server, &mut cx), server.len());
+            self.backend =
+                Some(self.session.detach_pooled_connection().expect("nothing is left in it"));
         } else {
-            used += self.session.on_client(client, &mut cx);
+            used += self.session.on_client_bytes(client, &mut cx);
             assert_eq!(used, client.len());
-            assert_eq!(self.session.on_upstream(server, &mut cx), server.len());
+            assert_eq!(self.session.on_upstream_bytes(server, &mut cx), server.len());
         }
-        assert!(!self.out.to_upstream().is_empty(), "it goes on");
+        assert!(!self.out.upstream_bytes_mut().is_empty(), "it goes on");
         assert!(!self.out.to_client.is_empty(), "and is answered");
-        self.out.to_upstream().clear();
+        self.out.upstream_bytes_mut().clear();
         self.out.to_client.clear();
         self.out.effects.clear();
     }

@@ -92,7 +92,7 @@ pub fn failure_response(issuer: &OauthIssuer) -> String {
 /// Checks the client's acknowledgement of the failure response, and returns the error that ends the
 /// connection.
 #[must_use]
-pub fn final_error(user: &str, message: &[u8]) -> DiagnosticMessage {
+pub fn error_after_failure_ack(user: &str, message: &[u8]) -> DiagnosticMessage {
     if message != FAILURE_ACK {
         return malformed_error("Client did not send a kvsep response.");
     }
@@ -139,11 +139,14 @@ mod tests {
             "scope": "openid postgres",
         });
         assert_eq!(told, expected);
-        let refused = final_error("user:dana", b"\x01");
+        let refused = error_after_failure_ack("user:dana", b"\x01");
         assert_eq!(refused.code, sqlstate::AUTHENTICATION);
         assert_eq!(refused.message, "OAuth bearer authentication failed for user \"user:dana\"");
         for other in [&b""[..], b"\x01\x01", b"n,,"] {
-            assert_eq!(final_error("user:dana", other).code, sqlstate::PROTOCOL_VIOLATION);
+            assert_eq!(
+                error_after_failure_ack("user:dana", other).code,
+                sqlstate::PROTOCOL_VIOLATION
+            );
         }
     }
 

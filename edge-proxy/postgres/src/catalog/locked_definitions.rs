@@ -19,7 +19,7 @@ use writ_model::implicit_code::{DefinitionVersions, ImplicitCode};
 use super::{CATALOG_QUERY, CatalogError, json_error};
 
 /// Returns one row with one text column that lists the definitions blocked by locks. See
-/// [`parse_definitions`].
+/// [`parse_locked_definition_oids`].
 pub const LOCKED_DEFINITIONS_QUERY: &str = include_str!("locked.sql");
 
 /// The placeholder for an omitted definition. PostgreSQL never prints a definition like this.
@@ -61,7 +61,7 @@ impl DefinitionOids {
 }
 
 /// Parses the result of [`LOCKED_DEFINITIONS_QUERY`].
-pub fn parse_definitions(json: &str) -> Result<DefinitionOids, CatalogError> {
+pub fn parse_locked_definition_oids(json: &str) -> Result<DefinitionOids, CatalogError> {
     serde_json::from_str(json).map_err(json_error)
 }
 
@@ -109,7 +109,7 @@ pub(super) fn fill_omitted_definitions(
     {
         let oid = relation.oid;
         unread.views.insert(oid);
-        let known = previous_if_unchanged(before, versions, |v| v.views.get(&oid));
+        let known = previous_catalog_if_same_version(before, versions, |v| v.views.get(&oid));
         let known = known.and_then(|before| before.relation_by_oid(oid)?.definition.clone());
         relation.definition = known.or_else(|| Some(opaque_placeholder(versions.views.get(&oid))));
     }
@@ -122,7 +122,7 @@ pub(super) fn fill_omitted_definitions(
             continue;
         }
         unread.functions.insert(oid);
-        let known = previous_if_unchanged(before, versions, |v| v.printed.get(&oid));
+        let known = previous_catalog_if_same_version(before, versions, |v| v.printed.get(&oid));
         let known = known.and_then(|before| before.function_body(oid));
         let closed = || Some(opaque_placeholder(versions.printed.get(&oid)));
         if body {
@@ -136,7 +136,7 @@ pub(super) fn fill_omitted_definitions(
 }
 
 /// Returns the previous catalog if it has the same version of the definition.
-fn previous_if_unchanged<'a>(
+fn previous_catalog_if_same_version<'a>(
     before: Option<&'a Catalog>,
     now: &DefinitionVersions,
     version: impl Fn(&DefinitionVersions) -> Option<&String>,

@@ -15,7 +15,7 @@ mod locked_definitions;
 
 pub use locked_definitions::{
     DefinitionOids, LOCAL_CATALOG_QUERY, LOCKED_DEFINITIONS_QUERY, OMITTED_DEFINITION,
-    catalog_query_without, parse_definitions,
+    catalog_query_without, parse_locked_definition_oids,
 };
 
 /// Returns one row with one text column: the JSON input of [`parse_catalog`].
@@ -378,7 +378,9 @@ fn function_from_row(row: FunctionRow) -> Result<Function, CatalogError> {
 }
 
 /// Parses the text-format row returned by [`NAME_RESOLUTION_QUERY`].
-pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, CatalogError> {
+pub fn parse_name_resolution_row(
+    columns: &[Option<&[u8]>],
+) -> Result<NameResolutionRow, CatalogError> {
     let [role, search_path, strings, temp_relations, setting, temp_active, login, encoding] =
         columns
     else {
@@ -482,7 +484,7 @@ mod tests {
     }
 
     fn parse_row(columns: &[Option<Vec<u8>>]) -> Result<NameResolutionRow, CatalogError> {
-        parse_names(&columns.iter().map(Option::as_deref).collect::<Vec<_>>())
+        parse_name_resolution_row(&columns.iter().map(Option::as_deref).collect::<Vec<_>>())
     }
 
     #[test]

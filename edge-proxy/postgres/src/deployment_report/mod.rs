@@ -104,11 +104,11 @@ fn printable_text(value: &Option<impl AsRef<[u8]>>) -> String {
 /// Returns the query that samples columns of one table, for [`DatabaseSnapshot::add_samples`].
 #[must_use]
 pub fn sample_query(columns: &[ColumnRef]) -> String {
-    hashes_query(columns, SAMPLE_ROWS, "true")
+    column_value_hashes_query(columns, SAMPLE_ROWS, "true")
 }
 
 /// Returns a query for the hashes that meet `condition`, as rows of a column's position and an array.
-fn hashes_query(columns: &[ColumnRef], rows_max: usize, condition: &str) -> String {
+fn column_value_hashes_query(columns: &[ColumnRef], rows_max: usize, condition: &str) -> String {
     let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
     // `concat` calls no user-defined cast. A copy may differ in case, in punctuation, or in a number's scale.
     let value = |(position, it): (usize, &ColumnRef)| {
@@ -129,7 +129,7 @@ fn hashes_query(columns: &[ColumnRef], rows_max: usize, condition: &str) -> Stri
 
 /// Returns the findings of `writ databases harden --check`, or `None` if the database has no limited role.
 #[must_use]
-pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
+pub fn role_hardening_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
     let readable = ReadableColumns::new(&state.catalog, state.sensitive_columns());
     let of_role = |kind: LoginKind| {
         let (name, privileges) =
@@ -149,7 +149,7 @@ pub fn role_problems(state: &DatabaseState) -> Option<BTreeSet<String>> {
 }
 
 /// Describes what happened to one object.
-fn describe_changes(
+fn describe_object_changes(
     old: Option<&ObjectDefinition>,
     new: Option<&ObjectDefinition>,
     is_owner_renamed: bool,
@@ -251,7 +251,7 @@ impl DatabaseSnapshot {
             .collect()
     }
 
-    /// Adds the result of [`sample_query`], or of a query from [`Self::source_search_queries`].
+    /// Adds the result of [`sample_query`], or of a query from [`Self::copy_source_search_queries`].
     pub fn add_samples(&mut self, columns: &[ColumnRef], rows: &[Vec<Option<impl AsRef<[u8]>>>]) {
         for row in rows {
             let [position, hashes] = row.as_slice() else { continue };
@@ -272,7 +272,7 @@ impl DatabaseSnapshot {
     /// Returns queries that seek the values of possible copies in the sensitive columns. The samples of a large table
     /// and of its copy need not overlap.
     #[must_use]
-    pub fn source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
+    pub fn copy_source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
         let untagged = self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column));
         let sought: Vec<String> = untagged.flat_map(|it| it.1).map(ToString::to_string).collect();
         let (uses, mut groups) = (used.lock(), BTreeMap::<_, Vec<ColumnRef>>::new());
@@ -293,13 +293,13 @@ impl DatabaseSnapshot {
         groups
             .into_iter()
             .map(|((_, rows_max), columns)| {
-                (columns.clone(), hashes_query(&columns, rows_max, &condition))
+                (columns.clone(), column_value_hashes_query(&columns, rows_max, &condition))
             })
             .collect()
     }
 
     /// Returns the sensitive column that has most of these values.
-    fn find_source_column(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
+    fn find_sensitive_source_column(&self, values: &BTreeSet<i64>) -> Option<(&ColumnRef, &Tag)> {
         let has_most = |own: &BTreeSet<i64>| {
             own.intersection(values).count() >= COMMON_VALUES_MIN.max(values.len() / 2 + 1)
         };
@@ -307,7 +307,7 @@ impl DatabaseSnapshot {
     }
 
     /// Returns the new columns that SQL has computed from a sensitive column, with that column and its tag.
-    fn computed_copies<'s>(
+    fn columns_derived_from_sensitive<'s>(
         &'s self,
         before: &'s Self,
         used: &UsedColumns,
@@ -369,7 +369,7 @@ impl DatabaseSnapshot {
             if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
                 continue;
             }
-            let lines = describe_changes(
+            let lines = describe_object_changes(
                 before.objects.get(identity),
                 self.objects.get(identity),
                 old_owner != new_owner,
@@ -379,12 +379,14 @@ impl DatabaseSnapshot {
         let shown = |column: &ColumnRef| display_name(&column.to_string());
         let tagged = self.tags.iter().filter(|(column, tag)| before.tags.get(column) != Some(tag));
         found.classified.extend(tagged.map(|(column, tag)| format!("{}: {tag}", shown(column))));
-        let computed = self.computed_copies(before, used);
+        let computed = self.columns_derived_from_sensitive(before, used);
         for column in
             self.samples.keys().chain(computed.keys()).filter(|it| !self.tags.contains_key(it))
         {
             let equal = self.samples.get(column).and_then(|it| {
-                before.find_source_column(it).or_else(|| self.find_source_column(it))
+                before
+                    .find_sensitive_source_column(it)
+                    .or_else(|| self.find_sensitive_source_column(it))
             });
             let how = if equal.is_some() { "a copy of" } else { "computed from" };
             if let Some((source, tag)) = equal.or(computed.get(column).copied()) {

@@ -89,7 +89,7 @@ impl EngineDecision for PostgresDecision {
 
     #[inline]
     fn is_masked(&self) -> bool {
-        self.screening.is_some() || self.reads_masks()
+        self.screening.is_some() || self.is_rewritten_for_masking()
     }
 }
 
@@ -105,7 +105,7 @@ impl PostgresDecision {
 
     /// Returns whether the statement was rewritten to read masks in place of values.
     #[must_use]
-    pub fn reads_masks(&self) -> bool {
+    pub fn is_rewritten_for_masking(&self) -> bool {
         self.rewritten.is_some()
             && !self.masking.is_precaution
             && !needs_only_label_rewrite(&self.facts)
@@ -113,22 +113,31 @@ impl PostgresDecision {
 
     /// Copies this decision for different SQL with identical facts, whose qualified form is `sent`. Returns
     /// `None` if more than the SQL would differ: the statement was rewritten, or its record is redacted.
-    pub(crate) fn for_text(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
-        self.for_checked_text(text, sent).filter(|_| !secrets::may_contain_secret(text.as_bytes()))
+    pub(crate) fn reuse_for_sql(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
+        self.reuse_for_secret_free_sql(text, sent)
+            .filter(|_| !secrets::may_contain_secret(text.as_bytes()))
     }
 
-    /// Like `for_text`, for SQL that is known to contain no secret.
-    pub(crate) fn for_checked_text(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
+    /// Like `reuse_for_sql`, for SQL that is known to contain no secret.
+    pub(crate) fn reuse_for_secret_free_sql(
+        &self,
+        text: &str,
+        sent: Option<Box<[u8]>>,
+    ) -> Option<Self> {
         if self.rewritten.is_some() || self.redact_binds {
             return None;
         }
-        self.for_other_literals(text, sent)
+        self.reuse_for_other_literals(text, sent)
     }
 
     /// Returns this decision for a statement that differs only in literals, and that is forwarded as `sent`. The caller
     /// has checked that nothing else depends on those literals.
     #[inline]
-    pub(crate) fn for_other_literals(&self, text: &str, sent: Option<Box<[u8]>>) -> Option<Self> {
+    pub(crate) fn reuse_for_other_literals(
+        &self,
+        text: &str,
+        sent: Option<Box<[u8]>>,
+    ) -> Option<Self> {
         // A redacted record contains no literals.
         let profile =
             if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
@@ -136,7 +145,7 @@ impl PostgresDecision {
     }
 
     /// Returns this decision with the rewrite of another one on the same statement.
-    pub(crate) fn with_sql_of(&self, other: &Self) -> Self {
+    pub(crate) fn with_rewritten_sql_of(&self, other: &Self) -> Self {
         let (mask_write_backs, parameters) =
             (other.mask_write_backs.clone(), other.parameters.clone());
         let (rewritten, same) =
@@ -206,7 +215,7 @@ impl PostgresDecision {
     /// Returns how to translate the positions in an error for this statement. Positions in
     /// rewritten SQL would mislead the client.
     #[must_use]
-    pub fn error_positions(&self, error: &[u8]) -> ErrorPositions {
+    pub fn error_position_mapping(&self, error: &[u8]) -> ErrorPositions {
         if self.ascii.0.get().is_some() {
             return ErrorPositions::LeftOut;
         }

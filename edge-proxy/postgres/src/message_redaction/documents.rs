@@ -112,7 +112,7 @@ impl DocumentParser<'_> {
         }
         let start = self.position;
         let value = match self.peek()? {
-            b'{' => DocumentValue::Object(self.parse_members(b'}', |cursor| {
+            b'{' => DocumentValue::Object(self.parse_bracketed_list(b'}', |cursor| {
                 let name = cursor.parse_string()?;
                 cursor.skip_whitespace();
                 if !cursor.consume(b":") {
@@ -122,7 +122,7 @@ impl DocumentParser<'_> {
                 Some((name, cursor.parse_json_value(depth + 1)?))
             })?),
             b'[' => DocumentValue::List(
-                self.parse_members(b']', |cursor| cursor.parse_json_value(depth + 1))?,
+                self.parse_bracketed_list(b']', |cursor| cursor.parse_json_value(depth + 1))?,
             ),
             b'"' => self.parse_string().map(|_| DocumentValue::Text)?,
             _ if self.consume(b"null") => DocumentValue::Null,
@@ -145,7 +145,7 @@ impl DocumentParser<'_> {
     }
 
     /// Parses a comma-separated list in brackets.
-    fn parse_members<M>(
+    fn parse_bracketed_list<M>(
         &mut self,
         close: u8,
         mut member: impl FnMut(&mut Self) -> Option<M>,

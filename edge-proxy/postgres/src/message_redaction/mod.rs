@@ -206,7 +206,7 @@ impl MessageRedactor<'_> {
         let row = rows::parse_row_literal(text, start)?;
         let masked = row.fields.iter().filter(|field| {
             let value = text.get((*field).clone()).unwrap_or_default();
-            !rows::looks_impersonal(value)
+            !rows::looks_like_non_personal_data(value)
         });
         places.extend(masked.map(|field| (field.clone(), REDACTION_MARKER.to_owned())));
         Some(row.end)
@@ -304,7 +304,7 @@ impl MessageRedactor<'_> {
                     let pair = key.start..node.range.end;
                     let told = node.is_scalar()
                         && self
-                            .find_sensitive(text, pair)
+                            .find_sensitive_ranges(text, pair)
                             .any(|found| found.end > node.range.start);
                     self.redact_node(text, node, all || told, places);
                 }
@@ -314,7 +314,11 @@ impl MessageRedactor<'_> {
 
     /// Returns the ranges of the hidden values that the detector finds in `part`, relative to
     /// `text`.
-    fn find_sensitive(self, text: &str, part: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    fn find_sensitive_ranges(
+        self,
+        text: &str,
+        part: Range<usize>,
+    ) -> impl Iterator<Item = Range<usize>> {
         let mut found = Vec::new();
         let bytes = text.as_bytes().get(part.clone()).unwrap_or_default();
         self.detector.find(bytes, &mut |tag, range| {
@@ -331,14 +335,14 @@ impl MessageRedactor<'_> {
             return;
         };
         let mut hide = |range: Range<usize>| places.push((range, REDACTION_MARKER.to_owned()));
-        let found: Vec<_> = self.find_sensitive(text, part.clone()).collect();
-        similar_values::find_same_format(text, part.clone(), &found).for_each(&mut hide);
+        let found: Vec<_> = self.find_sensitive_ranges(text, part.clone()).collect();
+        similar_values::find_words_with_same_format(text, part.clone(), &found).for_each(&mut hide);
         found.into_iter().for_each(&mut hide);
         let moved = |range: Range<usize>| part.start + range.start..part.start + range.end;
         if self.rules.redacts_people {
             self.detector.find_person_names(prose, &mut |range| hide(moved(range)));
         }
-        pairs::find_pairs(prose)
+        pairs::find_name_value_pairs(prose)
             .filter(|(name, value)| {
                 let value = prose.get(value.clone()).unwrap_or_default();
                 self.should_redact(prose.get(name.clone()).unwrap_or_default(), value, true)

@@ -10,7 +10,9 @@ fn is_name_char(c: char) -> bool {
 }
 
 /// Returns the range of each name and value in `text`.
-pub(super) fn find_pairs(text: &str) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
+pub(super) fn find_name_value_pairs(
+    text: &str,
+) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
     text.match_indices('=').filter_map(|(at, _)| {
         let before = text.get(..at)?.trim_end();
         let start = before.char_indices().rev().take_while(|(_, c)| is_name_char(*c)).last()?.0;
@@ -32,7 +34,9 @@ mod tests {
     fn pair_value_ends_where_the_next_name_starts() {
         let pairs = |text: &'static str| {
             let part = |range: Range<usize>| text.get(range).expect("inside");
-            find_pairs(text).map(|(name, value)| (part(name), part(value))).collect::<Vec<_>>()
+            find_name_value_pairs(text)
+                .map(|(name, value)| (part(name), part(value)))
+                .collect::<Vec<_>>()
         };
         assert_eq!(pairs("at 3: name=Ann Lee id=4"), [("name", "Ann Lee"), ("id", "4")]);
         assert_eq!(pairs("?a=1&full-name=Ann"), [("a", "1"), ("full-name", "Ann")]);

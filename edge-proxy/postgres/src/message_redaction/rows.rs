@@ -59,7 +59,7 @@ fn field_end(bytes: &[u8], mut at: usize) -> Option<usize> {
 }
 
 /// Returns true if a field looks impersonal: an id, an amount, a status or an empty value.
-pub(super) fn looks_impersonal(field: &str) -> bool {
+pub(super) fn looks_like_non_personal_data(field: &str) -> bool {
     let digits = field.bytes().filter(u8::is_ascii_digit).count();
     let number = field.bytes().all(|b| b.is_ascii_digit() || b == b'.')
         || field
@@ -99,10 +99,10 @@ mod tests {
         for plain in
             ["", "4711", "-12.50", "paid", "t", "NULL", "9b2fd2a2-0f6e-4b0e-a6a7-4b1b6e0c1f00"]
         {
-            assert!(looks_impersonal(plain), "{plain}");
+            assert!(looks_like_non_personal_data(plain), "{plain}");
         }
         for told in ["Ann", "123-45-6789", "123456789", "1987-04-12", "a@b", "\"Ann Lee\""] {
-            assert!(!looks_impersonal(told), "{told}");
+            assert!(!looks_like_non_personal_data(told), "{told}");
         }
     }
 }

@@ -10,26 +10,26 @@ use std::ops::Range;
 const DIGITS_MIN: usize = 4;
 
 /// Returns the ranges of the words in `part` that have the same format as a value in `found`.
-pub(super) fn find_same_format<'t>(
+pub(super) fn find_words_with_same_format<'t>(
     text: &'t str,
     part: Range<usize>,
     found: &[Range<usize>],
 ) -> impl Iterator<Item = Range<usize>> + use<'t> {
     let words = found.iter().filter_map(|range| text.get(range.clone()));
-    let forms: HashSet<String> = words.filter_map(format_pattern).collect();
+    let forms: HashSet<String> = words.filter_map(digit_letter_pattern).collect();
     let from = part.start;
     let prose = if forms.is_empty() { "" } else { text.get(part).unwrap_or_default() };
     let ends = |c: char| c.is_whitespace() || ",;|\"'()[]{}<>=".contains(c);
     prose.split(ends).filter(|word| !word.is_empty()).filter_map(move |word| {
         let at = word.as_ptr().addr() - prose.as_ptr().addr() + from;
         let word = word.trim_end_matches(['.', ':']);
-        format_pattern(word).filter(|form| forms.contains(form)).map(|_| at..at + word.len())
+        digit_letter_pattern(word).filter(|form| forms.contains(form)).map(|_| at..at + word.len())
     })
 }
 
 /// Returns the format of `value`, with every digit replaced by `9` and every letter by `a`. Returns
 /// `None` if it has too few digits.
-fn format_pattern(value: &str) -> Option<String> {
+fn digit_letter_pattern(value: &str) -> Option<String> {
     let digits = value.bytes().filter(u8::is_ascii_digit).count();
     let alike = |c: char| match c {
         _ if c.is_ascii_digit() => '9',

@@ -41,12 +41,12 @@ impl StatementEvaluator {
     }
 
     /// Returns the search path without the session's temporary schema.
-    fn permanent_path(&self) -> Vec<String> {
+    fn search_path_without_temp_schema(&self) -> Vec<String> {
         self.names.search_path.iter().filter(|it| !it.starts_with("pg_temp")).cloned().collect()
     }
 
     /// Returns true if a name in the statement could refer to a temporary relation or its type.
-    fn may_name_temporary(&self, decision: &PostgresDecision) -> bool {
+    fn may_reference_temp_relation(&self, decision: &PostgresDecision) -> bool {
         let text = String::from_utf8_lossy(&decision.text).to_lowercase();
         let is_named = |name: &String| text.contains(&name.to_lowercase()) || text.contains("u&");
         self.names.temp_relations.iter().any(is_named)
@@ -83,7 +83,7 @@ impl ApprovalSupport for PolicyGate {
     }
 
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
-        if self.evaluator.may_name_temporary(decision) {
+        if self.evaluator.may_reference_temp_relation(decision) {
             return Err(
                 "it may use a temporary table, which no other connection can see".to_owned()
             );
@@ -134,9 +134,9 @@ impl ApprovalSupport for PolicyGate {
         let covers = |it: &Arc<ApprovedTemplate>| {
             self.evaluator.names.standard_conforming_strings
                 && writ_sql::matches_template(&it.sql, text)
-                && it.terms.search_path == self.evaluator.permanent_path()
-                && !self.evaluator.may_name_temporary(decision)
-                && is_template_intact(it, self.evaluator.catalog())
+                && it.terms.search_path == self.evaluator.search_path_without_temp_schema()
+                && !self.evaluator.may_reference_temp_relation(decision)
+                && are_template_objects_unchanged(it, self.evaluator.catalog())
         };
         self.usable_templates().into_iter().find(covers)
     }
@@ -168,7 +168,7 @@ impl ApprovalSupport for PolicyGate {
     }
 
     fn bind_template(&self, sql: &str, template: &mut Template) {
-        template.search_path = self.evaluator.permanent_path();
+        template.search_path = self.evaluator.search_path_without_temp_schema();
         template.definitions = DigestList(vec![definitions_digest(
             sql,
             &template.search_path,
@@ -179,7 +179,7 @@ impl ApprovalSupport for PolicyGate {
 
 /// Returns true if the objects that the template uses are defined in `catalog` as they were approved.
 #[must_use]
-pub fn is_template_intact(template: &ApprovedTemplate, catalog: &Catalog) -> bool {
+pub fn are_template_objects_unchanged(template: &ApprovedTemplate, catalog: &Catalog) -> bool {
     let now = definitions_digest(&template.sql, &template.terms.search_path, catalog);
     template.terms.definitions.0 == [now]
 }

@@ -17,7 +17,7 @@ use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relati
 use super::PolicyGate;
 use crate::gate::{CatalogView, PostgresDecision};
 use crate::policy_gate::StatementEvaluator;
-use crate::policy_gate::evaluation::can_estimate;
+use crate::policy_gate::evaluation::can_planner_estimate_rows;
 use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
@@ -34,7 +34,7 @@ pub(super) struct BasisInputs<'a> {
 
 impl PolicyGate {
     /// See [`crate::Gate::pre_approved_changes`].
-    pub(super) fn usable_changes(&self) -> Vec<Arc<ApprovedChange>> {
+    pub(super) fn usable_pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
         let all = self.source.pre_approved_changes();
         if all.is_empty() {
             return Vec::new();
@@ -95,11 +95,11 @@ impl StatementEvaluator {
         let names = permanent.as_ref().unwrap_or(basis.names);
         let digests =
             BasisInputs { catalog, names, ..basis }.digest_dependencies(&texts, &facts, without);
-        DependencyDigests { replaced: self.replaced_creations(decisions), ..digests }
+        DependencyDigests { replaced: self.created_names_of_older_relations(decisions), ..digests }
     }
 
     /// See [`crate::Gate::reads_masked`].
-    pub(super) fn reads_masked(&self, facts: &StatementFacts) -> bool {
+    pub(super) fn reads_masked_columns(&self, facts: &StatementFacts) -> bool {
         let Ok(masks) = &self.scope.masks else { return true };
         facts.reads.iter().any(|read| {
             let relation = self.catalog().relation_by_oid(read.oid);
@@ -111,7 +111,7 @@ impl StatementEvaluator {
     }
 
     /// See [`crate::Gate::decide_as_if_defined`].
-    pub(super) fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
+    pub(super) fn decide_assuming_objects_exist(&self, decision: &PostgresDecision) -> Decision {
         use writ_model::OpaqueReason as R;
         let mut facts = StatementFacts::clone(&decision.facts);
         let is_new = |function: &String| {
@@ -134,9 +134,9 @@ impl StatementEvaluator {
 }
 
 /// Returns a digest of the attributes of the delegation chain that policy can read.
-pub(super) fn chain_digest(actor: &Actor) -> BasisDigest {
+pub(super) fn delegation_chain_digest(actor: &Actor) -> BasisDigest {
     let mut parts = BasisDigestBuilder::default();
-    parts.add_chain(actor);
+    parts.add_delegation_chain(actor);
     parts.digest()
 }
 
@@ -157,7 +157,7 @@ impl BasisDigestBuilder {
 
     /// Adds the attributes of each principal that policy can read. Display names and token
     /// revocation are excluded.
-    fn add_chain(&mut self, actor: &Actor) {
+    fn add_delegation_chain(&mut self, actor: &Actor) {
         for principal in std::iter::once(&actor.principal).chain(&actor.chain) {
             let Principal {
                 id,
@@ -202,7 +202,7 @@ impl BasisInputs<'_> {
         for file in self.policies {
             parts.add(&("policy", &file.name, &file.text));
         }
-        parts.add_chain(self.actor);
+        parts.add_delegation_chain(self.actor);
         let reached = find_dependencies(&texts, facts, self.catalog, self.names);
         visit_dependencies(self.catalog, &reached, &mut |_, _, _, part| parts.add(part));
         self.add_classifications(&reached, &mut parts);
@@ -260,15 +260,15 @@ impl BasisInputs<'_> {
 
     /// Returns statements that, when prepared, make the server lock the objects that a statement
     /// references. They execute nothing.
-    pub(super) fn locking_statements(&self, decision: &PostgresDecision) -> Vec<String> {
-        if can_estimate(&decision.facts) {
+    pub(super) fn sql_to_lock_dependencies(&self, decision: &PostgresDecision) -> Vec<String> {
+        if can_planner_estimate_rows(&decision.facts) {
             // Parsing a query or DML statement locks everything that it uses, including views and
             // their base relations.
             return vec![String::from_utf8_lossy(decision.sql_to_send()).into_owned()];
         }
         let text = String::from_utf8_lossy(&decision.text);
         let named = named_relations(&text, self.catalog, self.names);
-        named.chunks(RELATIONS_PER_LOCK_QUERY_MAX).map(select_from).collect()
+        named.chunks(RELATIONS_PER_LOCK_QUERY_MAX).map(empty_select_from_sql).collect()
     }
 }
 
@@ -282,7 +282,7 @@ fn visit_dependencies(
     let behind = catalog.implicit_code();
     for (oid, relation) in relations {
         let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
-        visit_relation(relation, &thing, tell);
+        visit_relation_definition(relation, &thing, tell);
         let version = behind.versions.relations.get(oid).map_or("", String::as_str);
         let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
         if !code.is_empty() {
@@ -326,7 +326,7 @@ pub fn definitions_digest(sql: &str, search_path: &[String], catalog: &Catalog) 
 }
 
 /// Reports a relation's definition, excluding the planner's row estimate.
-fn visit_relation(relation: &Relation, thing: &dyn Debug, tell: DependencyVisitor<'_>) {
+fn visit_relation_definition(relation: &Relation, thing: &dyn Debug, tell: DependencyVisitor<'_>) {
     let Relation {
         oid,
         schema,
@@ -352,7 +352,7 @@ fn visit_relation(relation: &Relation, thing: &dyn Debug, tell: DependencyVisito
     }
 }
 
-fn select_from(relations: &[&Relation]) -> String {
+fn empty_select_from_sql(relations: &[&Relation]) -> String {
     let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
     let names = relations.iter().map(|r| format!("{}.{}", quoted(&r.schema), quoted(&r.name)));
     format!("SELECT FROM {}", names.collect::<Vec<_>>().join(", "))

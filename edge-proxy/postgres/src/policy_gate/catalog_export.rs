@@ -23,7 +23,7 @@ pub(super) fn policy_facts() -> StatementFacts {
 }
 
 /// Returns the query that the server gets instead, or `None` if `actor` may not read the catalog.
-pub(super) fn replacement_sql(
+pub(super) fn export_query_if_allowed(
     actor: &Actor,
     state: &DatabaseState,
     names: &SessionNames,

@@ -26,7 +26,7 @@ pub(super) fn database_removed_denial() -> Denial {
 impl PolicyGate {
     /// Sets the session's initial name resolution state. `own_path` is true if the client set its
     /// own search path.
-    pub fn set_initial_names(&mut self, names: &SessionNames, own_path: bool) {
+    pub fn set_initial_name_resolution(&mut self, names: &SessionNames, own_path: bool) {
         let (schemas, missing) = match own_path {
             true => (names.login_path.clone(), Vec::new()),
             false => (names.search_path.clone(), names.missing_schemas.clone()),
@@ -42,13 +42,13 @@ impl PolicyGate {
     }
 
     /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.
-    pub fn set_own_sessions(&mut self, own_sessions: OwnSessionPredicate) {
+    pub fn set_session_ownership_check(&mut self, own_sessions: OwnSessionPredicate) {
         self.evaluator.connection.own_sessions = Some(own_sessions);
     }
 
     /// Sets the label that always prefixes `application_name` on this session's upstream
     /// connection.
-    pub fn set_label(&mut self, label: Option<LabelText>) {
+    pub fn set_application_name_label(&mut self, label: Option<LabelText>) {
         self.evaluator.connection.label = label;
     }
 }

@@ -20,7 +20,10 @@ pub(super) struct CreatedName {
 
 impl StatementEvaluator {
     /// Returns the names that these statements created, but that refer to older relations now.
-    pub(super) fn replaced_creations(&self, decisions: &[&PostgresDecision]) -> BTreeSet<String> {
+    pub(super) fn created_names_of_older_relations(
+        &self,
+        decisions: &[&PostgresDecision],
+    ) -> BTreeSet<String> {
         let Some(earlier) = &self.earlier else { return BTreeSet::new() };
         let is_replaced = |name: &&(String, String)| {
             let created = earlier.created.iter().rfind(|it| it.name == **name);
@@ -40,7 +43,7 @@ impl StatementEvaluator {
 
     /// Remembers the relations that a statement creates.
     #[cold]
-    pub(super) fn note_created(&mut self, facts: &StatementFacts) {
+    pub(super) fn note_created_relations(&mut self, facts: &StatementFacts) {
         let after_oid = self.state.catalog.relations().iter().map(|it| it.oid).max().unwrap_or(0);
         let created = &mut self.earlier.get_or_insert_default().created;
         created.extend(

@@ -20,7 +20,7 @@ pub struct VisibleColumn<'a> {
 
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report.
-    pub fn collect_columns(&mut self, used: Arc<crate::used_columns::UsedColumns>) {
+    pub fn track_used_columns(&mut self, used: Arc<crate::used_columns::UsedColumns>) {
         self.evaluator.earlier.get_or_insert_default().used_columns = Some(used);
     }
 

@@ -38,7 +38,7 @@ impl StatementEvaluator {
             facts.statements = 1;
             return self.decide_on_facts(text, facts, None, &question, expected);
         };
-        if let Some(decision) = self.decide_edge_call(text, &question, expected) {
+        if let Some(decision) = self.decide_call_answered_by_edge(text, &question, expected) {
             return decision;
         }
         let analysis = writ_sql::analyze(text, question.catalog, question.names);
@@ -55,16 +55,17 @@ impl StatementEvaluator {
         if shares
             && let Some(known) =
                 answered.cached.filter(|known| matches_cached_decision(known, &decided, masks))
-            && let Some(decision) = known.for_text(text, decided.qualified.clone().map(sql_bytes))
+            && let Some(decision) =
+                known.reuse_for_sql(text, decided.qualified.clone().map(sql_bytes))
         {
-            self.scope.note_same_facts(&decision, &known);
+            self.scope.index_sql_with_same_facts(&decision, &known);
             return decision;
         }
         self.build_decision(text.as_bytes(), decided, answered.inputs, &question, expected)
     }
 
     /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
-    fn decide_edge_call(
+    fn decide_call_answered_by_edge(
         &self,
         text: &str,
         question: &DecisionRequest<'_>,
@@ -79,7 +80,7 @@ impl StatementEvaluator {
                 Some(stop),
             )
         } else if text == CATALOG_SNAPSHOT_QUERY {
-            let sent = catalog_export::replacement_sql(
+            let sent = catalog_export::export_query_if_allowed(
                 self.authorization.actor(),
                 &self.state,
                 &self.names,
@@ -98,7 +99,7 @@ impl StatementEvaluator {
     /// Returns a template that applies `decision` to other statements of the same shape. A statement
     /// with different literals is decided from scratch to confirm it, so a cached decision equals a
     /// fresh one (E5).
-    pub(super) fn shape_template(
+    pub(super) fn build_shape_cache_template(
         &self,
         decision: &PostgresDecision,
         now: Timestamp,
@@ -107,14 +108,16 @@ impl StatementEvaluator {
         let sent = decision.changed_sql().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
         let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.may_match_any_column());
-        if (matches && decision.reads_masks()) || secrets::may_contain_secret(&decision.text) {
+        if (matches && decision.is_rewritten_for_masking())
+            || secrets::may_contain_secret(&decision.text)
+        {
             return None;
         }
         let assignments = decision.rewritten.is_none() && !decision.redact_binds;
         ShapeTemplate::new(text, sent, assignments, |probe| {
             let fresh = self.decide(probe.as_bytes(), None, now);
             let sql = fresh.changed_sql();
-            (decision.for_other_literals(probe, sql.map(Box::from))? == fresh)
+            (decision.reuse_for_other_literals(probe, sql.map(Box::from))? == fresh)
                 .then(|| sql.map(|sql| String::from_utf8_lossy(sql).into_owned()))
         })
     }
@@ -142,7 +145,7 @@ impl StatementEvaluator {
     ) -> RequestContext {
         RequestContext {
             rows_expected: expected.flatten(),
-            rows_undone: self.rolled_back_rows(text),
+            rows_undone: self.rolled_back_row_count(text),
             ..self.authorization.request_context(now)
         }
     }
@@ -174,7 +177,7 @@ impl StatementEvaluator {
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
         if let Some(refusal) =
-            self.refuse_if_stale(facts).or_else(|| self.role_refusal(question, facts))
+            self.refuse_if_stale(facts).or_else(|| self.misconfigured_role_refusal(question, facts))
         {
             return (refusal, DecisionSource::default());
         }
@@ -255,7 +258,7 @@ impl StatementEvaluator {
                 screen.get_or_insert_default().adds_costs = true;
             }
             decision.screening = screen.map(Arc::new);
-            decision.masking.replaces_screened = super::screening::updated_screened_columns(
+            decision.masking.replaces_screened = super::screening::screened_columns_updated_by(
                 self,
                 &decision.facts,
                 question.policy.context.now,
@@ -275,7 +278,12 @@ impl StatementEvaluator {
     }
 
     /// Returns true if policy does not let the principal read every column of a relation without an approval.
-    pub(super) fn forbids_whole_row(&self, schema: &str, name: &str, masks: &ColumnMasks) -> bool {
+    pub(super) fn forbids_reading_all_columns(
+        &self,
+        schema: &str,
+        name: &str,
+        masks: &ColumnMasks,
+    ) -> bool {
         if self.catalog().relation(schema, name).is_none() {
             return false;
         }
@@ -290,14 +298,18 @@ impl StatementEvaluator {
     /// Refuses a statement because the masks could not be evaluated (C5).
     fn refuse_for_mask_error(&self, text: &[u8], denial: Denial) -> PostgresDecision {
         let decision = writ_decision::builtin_denial("masks", denial, self.state.config.epoch);
-        self.plain_decision(
+        self.decision_without_relations(
             text,
             DecisionOutcome::new(StatementFacts::default(), decision, sqlstate::REFUSED),
         )
     }
 
     /// Builds a `PostgresDecision` for a statement that uses no relation.
-    pub(super) fn plain_decision(&self, text: &[u8], decided: DecisionOutcome) -> PostgresDecision {
+    pub(super) fn decision_without_relations(
+        &self,
+        text: &[u8],
+        decided: DecisionOutcome,
+    ) -> PostgresDecision {
         statement_profile::build_decision(
             text,
             decided,
@@ -355,7 +367,7 @@ fn matches_cached_decision(
 
 /// Returns true if the planner can estimate a statement: a single query or DML statement, possibly
 /// wrapped in a command that runs it later.
-pub(super) fn can_estimate(facts: &StatementFacts) -> bool {
+pub(super) fn can_planner_estimate_rows(facts: &StatementFacts) -> bool {
     use writ_model::StatementKind as K;
     let plannable = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
     facts.statements == 1 && !facts.kinds.is_empty() && facts.kinds.iter().all(plannable)

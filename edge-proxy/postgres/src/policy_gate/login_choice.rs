@@ -22,14 +22,14 @@ const SCHEMAS_MAX: usize = 32;
 impl PolicyGate {
     /// Returns the login that the session connects with.
     #[must_use]
-    pub fn login(&self) -> LoginKind {
+    pub fn login_kind(&self) -> LoginKind {
         self.evaluator.login
     }
 }
 
 impl StatementEvaluator {
     /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
-    pub(super) fn needed_login(&self) -> LoginKind {
+    pub(super) fn least_privileged_login(&self) -> LoginKind {
         let database = &self.state.database;
         let is_restricted = database.restricted.is_some() && self.authorization.is_read_only();
         if !(is_restricted || database.writer.is_some())
@@ -39,7 +39,7 @@ impl StatementEvaluator {
             LoginKind::Main
         } else if is_restricted {
             LoginKind::Restricted
-        } else if self.may_define_without_approval() {
+        } else if self.may_run_ddl_without_approval() {
             LoginKind::Main
         } else {
             LoginKind::Writer
@@ -65,7 +65,7 @@ impl StatementEvaluator {
     }
 
     /// Asks policy about creating, altering and dropping a table in each schema.
-    fn may_define_without_approval(&self) -> bool {
+    fn may_run_ddl_without_approval(&self) -> bool {
         let mut context = self.authorization.request_context(self.now);
         // What an agent reads changes from statement to statement, and must not end its session.
         if let Some(delegated) = &mut context.delegated {
@@ -105,7 +105,7 @@ impl StatementEvaluator {
     }
 
     /// Returns a refusal if the statement uses a table for which the session's role is not set up correctly.
-    pub(super) fn role_refusal(
+    pub(super) fn misconfigured_role_refusal(
         &self,
         question: &DecisionRequest<'_>,
         facts: &StatementFacts,

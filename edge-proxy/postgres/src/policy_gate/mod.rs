@@ -27,7 +27,7 @@ pub(crate) mod statement_profile;
 
 use std::sync::Arc;
 
-pub use approvals::is_template_intact;
+pub use approvals::are_template_objects_unchanged;
 pub use basis::definitions_digest;
 use connection::database_removed_denial;
 use created_relations::CreatedName;
@@ -58,7 +58,7 @@ use crate::gate::{
     CatalogView, Gate, LocalCatalogResult, PostgresDecision, RetainedColumn, SessionNames,
 };
 use crate::message_redaction::RedactionRules;
-use crate::policy_gate::evaluation::can_estimate;
+use crate::policy_gate::evaluation::can_planner_estimate_rows;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
 
@@ -67,7 +67,7 @@ const DECISION_CACHE_TTL_US: i64 = 10_000_000;
 
 /// Returns the cache period that `now` falls in. If no rule depends on time, there is a single
 /// endless period.
-fn cache_period(state: &DatabaseState, now: Timestamp) -> i64 {
+fn decision_cache_period_number(state: &DatabaseState, now: Timestamp) -> i64 {
     let policies = &state.policies;
     // Row estimates change with the data.
     let passes = policies.depends_on_time()
@@ -148,8 +148,8 @@ impl PolicyGate {
             shape: StatementShape::default(),
             default_path: Arc::default(),
             evaluator: StatementEvaluator {
-                chain_digest: Arc::new(basis::chain_digest(authorization.actor())),
-                period: cache_period(&state, now),
+                chain_digest: Arc::new(basis::delegation_chain_digest(authorization.actor())),
+                period: decision_cache_period_number(&state, now),
                 login: LoginKind::Main,
                 state,
                 authorization,
@@ -165,9 +165,9 @@ impl PolicyGate {
             },
         };
         gate.evaluator.stale = gate.staleness(now);
-        gate.evaluator.login = gate.evaluator.needed_login();
+        gate.evaluator.login = gate.evaluator.least_privileged_login();
         gate.set_names(names);
-        gate.switch_scope(now);
+        gate.switch_decision_cache_scope(now);
         Ok(gate)
     }
 
@@ -195,7 +195,7 @@ impl PolicyGate {
         &self.evaluator.state
     }
 
-    fn switch_scope(&mut self, now: Timestamp) {
+    fn switch_decision_cache_scope(&mut self, now: Timestamp) {
         self.changes.version += 1;
         self.evaluator.scope = match &self.evaluator.local_catalog {
             None => self.evaluator.state.get_or_create_scope(
@@ -223,7 +223,7 @@ impl PolicyGate {
     /// Decides `text` without hints, from the cache if possible.
     #[inline]
     fn decide_cached(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
-        if self.evaluator.rolled_back_rows(text).is_some() {
+        if self.evaluator.rolled_back_row_count(text).is_some() {
             return Arc::new(self.evaluator.decide(text, None, now));
         }
         if let Some(decision) = self.evaluator.scope.get_by_text(text) {
@@ -252,7 +252,7 @@ impl PolicyGate {
             && !self.evaluator.state.policies.needs_row_estimates()
         {
             self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
-                self.evaluator.shape_template(&decision, now)
+                self.evaluator.build_shape_cache_template(&decision, now)
             });
         }
         decision
@@ -278,12 +278,12 @@ impl StatementEvaluator {
     }
 
     fn sensitive_columns(&self) -> &SensitiveColumns {
-        self.local_catalog.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
+        self.local_catalog.as_ref().map_or(self.state.sensitive_column_set(), |own| &own.sensitive)
     }
 
     /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
     #[inline]
-    fn rolled_back_rows(&self, text: &[u8]) -> Option<u64> {
+    fn rolled_back_row_count(&self, text: &[u8]) -> Option<u64> {
         self.earlier.as_ref()?.rolled_back.rows_changed_by(text)
     }
 }
@@ -322,7 +322,7 @@ impl Gate for PolicyGate {
     }
 
     fn pre_approved_changes(&self) -> Vec<Arc<ApprovedChange>> {
-        self.usable_changes()
+        self.usable_pre_approved_changes()
     }
 
     fn dependency_digests(
@@ -334,7 +334,7 @@ impl Gate for PolicyGate {
     }
 
     fn reads_masked(&self, facts: &StatementFacts) -> bool {
-        self.evaluator.reads_masked(facts)
+        self.evaluator.reads_masked_columns(facts)
     }
 
     fn submission_decision(
@@ -347,20 +347,18 @@ impl Gate for PolicyGate {
             statements: 1,
             ..StatementFacts::default()
         };
-        Arc::new(
-            self.evaluator.plain_decision(
-                &decision.text,
-                DecisionOutcome::new(facts, policy, decision.sqlstate),
-            ),
-        )
+        Arc::new(self.evaluator.decision_without_relations(
+            &decision.text,
+            DecisionOutcome::new(facts, policy, decision.sqlstate),
+        ))
     }
 
     fn decide_as_if_defined(&self, decision: &PostgresDecision) -> Decision {
-        self.evaluator.decide_as_if_defined(decision)
+        self.evaluator.decide_assuming_objects_exist(decision)
     }
 
     fn locking_statements(&self, decision: &PostgresDecision) -> Option<Vec<String>> {
-        Some(self.evaluator.basis_inputs().locking_statements(decision))
+        Some(self.evaluator.basis_inputs().sql_to_lock_dependencies(decision))
     }
 
     fn decide_execute(
@@ -399,7 +397,8 @@ impl Gate for PolicyGate {
             writ_decision::builtin_denial("protocol", denial, self.evaluator.state.config.epoch);
         let facts = opaque_facts(OpaqueReason::Limit(what.to_owned()));
         Arc::new(
-            self.evaluator.plain_decision(b"", DecisionOutcome::new(facts, decision, sqlstate)),
+            self.evaluator
+                .decision_without_relations(b"", DecisionOutcome::new(facts, decision, sqlstate)),
         )
     }
 
@@ -411,7 +410,7 @@ impl Gate for PolicyGate {
                     masks,
                     schema,
                     relation,
-                ) || self.evaluator.forbids_whole_row(schema, relation, masks)
+                ) || self.evaluator.forbids_reading_all_columns(schema, relation, masks)
             }
             Err(_) => true,
         }
@@ -435,7 +434,7 @@ impl Gate for PolicyGate {
             (_, None) => self.decide(&before.text, now),
         };
         let decision =
-            crate::omitted_masks::rewrite_for_values(self, decision, &before.parameters, now);
+            crate::omitted_masks::rewrite_for_bind_values(self, decision, &before.parameters, now);
         self.set_names(SessionNames::clone(&here));
         (self.changes.version, self.evaluator.connection.is_on_main_login) =
             (stamp, is_on_main_login);
@@ -472,7 +471,7 @@ impl Gate for PolicyGate {
         };
         if names != *self.evaluator.names {
             self.evaluator.names = Arc::new(names);
-            self.switch_scope(self.evaluator.now);
+            self.switch_decision_cache_scope(self.evaluator.now);
         }
     }
 
@@ -480,7 +479,7 @@ impl Gate for PolicyGate {
         decision.row_estimate.is_none()
             && self.evaluator.state.policies.needs_row_estimates()
             && !matches!(decision.policy.verdict, Verdict::Deny(_))
-            && can_estimate(&decision.facts)
+            && can_planner_estimate_rows(&decision.facts)
     }
 
     fn decide_with_estimate(
@@ -491,7 +490,7 @@ impl Gate for PolicyGate {
     ) -> Arc<PostgresDecision> {
         let decision = Arc::new(self.evaluator.decide(text, Some(rows), now));
         if !self.evaluator.embeds_session_label(&decision.facts)
-            && self.evaluator.rolled_back_rows(text).is_none()
+            && self.evaluator.rolled_back_row_count(text).is_none()
         {
             self.evaluator.scope.cache_by_text(&decision);
         }
@@ -523,11 +522,11 @@ impl Gate for PolicyGate {
     }
 
     fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
-        self.evaluator.retained_columns(facts)
+        self.evaluator.columns_read_with_masks(facts)
     }
 
     fn is_mask_stricter(&self, taken: &RetainedColumn) -> bool {
-        self.evaluator.is_mask_stricter(taken)
+        self.evaluator.is_mask_stricter_than_when_read(taken)
     }
 
     fn counts_usage(&self) -> bool {
@@ -539,7 +538,7 @@ impl Gate for PolicyGate {
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
         let facts = &*decision.facts;
         if !facts.defined.creates.is_empty() {
-            self.evaluator.note_created(facts);
+            self.evaluator.note_created_relations(facts);
         }
         if let Some(delegated) = &self.evaluator.authorization.client().delegated {
             let earlier = self.evaluator.earlier.get_or_insert_default();
@@ -600,7 +599,7 @@ impl Gate for PolicyGate {
     fn set_local_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
         self.evaluator.local_catalog =
             read.map(|read| SessionLocalCatalog::parse(read, &self.evaluator.state)).transpose()?;
-        self.switch_scope(self.evaluator.now);
+        self.switch_decision_cache_scope(self.evaluator.now);
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 
 use super::connection::database_removed_denial;
 use super::state::DatabaseState;
-use super::{PolicyGate, basis, cache_period};
+use super::{PolicyGate, basis, decision_cache_period_number};
 use crate::policy_gate::StatementEvaluator;
 
 /// How the inputs to a session's decisions have changed.
@@ -20,7 +20,7 @@ pub(super) struct InputChanges {
 }
 
 /// Returns the classifications that people have set. Unlike the known columns, they do not follow a rename.
-fn configured_overrides(
+fn manual_classifications(
     state: &super::DatabaseState,
 ) -> impl Iterator<Item = &ColumnClassification> {
     let all = state.config.classifications.get(&state.database.name).into_iter().flatten();
@@ -30,7 +30,7 @@ fn configured_overrides(
 impl PolicyGate {
     /// Returns the limits and the notices of a session that starts now.
     #[must_use]
-    pub fn session_terms(&self) -> writ_model::limits::SessionTerms {
+    pub fn session_limits_and_notices(&self) -> writ_model::limits::SessionTerms {
         self.evaluator.state.policies.session_terms(
             &self.evaluator.state.policy_inputs().subject(self.evaluator.authorization.actor()),
             &self.evaluator.authorization.request_context(self.evaluator.now),
@@ -43,7 +43,7 @@ impl PolicyGate {
         if self.evaluator.authorization.client().delegated.is_some()
             && self.evaluator.authorization.refresh_delegation_tags(now)?
         {
-            self.switch_scope(now);
+            self.switch_decision_cache_scope(now);
         }
         // Fast path for messages that arrive together: nothing has changed.
         if now == self.evaluator.now
@@ -54,7 +54,8 @@ impl PolicyGate {
         }
         self.evaluator.now = now;
         let stale = self.staleness(now);
-        let as_before = cache_period(&self.evaluator.state, now) == self.evaluator.period
+        let as_before = decision_cache_period_number(&self.evaluator.state, now)
+            == self.evaluator.period
             && stale == self.evaluator.stale
             && !self.evaluator.authorization.actor().has_expired_membership(now);
         if as_before && self.source.is_newest(&self.evaluator.state) {
@@ -62,7 +63,7 @@ impl PolicyGate {
         }
         let state = self.source.state().ok_or_else(|| database_removed_denial().reason)?;
         let stale = stale.with_freshness(self.source.catalog_freshness(false));
-        if as_before && !stale.needs_reload() && self.evaluator.is_unaffected_by(&state) {
+        if as_before && !stale.needs_reload() && self.evaluator.has_same_decision_inputs(&state) {
             self.evaluator.state = state;
             return Ok(());
         }
@@ -71,11 +72,11 @@ impl PolicyGate {
         {
             return Err(format!("the {} {change}", self.evaluator.login.as_str()));
         }
-        let period = cache_period(&state, now);
+        let period = decision_cache_period_number(&state, now);
         self.changes.has_access_changed |= (period != self.evaluator.period
             && state.policies.depends_on_time())
             || state.config.policies != self.evaluator.state.config.policies
-            || !configured_overrides(&state).eq(configured_overrides(&self.evaluator.state));
+            || !manual_classifications(&state).eq(manual_classifications(&self.evaluator.state));
         // E5: never go back to an older epoch.
         if state.config.epoch >= self.evaluator.state.config.epoch {
             self.evaluator.state = state;
@@ -84,11 +85,11 @@ impl PolicyGate {
         if self.evaluator.authorization.reauthorize(self.evaluator.state.policy_inputs(), now)? {
             self.changes.has_access_changed = true;
             self.evaluator.chain_digest =
-                Arc::new(basis::chain_digest(self.evaluator.authorization.actor()));
+                Arc::new(basis::delegation_chain_digest(self.evaluator.authorization.actor()));
         }
         self.evaluator.stale = stale;
-        self.switch_scope(now);
-        let login = self.evaluator.needed_login();
+        self.switch_decision_cache_scope(now);
+        let login = self.evaluator.least_privileged_login();
         if login != self.evaluator.login {
             let login = login.as_str();
             return Err(format!(
@@ -101,7 +102,7 @@ impl PolicyGate {
 
 impl StatementEvaluator {
     /// Returns true if `state` changes none of this session's decision inputs (E5).
-    fn is_unaffected_by(&self, state: &DatabaseState) -> bool {
+    fn has_same_decision_inputs(&self, state: &DatabaseState) -> bool {
         state.config.epoch >= self.state.config.epoch
             && state.shares_cache_with(&self.state)
             && self.authorization.has_same_actor(&state.config, self.now)

@@ -8,7 +8,7 @@ use crate::policy_gate::StatementEvaluator;
 
 impl StatementEvaluator {
     /// Returns the columns that a statement with these facts reads, with their current masking.
-    pub(super) fn retained_columns(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
+    pub(super) fn columns_read_with_masks(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
         let mut taken = Vec::new();
         for read in &facts.reads {
             let Some(relation) = self.catalog().relation_by_oid(read.oid) else { continue };
@@ -28,7 +28,7 @@ impl StatementEvaluator {
     }
 
     /// Returns true if the column is masked more strictly now than when it was read.
-    pub(super) fn is_mask_stricter(&self, taken: &RetainedColumn) -> bool {
+    pub(super) fn is_mask_stricter_than_when_read(&self, taken: &RetainedColumn) -> bool {
         let relation = self.catalog().relation_by_oid(taken.relation);
         let column = relation.and_then(|r| r.columns.iter().find(|c| c.number == taken.column));
         match relation.zip(column) {

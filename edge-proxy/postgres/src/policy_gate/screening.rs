@@ -82,7 +82,7 @@ impl StatementEvaluator {
 }
 
 /// Returns the columns that a statement updates and that are screened for the principal.
-pub(super) fn updated_screened_columns(
+pub(super) fn screened_columns_updated_by(
     evaluator: &StatementEvaluator,
     facts: &StatementFacts,
     now: Timestamp,

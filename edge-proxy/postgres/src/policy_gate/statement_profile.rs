@@ -35,10 +35,10 @@ pub(super) fn build_decision(
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
         kinds: facts.kinds.iter().copied().collect(),
-        reads: recorded_relations(&facts.reads, masks, sensitive),
-        writes: recorded_relations(&facts.writes, masks, sensitive),
+        reads: relations_for_audit_record(&facts.reads, masks, sensitive),
+        writes: relations_for_audit_record(&facts.writes, masks, sensitive),
         functions: facts.functions.iter().cloned().collect(),
-        opaque: facts.opaque.iter().map(opaque_part).collect(),
+        opaque: facts.opaque.iter().map(opaque_reason_to_record).collect(),
         decision: DecisionKind::Deny,
         rules: Vec::new(),
         reason: String::new(),
@@ -55,12 +55,12 @@ pub(super) fn build_decision(
     let redact_binds = touched.iter().any(|c| !c.tag.is_empty())
         || facts.opaque.iter().any(may_use_unlisted_columns)
         || may_copy_sensitive(&policy, &facts);
-    profile.text = recorded_text(text, &facts, redact_binds);
+    profile.text = sql_for_audit_record(text, &facts, redact_binds);
     if redact_binds {
         redact_profile(&mut profile, &facts);
     }
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
-    merge_writes(&mut profile.writes, recorded_relations(by_triggers, masks, sensitive));
+    merge_writes(&mut profile.writes, relations_for_audit_record(by_triggers, masks, sensitive));
     PostgresDecision {
         guesses_per_row: masks
             .leaked_bits_per_changed_row(&facts)
@@ -150,11 +150,12 @@ fn may_use_unlisted_columns(why: &OpaqueReason) -> bool {
 /// Removes the values that a message quotes from the statement.
 pub(super) fn redact_quoted_values(words: &str, facts: &StatementFacts) -> String {
     let of_parser = words.split(" at or near ").next().unwrap_or_default();
-    misquoted_values(facts).fold(of_parser.to_owned(), |words, name| words.replace(name, "…"))
+    identifiers_resembling_values(facts)
+        .fold(of_parser.to_owned(), |words, name| words.replace(name, "…"))
 }
 
 /// Returns the unresolved identifiers that look like double-quoted values and not like names.
-fn misquoted_values(facts: &StatementFacts) -> impl Iterator<Item = &str> {
+fn identifiers_resembling_values(facts: &StatementFacts) -> impl Iterator<Item = &str> {
     let unknown = facts.opaque.iter().filter_map(|why| match why {
         OpaqueReason::UnknownColumn(name) | OpaqueReason::UnknownRelation(name) => Some(&**name),
         _ => None,
@@ -168,7 +169,7 @@ fn misquoted_values(facts: &StatementFacts) -> impl Iterator<Item = &str> {
 
 /// Returns the SQL to record. A statement that sets a password is redacted entirely. With
 /// `hides_values`, literals are removed, as bind values are.
-fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> TextValue {
+fn sql_for_audit_record(text: &[u8], facts: &StatementFacts, hides_values: bool) -> TextValue {
     let sets_secret = facts
         .kinds
         .iter()
@@ -195,12 +196,12 @@ fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> Tex
         .and_then(writ_sql::redact_literals)
         .map(|shown| {
             let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
-            misquoted_values(facts).fold(shown, hide)
+            identifiers_resembling_values(facts).fold(shown, hide)
         })
         .map_or(TextValue::Redacted, TextValue::Clear)
 }
 
-fn recorded_relations<'a>(
+fn relations_for_audit_record<'a>(
     relations: impl IntoIterator<Item = &'a RelationUse>,
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
@@ -244,7 +245,7 @@ fn masked_columns(reads: &[record::RelationUse]) -> Vec<String> {
         .collect()
 }
 
-fn opaque_part(reason: &writ_model::OpaqueReason) -> OpaquePart {
+fn opaque_reason_to_record(reason: &writ_model::OpaqueReason) -> OpaquePart {
     OpaquePart { reason: reason.as_str().to_owned(), detail: reason.detail().to_owned() }
 }
 

@@ -16,7 +16,7 @@ impl<G: Gate> Session<G> {
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
         let (state, decision) =
             current_activity(&self.protocol.replies, &self.lease, &self.enforcer);
-        let shown = decision.and_then(recorded_text);
+        let shown = decision.and_then(redacted_sql_to_show);
         let text = shown.map_or_else(String::new, |text| truncate_text(text, text_bytes_max));
         ActivitySnapshot { state, statement_count: self.enforcer.recorder.statement_count(), text }
     }
@@ -55,7 +55,7 @@ fn current_activity<'s>(
 
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it
 /// needs no redaction.
-fn recorded_text(decision: &PostgresDecision) -> Option<&[u8]> {
+fn redacted_sql_to_show(decision: &PostgresDecision) -> Option<&[u8]> {
     let whole = || {
         (decision.profile.is_sql_recorded() && !decision.redact_binds).then_some(&*decision.text)
     };

@@ -16,12 +16,12 @@ use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::approval::pre_approval::evaluate_change;
+use crate::session::approval::pre_approval::evaluate_proposed_change;
 use crate::session::approval::{deployment, dry_run, template};
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::routing;
-use crate::session::masking::rollback_oracle::charge_upfront_guesses;
-use crate::session::protocol::transaction_block::may_end_block;
+use crate::session::masking::rollback_oracle::charge_guesses_before_forwarding;
+use crate::session::protocol::transaction_block::may_end_transaction_block;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
@@ -45,7 +45,7 @@ pub(crate) struct CurrentMessage<'a, 'c, G> {
 
 impl<G: Gate> Session<G> {
     #[inline]
-    pub(crate) fn engine<'a, 'c>(
+    pub(crate) fn admission_engine<'a, 'c>(
         &'a mut self,
         protocol: ProtocolKind,
         bind: Option<BindParameters<'a>>,
@@ -62,7 +62,10 @@ impl<G: Gate> Session<G> {
         bind: Option<BindParameters<'_>>,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        writ_enforcement::try_admit_statement(&mut self.engine(protocol, bind, cx), decision)
+        writ_enforcement::try_admit_statement(
+            &mut self.admission_engine(protocol, bind, cx),
+            decision,
+        )
     }
 
     /// See [`writ_enforcement::abandon`].
@@ -72,7 +75,7 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
         writ_enforcement::abandon_pending_admission(
-            &mut self.engine(ProtocolKind::Simple, None, cx),
+            &mut self.admission_engine(ProtocolKind::Simple, None, cx),
             reason,
         )
     }
@@ -137,10 +140,13 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let argument =
             |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
         let change = match argument(REQUEST_SQL_PREFIX) {
-            Some(file) => evaluate_change(gate, &file, cx.now, login),
-            None => {
-                template::evaluate_template(gate, &argument(PROPOSAL_SQL_PREFIX)?, cx.now, enforcer)
-            }
+            Some(file) => evaluate_proposed_change(gate, &file, cx.now, login),
+            None => template::evaluate_proposed_template(
+                gate,
+                &argument(PROPOSAL_SQL_PREFIX)?,
+                cx.now,
+                enforcer,
+            ),
         };
         Some(change.map(|change| {
             let policy = Decision {
@@ -164,13 +170,13 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 NO_HINT,
             ));
         }
-        match deployment::drops_no_data(session, decision, cx) {
+        match deployment::poll_destroys_no_data(session, decision, cx) {
             None => HoldCheck::Wait,
             Some(true) => HoldCheck::DropsNoData,
             // The statement's position in a change depends on whether the earlier statements have run.
             Some(false)
                 if !session.gate.pre_approved_changes().is_empty()
-                    && !session.protocol.replies.poll_drained(cx) =>
+                    && !session.protocol.replies.check_all_answered_or_flush(cx) =>
             {
                 HoldCheck::Wait
             }
@@ -180,7 +186,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
 
     fn plan_hold(&mut self, decision: &PostgresDecision, may_reuse: bool) -> HoldPlan {
         let (session, bind) = (&mut *self.session, self.bind);
-        let executes = session.protocol.prepared.executed_texts(decision);
+        let executes = session.protocol.prepared.prepared_sql_executed_by(decision);
         let mut shown = approver_view(
             &decision.text,
             &executes,
@@ -193,8 +199,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         }
         shown.statement.insert_str(0, &session.changes.settings.approver_preamble());
         let purpose = match may_reuse {
-            true => session.approval_purpose(decision, bind, &mut shown),
-            false => session.changes.purpose_without_change(
+            true => session.choose_approval_kind(decision, bind, &mut shown),
+            false => session.changes.choose_new_approval_kind(
                 decision,
                 bind,
                 &mut shown,
@@ -213,7 +219,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
 
     fn basis(&self, decision: &PostgresDecision) -> BasisDigest {
         let session = &*self.session;
-        session.gate.basis(decision, &session.protocol.prepared.executed_texts(decision))
+        session.gate.basis(decision, &session.protocol.prepared.prepared_sql_executed_by(decision))
     }
 
     fn dry_run(
@@ -232,7 +238,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         decision: &PostgresDecision,
     ) -> Option<Result<(), String>> {
         let Self { session, cx, protocol, .. } = self;
-        routing::route_and_recheck(session, held, decision, *protocol, cx)
+        routing::route_and_recheck_approved(session, held, decision, *protocol, cx)
     }
 
     fn impact(&self, decision: &PostgresDecision) -> Option<Impact> {
@@ -242,8 +248,8 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     fn may_commit(&self, decision: &PostgresDecision) -> bool {
         let protocol = &self.session.protocol;
         // A statement that was admitted at Bind could commit later, without another admission.
-        may_end_block(&decision.facts)
-            || !protocol.replies.is_inside_block()
+        may_end_transaction_block(&decision.facts)
+            || !protocol.replies.is_inside_transaction_block()
             || protocol.has_recorded_binds()
     }
 
@@ -252,7 +258,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let Self { session, cx, .. } = self;
         let Session { gate, enforcer, protocol, .. } = session;
         if kind != AdmissionKind::Covered {
-            charge_upfront_guesses(gate, decision, cx);
+            charge_guesses_before_forwarding(gate, decision, cx);
         }
         if kind == AdmissionKind::Approved {
             let portals = &protocol.prepared.portals;

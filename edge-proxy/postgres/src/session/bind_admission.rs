@@ -19,7 +19,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::session::PostgresEnforcer;
 use crate::session::login_change::LoginState;
 use crate::session::protocol::ProtocolState;
-use crate::session::running::finish_statement;
+use crate::session::running::record_statement_outcome;
 use crate::wire::frame::BindParameters;
 
 /// The permit and the record that a bound statement keeps for its first Execute.
@@ -41,7 +41,7 @@ impl<G: Gate> Session<G> {
         let runs = !facts.functions.is_empty()
             && facts.may_run_user_code()
             && !matches!(decision.policy.verdict, Verdict::Deny(_));
-        if !runs && !routing::is_admitted_at_bind(&self.login, decision, &self.gate) {
+        if !runs && !routing::needs_approval_before_bind(&self.login, decision, &self.gate) {
             return match self.admit_for_prepare(decision, cx) {
                 AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
                 AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
@@ -80,7 +80,7 @@ impl ProtocolState {
     }
 
     /// Admits the first Execute of a portal whose statement was recorded at Bind.
-    pub(crate) fn take_recorded_bind(
+    pub(crate) fn take_admission_recorded_at_bind(
         &mut self,
         portal: &[u8],
         decision: &Arc<PostgresDecision>,
@@ -107,12 +107,12 @@ impl ProtocolState {
         cx: &mut StepContext<'_>,
     ) {
         if self.has_recorded_binds() {
-            self.drain_recorded_binds(gate, login, enforcer, cx);
+            self.finish_binds_as_cancelled(gate, login, enforcer, cx);
         }
     }
 
     #[cold]
-    fn drain_recorded_binds(
+    fn finish_binds_as_cancelled(
         &mut self,
         gate: &impl Gate,
         login: &mut LoginState,
@@ -120,7 +120,7 @@ impl ProtocolState {
         cx: &mut StepContext<'_>,
     ) {
         while let Some((_, (_, run))) = self.recorded_binds.pop_front() {
-            finish_statement(gate, &run, true, &mut self.prepared, login, enforcer, cx);
+            record_statement_outcome(gate, &run, true, &mut self.prepared, login, enforcer, cx);
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct SeriesProgress {
 
 impl SeriesProgress {
     #[inline]
-    pub(crate) fn note_completed(&mut self, facts: &StatementFacts) {
+    pub(crate) fn note_statement_completed(&mut self, facts: &StatementFacts) {
         self.has_written |= may_change_data(facts);
         self.has_ended_transaction |= facts.session.contains(&SessionEffect::TransactionEnd);
     }
@@ -35,7 +35,7 @@ impl SeriesProgress {
 
 /// Returns true if the server can commit a change without a further message from the edge.
 #[must_use]
-pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
+pub fn may_commit_in_flight_write<G: Gate>(session: &Session<G>) -> bool {
     match session
         .enforcer
         .usage
@@ -75,17 +75,18 @@ pub fn may_commit<G: Gate>(session: &Session<G>) -> bool {
                 && !is_rollback
                 && (has_written || replies.transaction != TransactionStatus::Idle);
             is_idle |= is_rollback;
-            commits || (is_idle && has_written && ends_series(pending))
+            commits || (is_idle && has_written && ends_query_or_series(pending))
         })
 }
 
 /// Returns true if a change can commit in a later query or series than the running one. A cancel request does not stop it.
 #[must_use]
-pub fn has_queued_change<G: Gate>(session: &Session<G>) -> bool {
-    let later = session.protocol.replies.pending.iter().skip_while(|it| !ends_series(it)).skip(1);
+pub fn has_queued_write<G: Gate>(session: &Session<G>) -> bool {
+    let later =
+        session.protocol.replies.pending.iter().skip_while(|it| !ends_query_or_series(it)).skip(1);
     let mut facts =
         later.filter_map(PendingReply::running_statement).map(|run| &run.decision.facts);
-    may_commit(session)
+    may_commit_in_flight_write(session)
         && facts
             .any(|it| may_change_data(it) || it.session.contains(&SessionEffect::TransactionEnd))
 }
@@ -95,18 +96,18 @@ fn may_change_data(facts: &StatementFacts) -> bool {
     facts.may_write() || !facts.opaque.is_empty()
 }
 
-fn ends_series(pending: &PendingReply) -> bool {
+fn ends_query_or_series(pending: &PendingReply) -> bool {
     matches!(pending, PendingReply::Query(_) | PendingReply::Sync)
 }
 
-/// Replaces [`Session::on_upstream`] in a closing session. It passes on only the completed statements of the first query
+/// Replaces [`Session::on_upstream_bytes`] in a closing session. It passes on only the completed statements of the first query
 /// or series. Returns the number of bytes consumed, and true once the session should end.
-pub fn on_upstream<G: Gate>(
+pub fn on_upstream_while_closing<G: Gate>(
     session: &mut Session<G>,
     input: &[u8],
     cx: &mut StepContext<'_>,
 ) -> (usize, bool) {
-    if !may_commit(session) {
+    if !may_commit_in_flight_write(session) {
         return (0, true);
     }
     let (mut at, mut completed) =
@@ -118,12 +119,12 @@ pub fn on_upstream<G: Gate>(
         match header.tag {
             b'C' => completed = at,
             b'Z' => {
-                let used = session.on_upstream(input.get(..at).unwrap_or_default(), cx);
+                let used = session.on_upstream_bytes(input.get(..at).unwrap_or_default(), cx);
                 return (used, used == at);
             }
             b'E' if completed > 0 => {
                 return (
-                    session.on_upstream(input.get(..completed).unwrap_or_default(), cx),
+                    session.on_upstream_bytes(input.get(..completed).unwrap_or_default(), cx),
                     false,
                 );
             }
@@ -150,7 +151,7 @@ fn note_series_failed(replies: &mut ReplyTracker) {
         {
             run.note_error(sqlstate::ADMIN_SHUTDOWN.0.as_bytes());
         }
-        if ends_series(pending) {
+        if ends_query_or_series(pending) {
             break;
         }
     }
@@ -162,7 +163,7 @@ pub(super) fn unknown_outcome_error<G: Gate>(
     session: &mut Session<G>,
     message: &DiagnosticMessage,
 ) -> Option<DiagnosticMessage> {
-    if !may_commit(session) {
+    if !may_commit_in_flight_write(session) {
         return None;
     }
     for pending in &mut session.protocol.replies.pending {

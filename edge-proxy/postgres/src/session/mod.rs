@@ -17,7 +17,7 @@ mod protocol;
 mod running;
 
 use approval::pre_approval::ChangeTracker;
-pub use approval::settings::can_change_meaning;
+pub use approval::settings::can_change_sql_meaning;
 use freshness::{CatalogReloadState, FreshnessTracker};
 pub use masking::running_access::{lost_access_reason, write_grace_period};
 use pooling::lease::ConnectionLease;
@@ -145,7 +145,7 @@ impl<G: Gate> Session<G> {
 
     /// Returns true if any forwarded message is still unanswered.
     #[must_use]
-    pub fn is_running(&self) -> bool {
+    pub fn has_pending_replies(&self) -> bool {
         !self.protocol.replies.pending.is_empty()
     }
 
@@ -157,7 +157,7 @@ impl<G: Gate> Session<G> {
         // COPY FROM STDIN would wait for data forever. `drained` sends Flush, without which replies
         // would not arrive.
         if self.protocol.replies.copy_in == CopyInState::Running
-            || self.protocol.replies.poll_drained(cx)
+            || self.protocol.replies.check_all_answered_or_flush(cx)
         {
             self.on_client_closed(cx);
         }
@@ -216,8 +216,8 @@ impl<G: Gate> Session<G> {
 
     /// Sets the size limit in bytes for a message that has not fully arrived. The caller lowers it
     /// when memory is short. It is never less than [`CONTROL_BYTES_MAX`].
-    pub fn set_message_limit(&mut self, bytes: usize) {
-        self.protocol.frames.set_message_limit(bytes);
+    pub fn set_message_size_limit(&mut self, bytes: usize) {
+        self.protocol.frames.set_message_size_limit(bytes);
     }
 
     /// Returns the reason that the session ended, if it has.
@@ -233,20 +233,20 @@ impl<G: Gate> Session<G> {
         self.protocol.replies.is_idle() && !self.enforcer.admission.is_pending()
     }
 
-    /// Reports that the journal is durable up to `seq`. Call [`Session::on_client`] afterwards to
+    /// Reports that the journal is durable up to `seq`. Call [`Session::on_client_bytes`] afterwards to
     /// resume a waiting statement.
     pub fn on_durable(&mut self, seq: u64) {
         self.enforcer.recorder.on_durable(seq);
     }
 
-    /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client`] afterwards.
-    pub fn on_reload_done(&mut self) {
+    /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client_bytes`] afterwards.
+    pub fn on_catalog_reloaded(&mut self) {
         self.freshness.stale.awaiting_reload = false;
         self.freshness.reload = CatalogReloadState::Done;
     }
 
     /// Delivers an update on the approval request of statement `number`. Call
-    /// [`Session::on_client`] afterwards.
+    /// [`Session::on_client_bytes`] afterwards.
     pub fn on_approval(&mut self, number: u64, news: ApprovalUpdate, cx: &mut StepContext<'_>) {
         if let Some(notice) = self.enforcer.admission.on_approval(number, news) {
             notice.write_encoded(self.protocol.charset, b'N', &mut cx.out.to_client);
@@ -254,17 +254,17 @@ impl<G: Gate> Session<G> {
     }
 
     /// Handles a cancel request from the client. Returns true if it must also be sent to the
-    /// server. Call [`Session::on_client`] afterwards, because a wait for a connection may have
+    /// server. Call [`Session::on_client_bytes`] afterwards, because a wait for a connection may have
     /// ended.
     pub fn on_cancel(&mut self, cx: &mut StepContext<'_>) -> bool {
-        if self.lease.cancel_waiting(&self.enforcer) {
+        if self.lease.cancel_wait_for_connection(&self.enforcer) {
             return false;
         }
         let Some(event) = self.enforcer.admission.on_cancel() else {
             return self.protocol.replies.runs_client_statement();
         };
-        self.engine(ProtocolKind::Simple, None, cx).emit(event);
-        self.freshness.is_locking()
+        self.admission_engine(ProtocolKind::Simple, None, cx).emit(event);
+        self.freshness.is_acquiring_locks()
     }
 
     /// The server's connection ended.
@@ -329,11 +329,11 @@ impl<G: Gate> Session<G> {
         self.lease.clear_wait_if_admitting(&self.enforcer);
         self.abandon_admission("the session ended", cx);
         self.masking.guesses.charge_at_session_end(&self.gate, &self.protocol.replies, cx);
-        self.finish_abandoned(cx);
+        self.record_in_flight_as_cancelled(cx);
         cx.out.effects.push(Effect::End(reason));
     }
 
-    pub(crate) fn end_on_violation(&mut self, what: &str, cx: &mut StepContext<'_>) {
+    pub(crate) fn end_on_protocol_violation(&mut self, what: &str, cx: &mut StepContext<'_>) {
         let message = DiagnosticMessage::fatal(
             sqlstate::PROTOCOL_VIOLATION,
             format!("protocol violation: {what}"),

@@ -18,7 +18,7 @@ use crate::session::RequestHandler;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
-use crate::session::protocol::client_encoding::refuse_ambiguous_name;
+use crate::session::protocol::client_encoding::refuse_non_ascii_name;
 use crate::session::protocol::execute::ExecuteMessage;
 use crate::wire::frame;
 
@@ -103,14 +103,16 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'Q' => {
                 frame::query_text(body).map(|text| self.run_pipeline(QueryMessage(text), whole, cx))
             }
-            b'P' => frame::read_parse(body).map(|parse| self.run_pipeline(parse, whole, cx)),
+            b'P' => {
+                frame::read_parse_message(body).map(|parse| self.run_pipeline(parse, whole, cx))
+            }
             b'B' => frame::read_bind(body).map(|bind| self.run_pipeline(bind, whole, cx)),
             b'E' => {
                 ExecuteMessage::parse(body).map(|execute| self.run_pipeline(execute, whole, cx))
             }
             _ => frame::read_function_call(body).map(|call| self.run_pipeline(call, whole, cx)),
         };
-        taken.unwrap_or_else(|| self.reject_malformed(tag, cx))
+        taken.unwrap_or_else(|| self.end_on_malformed_message(tag, cx))
     }
 
     /// Runs a request through the pipeline.
@@ -121,8 +123,8 @@ impl<G: Gate> RequestHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         if !request.defined_name().is_ascii() {
-            let refused = refuse_ambiguous_name(&mut self.session.gate);
-            return self.refuse_series(&refused, ProtocolKind::Parse, cx);
+            let refused = refuse_non_ascii_name(&mut self.session.gate);
+            return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
         }
         // No pending reply can affect the message,
         if !request.is_unblocked(self.session, cx) {
@@ -151,7 +153,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
         match request.admit(self.session, &ruled, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
-            AdmissionOutcome::Refuse(run) => send_refused(
+            AdmissionOutcome::Refuse(run) => send_failing_substitute(
                 &mut self.session.protocol,
                 frame_tag(whole),
                 run,
@@ -160,7 +162,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 cx,
             ),
             AdmissionOutcome::Go(permit, run) => {
-                self.session.freshness.note_sent(cx.now, &self.session.protocol.replies);
+                self.session.freshness.note_statement_sent(cx.now, &self.session.protocol.replies);
                 request.send(self.session, permit, (ruled, run), whole, cx);
             }
         }
@@ -175,7 +177,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         match self.session.admit(refused, R::PROTOCOL, None, cx) {
-            AdmissionOutcome::Refuse(run) => send_refused(
+            AdmissionOutcome::Refuse(run) => send_failing_substitute(
                 &mut self.session.protocol,
                 frame_tag(whole),
                 run,
@@ -189,10 +191,14 @@ impl<G: Gate> RequestHandler<'_, G> {
     }
 
     #[cold]
-    pub(crate) fn reject_malformed(&mut self, tag: u8, cx: &mut StepContext<'_>) -> MessageOutcome {
+    pub(crate) fn end_on_malformed_message(
+        &mut self,
+        tag: u8,
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
         let is_series = !matches!(tag, b'Q' | b'F');
         // What was sent before a Query is answered first.
-        if is_series || self.session.protocol.replies.poll_drained(cx) {
+        if is_series || self.session.protocol.replies.check_all_answered_or_flush(cx) {
             let name = match tag {
                 b'Q' => "Query",
                 b'P' => "Parse",
@@ -202,7 +208,7 @@ impl<G: Gate> RequestHandler<'_, G> {
                 b'C' => "Close",
                 _ => "FunctionCall",
             };
-            self.session.end_on_violation(&format!("a malformed {name} message"), cx);
+            self.session.end_on_protocol_violation(&format!("a malformed {name} message"), cx);
         }
         MessageOutcome::Wait
     }
@@ -210,7 +216,7 @@ impl<G: Gate> RequestHandler<'_, G> {
 
 /// Sends a failing message in place of the refused one, so that the server raises the error
 /// (E4).
-pub(crate) fn send_refused(
+pub(crate) fn send_failing_substitute(
     protocol: &mut ProtocolState,
     tag: u8,
     run: RunningStatement,
@@ -218,11 +224,11 @@ pub(crate) fn send_refused(
     lease: &mut ConnectionLease,
     cx: &mut StepContext<'_>,
 ) {
-    freshness.note_sent(cx.now, &protocol.replies);
+    freshness.note_statement_sent(cx.now, &protocol.replies);
     match tag {
-        b'Q' => protocol.send_refused_query(run, lease, cx),
-        b'F' => protocol.replies.send_refused_call(run, cx),
-        _ => protocol.replies.send_refused_series(run, cx),
+        b'Q' => protocol.send_failing_query(run, lease, cx),
+        b'F' => protocol.replies.send_failing_function_call(run, cx),
+        _ => protocol.replies.send_failing_parse(run, cx),
     }
 }
 

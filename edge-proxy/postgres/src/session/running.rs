@@ -15,7 +15,7 @@ pub(crate) type RunningStatement = writ_enforcement::RunningStatement<PostgresDe
 
 impl<G: Gate> Session<G> {
     /// Records every statement still in flight as cancelled when the session ends.
-    pub(crate) fn finish_abandoned(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn record_in_flight_as_cancelled(&mut self, cx: &mut StepContext<'_>) {
         // The error that ended the session is also the running statement's error.
         let put_out = matches!(
             self.end_reason,
@@ -27,7 +27,7 @@ impl<G: Gate> Session<G> {
                 if put_out {
                     run.note_error(sqlstate::ADMIN_SHUTDOWN.0.as_bytes());
                 }
-                finish_statement(
+                record_statement_outcome(
                     &self.gate,
                     &run,
                     true,
@@ -43,7 +43,7 @@ impl<G: Gate> Session<G> {
 
 /// Writes the outcome of `run`.
 #[inline]
-pub(crate) fn finish_statement(
+pub(crate) fn record_statement_outcome(
     gate: &impl Gate,
     run: &RunningStatement,
     cancelled: bool,

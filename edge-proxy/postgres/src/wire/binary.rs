@@ -29,27 +29,27 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
     let mut rest = bytes;
     let written = match oid {
         16 => write!(out, "{}", if bytes == [0] { "f" } else { "t" }),
-        20 => write!(out, "{}", i64::from_be_bytes(exact_bytes(bytes)?)),
-        21 => write!(out, "{}", i16::from_be_bytes(exact_bytes(bytes)?)),
-        23 => write!(out, "{}", i32::from_be_bytes(exact_bytes(bytes)?)),
-        26 => write!(out, "{}", u32::from_be_bytes(exact_bytes(bytes)?)),
-        700 => write!(out, "{}", f32::from_be_bytes(exact_bytes(bytes)?)),
-        701 => write!(out, "{}", f64::from_be_bytes(exact_bytes(bytes)?)),
-        1082 => return write_date(i32::from_be_bytes(exact_bytes(bytes)?), out),
-        1083 => write!(out, "{}", time_of_day(i64::from_be_bytes(exact_bytes(bytes)?))?),
-        1114 => return write_timestamp(i64::from_be_bytes(exact_bytes(bytes)?), "", out),
-        1184 => return write_timestamp(i64::from_be_bytes(exact_bytes(bytes)?), "+00", out),
+        20 => write!(out, "{}", i64::from_be_bytes(to_fixed_array(bytes)?)),
+        21 => write!(out, "{}", i16::from_be_bytes(to_fixed_array(bytes)?)),
+        23 => write!(out, "{}", i32::from_be_bytes(to_fixed_array(bytes)?)),
+        26 => write!(out, "{}", u32::from_be_bytes(to_fixed_array(bytes)?)),
+        700 => write!(out, "{}", f32::from_be_bytes(to_fixed_array(bytes)?)),
+        701 => write!(out, "{}", f64::from_be_bytes(to_fixed_array(bytes)?)),
+        1082 => return write_date(i32::from_be_bytes(to_fixed_array(bytes)?), out),
+        1083 => write!(out, "{}", time_of_day(i64::from_be_bytes(to_fixed_array(bytes)?))?),
+        1114 => return write_timestamp(i64::from_be_bytes(to_fixed_array(bytes)?), "", out),
+        1184 => return write_timestamp(i64::from_be_bytes(to_fixed_array(bytes)?), "+00", out),
         1186 => {
             let micros = i64::from_be_bytes(take_array(&mut rest)?);
             let days = i32::from_be_bytes(take_array(&mut rest)?);
-            let months = i32::from_be_bytes(exact_bytes(rest)?);
+            let months = i32::from_be_bytes(to_fixed_array(rest)?);
             // ISO 8601 format, which PostgreSQL also accepts.
             let (sign, micros) = (if micros < 0 { "-" } else { "" }, micros.unsigned_abs());
             let (seconds, part) = (micros / 1_000_000, micros % 1_000_000);
             write!(out, "P{months}M{days}DT{sign}{seconds}.{part:06}S")
         }
         1700 => return write_numeric(bytes, out),
-        2950 => return write_uuid(exact_bytes(bytes)?, out),
+        2950 => return write_uuid(to_fixed_array(bytes)?, out),
         3802 => return write_string(bytes.strip_prefix(&[1])?, out),
         650 | 869 => return write_inet(bytes, out),
         18 | 19 | 25 | 114 | 142 | 1042 | 1043 => return write_string(bytes, out),
@@ -82,7 +82,7 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
     written.ok()
 }
 
-fn exact_bytes<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
+fn to_fixed_array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }
 
@@ -180,8 +180,8 @@ fn write_uuid(bytes: [u8; 16], out: &mut String) -> Option<()> {
 fn write_inet(bytes: &[u8], out: &mut String) -> Option<()> {
     let [_family, bits, is_network, _length, address @ ..] = bytes else { return None };
     let all = match address.len() {
-        4 => write!(out, "{}", Ipv4Addr::from(exact_bytes::<4>(address)?)).map(|()| 32),
-        16 => write!(out, "{}", Ipv6Addr::from(exact_bytes::<16>(address)?)).map(|()| 128),
+        4 => write!(out, "{}", Ipv4Addr::from(to_fixed_array::<4>(address)?)).map(|()| 32),
+        16 => write!(out, "{}", Ipv6Addr::from(to_fixed_array::<16>(address)?)).map(|()| 128),
         _ => return None,
     };
     if *is_network == 1 || *bits != all.ok()? {
@@ -206,12 +206,17 @@ fn write_array(bytes: &[u8], out: &mut String) -> Option<()> {
     if lengths.is_empty() {
         out.push_str("{}");
     } else {
-        write_dimension(oid, &lengths, &mut rest, out)?;
+        write_array_dimension(oid, &lengths, &mut rest, out)?;
     }
     rest.is_empty().then_some(())
 }
 
-fn write_dimension(oid: u32, lengths: &[usize], rest: &mut &[u8], out: &mut String) -> Option<()> {
+fn write_array_dimension(
+    oid: u32,
+    lengths: &[usize],
+    rest: &mut &[u8],
+    out: &mut String,
+) -> Option<()> {
     let (count, inner) = lengths.split_first()?;
     out.push('{');
     for index in 0..*count {
@@ -219,16 +224,16 @@ fn write_dimension(oid: u32, lengths: &[usize], rest: &mut &[u8], out: &mut Stri
             out.push(',');
         }
         if inner.is_empty() {
-            write_element(oid, rest, out)?;
+            write_array_element(oid, rest, out)?;
         } else {
-            write_dimension(oid, inner, rest, out)?;
+            write_array_dimension(oid, inner, rest, out)?;
         }
     }
     out.push('}');
     Some(())
 }
 
-fn write_element(oid: u32, rest: &mut &[u8], out: &mut String) -> Option<()> {
+fn write_array_element(oid: u32, rest: &mut &[u8], out: &mut String) -> Option<()> {
     let length = i32::from_be_bytes(take_array(rest)?);
     if length == -1 {
         out.push_str("NULL");

@@ -13,13 +13,13 @@ impl BindValues for BindParameters<'_> {
     }
 
     fn count(&self) -> u32 {
-        frame::walk_values(self.tail, |_, _| {}).unwrap_or(0)
+        frame::for_each_bind_value(self.tail, |_, _| {}).unwrap_or(0)
     }
 
     #[inline]
     fn for_each(&self, mut visit: impl FnMut(BindValueRef<'_>)) {
         let mut index = 0;
-        frame::walk_values(self.tail, |binary, value| {
+        frame::for_each_bind_value(self.tail, |binary, value| {
             let readable = |bytes| binary::to_text(self.type_at(index), bytes);
             let readable = value.filter(|_| binary).and_then(readable);
             index += 1;

@@ -52,16 +52,16 @@ pub fn body(frame: &[u8]) -> &[u8] {
 /// Takes a NUL-terminated string off the front of `rest`.
 #[inline]
 pub fn take_cstr<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    take_before(rest.iter().position(|b| *b == 0)?, rest)
+    take_cstr_ending_at(rest.iter().position(|b| *b == 0)?, rest)
 }
 
 /// Like [`take_cstr`], but uses a vectorized search, which is faster for long strings such as SQL.
 fn take_long_cstr<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    take_before(memchr::memchr(0, rest)?, rest)
+    take_cstr_ending_at(memchr::memchr(0, rest)?, rest)
 }
 
 #[inline]
-fn take_before<'a>(end: usize, rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_cstr_ending_at<'a>(end: usize, rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let text = rest.get(..end)?;
     *rest = rest.get(end + 1..)?;
     Some(text)
@@ -131,9 +131,9 @@ pub struct ParseMessage<'a> {
 
 /// Reads a Parse message's body.
 #[must_use]
-pub fn read_parse(body: &[u8]) -> Option<ParseMessage<'_>> {
+pub fn read_parse_message(body: &[u8]) -> Option<ParseMessage<'_>> {
     let mut rest = body;
-    let name = take_name(&mut rest)?;
+    let name = take_truncated_name(&mut rest)?;
     let text = take_long_cstr(&mut rest)?;
     let types = rest;
     let count = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
@@ -145,7 +145,7 @@ pub const NAME_BYTES: usize = 63;
 
 /// Takes a statement or portal name and truncates it as PostgreSQL does, so that the edge and the
 /// server agree on which names are equal (E1).
-fn take_name<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_truncated_name<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let name = take_cstr(rest)?;
     Some(name.get(..NAME_BYTES).unwrap_or(name))
 }
@@ -165,10 +165,10 @@ pub struct BindMessage<'a> {
 #[must_use]
 pub fn read_bind(body: &[u8]) -> Option<BindMessage<'_>> {
     let mut rest = body;
-    let portal = take_name(&mut rest)?;
-    let statement = take_name(&mut rest)?;
+    let portal = take_truncated_name(&mut rest)?;
+    let statement = take_truncated_name(&mut rest)?;
     let tail = rest;
-    walk_values(tail, |_, _| {})?;
+    for_each_bind_value(tail, |_, _| {})?;
     Some(BindMessage { portal, statement, tail })
 }
 
@@ -193,7 +193,7 @@ impl BindParameters<'_> {
 
 /// Returns true if any value of a Bind message may be in binary format.
 #[must_use]
-pub fn has_binary(tail: &[u8]) -> bool {
+pub fn has_binary_bind_values(tail: &[u8]) -> bool {
     let mut rest = tail;
     let formats = take_array(&mut rest).map_or(0, u16::from_be_bytes);
     let codes = rest.chunks_exact(2).take(usize::from(formats));
@@ -202,15 +202,18 @@ pub fn has_binary(tail: &[u8]) -> bool {
 
 /// Calls `each` for every value in a Bind message's tail, with a flag for binary format and the
 /// bytes (`None` for NULL). Returns the number of values, or `None` if the tail is malformed.
-pub fn walk_values<'a>(tail: &'a [u8], each: impl FnMut(bool, Option<&'a [u8]>)) -> Option<u32> {
+pub fn for_each_bind_value<'a>(
+    tail: &'a [u8],
+    each: impl FnMut(bool, Option<&'a [u8]>),
+) -> Option<u32> {
     let mut rest = tail;
-    let count = take_values(&mut rest, each)?;
+    let count = take_bind_values(&mut rest, each)?;
     let results = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
     (rest.len() == results * 2).then_some(count)
 }
 
 /// Takes formats and values off the front of `rest`. Returns how many values there are.
-fn take_values<'a>(
+fn take_bind_values<'a>(
     rest: &mut &'a [u8],
     mut each: impl FnMut(bool, Option<&'a [u8]>),
 ) -> Option<u32> {
@@ -252,7 +255,7 @@ pub fn read_function_call(body: &[u8]) -> Option<FunctionCall> {
     let mut rest = body;
     let oid = u32::from_be_bytes(take_array(&mut rest)?);
     let values = rest;
-    let arguments = take_values(&mut rest, |_, _| {})?;
+    let arguments = take_bind_values(&mut rest, |_, _| {})?;
     let format: [u8; 2] = take_array(&mut rest)?;
     if !rest.is_empty() {
         return None;
@@ -266,17 +269,17 @@ pub fn read_function_call(body: &[u8]) -> Option<FunctionCall> {
 #[must_use]
 pub fn read_execute(body: &[u8]) -> Option<(&[u8], i32)> {
     let mut rest = body;
-    let portal = take_name(&mut rest)?;
+    let portal = take_truncated_name(&mut rest)?;
     let limit = i32::from_be_bytes(take_array(&mut rest)?);
     rest.is_empty().then_some((portal, limit))
 }
 
 /// A Describe or Close message's parts: `S` or `P`, and the name.
 #[must_use]
-pub fn read_target(body: &[u8]) -> Option<(u8, &[u8])> {
+pub fn read_describe_or_close(body: &[u8]) -> Option<(u8, &[u8])> {
     let mut rest = body;
     let [what] = take_array(&mut rest)?;
-    let name = take_name(&mut rest)?;
+    let name = take_truncated_name(&mut rest)?;
     (rest.is_empty() && matches!(what, b'S' | b'P')).then_some((what, name))
 }
 
@@ -317,7 +320,7 @@ pub fn read_data_row(body: &[u8]) -> Option<Vec<Option<&[u8]>>> {
 
 /// Returns the row count of a command tag: the last word of `SELECT 5`, `INSERT 0 3` or `DELETE 2`.
 #[must_use]
-pub fn tag_row_count(tag: &[u8]) -> u64 {
+pub fn command_tag_row_count(tag: &[u8]) -> u64 {
     let digits = tag.rsplit(|b| *b == b' ').next().unwrap_or_default();
     if digits.is_empty() || digits.len() > 19 || !digits.iter().all(u8::is_ascii_digit) {
         return 0;
@@ -352,10 +355,10 @@ mod tests {
     fn all_bind_values_are_visited_and_truncation_is_rejected() {
         let tail = b"\0\x01\0\x01\0\x02\0\0\0\x02hi\xff\xff\xff\xff\0\0";
         let mut seen = Vec::new();
-        assert_eq!(walk_values(tail, |binary, value| seen.push((binary, value))), Some(2));
+        assert_eq!(for_each_bind_value(tail, |binary, value| seen.push((binary, value))), Some(2));
         assert_eq!(seen, vec![(true, Some(&b"hi"[..])), (true, None)]);
-        assert_eq!(walk_values(&tail[..tail.len() - 1], |_, _| {}), None);
-        assert_eq!(walk_values(b"\0\0\0\x01\x7f\xff\xff\xff", |_, _| {}), None);
+        assert_eq!(for_each_bind_value(&tail[..tail.len() - 1], |_, _| {}), None);
+        assert_eq!(for_each_bind_value(b"\0\0\0\x01\x7f\xff\xff\xff", |_, _| {}), None);
     }
 
     #[test]
@@ -364,7 +367,10 @@ mod tests {
         let call = read_function_call(body).expect("a call");
         assert_eq!((call.oid, call.arguments), (954, 1));
         let mut seen = Vec::new();
-        assert_eq!(walk_values(&call.tail, |binary, value| seen.push((binary, value))), Some(1));
+        assert_eq!(
+            for_each_bind_value(&call.tail, |binary, value| seen.push((binary, value))),
+            Some(1)
+        );
         assert_eq!(seen, vec![(true, Some(&b"hi"[..]))]);
         assert_eq!(read_function_call(&body[..body.len() - 1]), None);
         assert_eq!(read_function_call(&[&body[..], b"\0"].concat()), None);
@@ -372,10 +378,10 @@ mod tests {
 
     #[test]
     fn row_count_is_parsed_from_the_command_tag() {
-        assert_eq!(tag_row_count(b"SELECT 5"), 5);
-        assert_eq!(tag_row_count(b"INSERT 0 3"), 3);
-        assert_eq!(tag_row_count(b"CREATE TABLE"), 0);
-        assert_eq!(tag_row_count(b"X 99999999999999999999"), 0);
+        assert_eq!(command_tag_row_count(b"SELECT 5"), 5);
+        assert_eq!(command_tag_row_count(b"INSERT 0 3"), 3);
+        assert_eq!(command_tag_row_count(b"CREATE TABLE"), 0);
+        assert_eq!(command_tag_row_count(b"X 99999999999999999999"), 0);
     }
 
     #[test]

@@ -73,19 +73,19 @@ pub fn framed(tag: u8, out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
 }
 
 /// Appends a Query.
-pub fn query(text: &[u8], out: &mut BytesMut) {
+pub fn query_frame(text: &[u8], out: &mut BytesMut) {
     framed(b'Q', out, |out| cstr(text, out));
 }
 
 /// Appends a FunctionCall with OID 0, which the server rejects in place of a refused call (E4).
 /// Unlike a Query, it keeps the unnamed statement, as the client's call would.
-pub fn refused_call(out: &mut BytesMut) {
+pub fn failing_function_call(out: &mut BytesMut) {
     const OID_FORMATS_ARGUMENTS_FORMAT: [u8; 10] = [0; 10];
     framed(b'F', out, |out| out.extend_from_slice(&OID_FORMATS_ARGUMENTS_FORMAT));
 }
 
 /// Appends a Parse; `types` is the raw count and OIDs.
-pub fn parse(name: &[u8], text: &[u8], types: &[u8], out: &mut BytesMut) {
+pub fn parse_frame(name: &[u8], text: &[u8], types: &[u8], out: &mut BytesMut) {
     framed(b'P', out, |out| {
         cstr(name, out);
         cstr(text, out);
@@ -94,7 +94,7 @@ pub fn parse(name: &[u8], text: &[u8], types: &[u8], out: &mut BytesMut) {
 }
 
 /// Appends a Bind without values, all results as text.
-pub fn bind_plain(portal: &[u8], statement: &[u8], out: &mut BytesMut) {
+pub fn bind_without_values(portal: &[u8], statement: &[u8], out: &mut BytesMut) {
     framed(b'B', out, |out| {
         cstr(portal, out);
         cstr(statement, out);
@@ -103,7 +103,7 @@ pub fn bind_plain(portal: &[u8], statement: &[u8], out: &mut BytesMut) {
 }
 
 /// Appends an Execute without a row limit.
-pub fn execute(portal: &[u8], out: &mut BytesMut) {
+pub fn execute_frame(portal: &[u8], out: &mut BytesMut) {
     framed(b'E', out, |out| {
         cstr(portal, out);
         out.put_i32(0);
@@ -119,7 +119,7 @@ pub fn describe_portal(name: &[u8], out: &mut BytesMut) {
 }
 
 /// Appends a Close of a statement (`S`) or a portal (`P`).
-pub fn close(what: u8, name: &[u8], out: &mut BytesMut) {
+pub fn close_frame(what: u8, name: &[u8], out: &mut BytesMut) {
     framed(b'C', out, |out| {
         out.put_u8(what);
         cstr(name, out);

@@ -30,11 +30,14 @@ pub(super) fn principal_startup_parameters(
         // It could read the key, which also masks other databases.
         return Vec::new();
     }
-    if gate.login() != LoginKind::Main {
+    if gate.login_kind() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
         let without_key = MaskKey::planner_settings_for_masking(gate.has_masked_data());
-        let login =
-            format!("{} {:?}", gate.login().as_str(), gate.state().roles.version(gate.login()));
+        let login = format!(
+            "{} {:?}",
+            gate.login_kind().as_str(),
+            gate.state().roles.version(gate.login_kind())
+        );
         return without_key.chain([(LOGIN_KIND_PARAMETER.to_owned(), login)]).collect();
     }
     let role = gate.role().map(|role| (ROLE_PARAMETER.to_owned(), role.to_owned()));
@@ -49,7 +52,7 @@ pub(super) fn verify_server_reported_role(
     served: &DatabaseHandle,
 ) -> Result<(), ClientRefusal> {
     let database = served.database();
-    match (gate.role(), database.limited_login(gate.login())) {
+    match (gate.role(), database.limited_login(gate.login_kind())) {
         (Some(role), _) if role != database_role => Err(set_role_failed_refusal(
             database.name.as_str(),
             "the server reports a different role",
@@ -57,7 +60,7 @@ pub(super) fn verify_server_reported_role(
         (_, Some(login)) if !database.with_login(login).logs_in_as(database_role) => {
             Err(login_failed_refusal(
                 served,
-                gate.login(),
+                gate.login_kind(),
                 &format!("the session has role {database_role}"),
             ))
         }

@@ -184,7 +184,7 @@ impl ClientAcceptor {
             self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
         let AdmittedClient { gate, login: admitted, link, main_login, greeting: greeted, profile } =
             admitted;
-        let terms = gate.session_terms();
+        let terms = gate.session_limits_and_notices();
         let greeting = greeting::encode_login_success_messages(
             &greeted.parameters,
             entered.registration.process_id,
@@ -204,7 +204,7 @@ impl ClientAcceptor {
             &mut login,
         );
         let encoding = client_encoding(&greeted.parameters);
-        let login_kind = gate.login();
+        let login_kind = gate.login_kind();
         let mut core = match &link {
             UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
             UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
@@ -301,10 +301,12 @@ impl ClientAcceptor {
         let mut parameters =
             asked.into_upstream_parameters(&principal, own, label.as_ref(), gate.is_read_only());
         parameters.extend(backend::principal_startup_parameters(&gate, &self.mask_key));
-        let main_login = (gate.login() == LoginKind::Writer)
+        let main_login = (gate.login_kind() == LoginKind::Writer)
             .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
-        gate.set_own_sessions(self.login.sessions.session_ownership_check(principal.clone()));
-        gate.set_label(label);
+        gate.set_session_ownership_check(
+            self.login.sessions.session_ownership_check(principal.clone()),
+        );
+        gate.set_application_name_label(label);
         let (link, greeting) = tokio::select! {
             biased;
             linked = backend::open_upstream_link(served, (&principal, is_pooled), parameters) => linked?,
@@ -312,12 +314,12 @@ impl ClientAcceptor {
         };
         if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
             deployment.add_backend_pid(cancel_key.process_id);
-            gate.collect_columns(Arc::clone(&deployment.used_columns));
+            gate.track_used_columns(Arc::clone(&deployment.used_columns));
         }
         login.finish_step(LoginTraceStep::Connection);
         let database_role = greeting.names.role.clone();
         backend::verify_server_reported_role(&gate, &database_role, served)?;
-        gate.set_initial_names(&greeting.names, own_path);
+        gate.set_initial_name_resolution(&greeting.names, own_path);
         let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
         Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile })
     }

@@ -367,7 +367,7 @@ impl AuthExchange<'_> {
         let failure = oauthbearer::failure_response(&issuer);
         self.send(&login::sasl_continue(&failure)).await?;
         let last = self.read_sasl_response().await?;
-        Err(oauthbearer::final_error(self.user, last.expose()).into())
+        Err(oauthbearer::error_after_failure_ack(self.user, last.expose()).into())
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), ClientRefusal> {

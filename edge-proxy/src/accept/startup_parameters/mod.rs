@@ -1,7 +1,7 @@
 //! Validates a client's startup parameters, and builds the ones that the edge sends to the
 //! database.
 
-use writ_edge_postgres::can_change_meaning;
+use writ_edge_postgres::can_change_sql_meaning;
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, sanitize_client_name};
 use writ_model::{PrincipalId, SessionId, sqlstate};
@@ -81,7 +81,7 @@ impl ClientParameters {
     /// Returns the settings that can make the same SQL behave differently than in other sessions.
     pub(crate) fn settings_affecting_sql_meaning(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
-        all.filter(|(name, _)| can_change_meaning(name))
+        all.filter(|(name, _)| can_change_sql_meaning(name))
     }
 
     /// Returns true if the client set `search_path`.

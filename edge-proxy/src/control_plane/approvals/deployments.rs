@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tonic::Code;
 use writ_edge_postgres::deployment_report::{
-    DatabaseSnapshot, OBJECTS_QUERY, role_problems, sample_query,
+    DatabaseSnapshot, OBJECTS_QUERY, role_hardening_problems, sample_query,
 };
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::used_columns::UsedColumns;
@@ -246,7 +246,7 @@ impl ApprovalClient {
             tokio::time::sleep(POLL_INTERVAL).await;
             is_running = (self.clock)() < deployment.expires_at
                 && !databases.config().is_some_and(|it| it.is_revoked(id));
-            let uses = followed.used_columns.count();
+            let uses = followed.used_columns.use_count();
             if uses > stored_uses
                 && self
                     .deployments
@@ -310,7 +310,7 @@ async fn build_report(
 ) -> Result<DeploymentReport, String> {
     followed.terminate_backends(served).await?;
     let after = read_definitions_and_samples(served, Some(before), &followed.used_columns).await?;
-    let problems = || served.state().and_then(|state| role_problems(&state));
+    let problems = || served.state().and_then(|state| role_hardening_problems(&state));
     for _ in 0..GRANT_CHECKS_MAX {
         if problems().is_none_or(|it| it.is_empty()) {
             break;
@@ -351,7 +351,7 @@ async fn read_definitions_and_samples(
             snapshot.add_samples(&columns, &rows);
         }
     }
-    for (columns, query) in snapshot.source_search_queries(used) {
+    for (columns, query) in snapshot.copy_source_search_queries(used) {
         if let Ok(rows) = connection.query(&query).await {
             snapshot.add_samples(&columns, &rows);
         }

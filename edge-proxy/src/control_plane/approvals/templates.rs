@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_edge_postgres::policy_gate::{DatabaseStateSource, is_template_intact};
+use writ_edge_postgres::policy_gate::{DatabaseStateSource, are_template_objects_unchanged};
 use writ_model::{ApprovalId, Catalog};
 use writ_proto::v1;
 
@@ -31,7 +31,7 @@ impl ApprovalClient {
                 let Some(database) = databases.get(&template.database) else { continue };
                 let Some(now) = current_catalog(&database) else { continue };
                 if before.get(&template.id).is_some_and(|it| Arc::ptr_eq(it, &now))
-                    || is_template_intact(template, &now)
+                    || are_template_objects_unchanged(template, &now)
                 {
                     intact.insert(template.id.clone(), now);
                     continue;
@@ -39,7 +39,7 @@ impl ApprovalClient {
                 // This edge's catalog may be older than the template.
                 if database.refresh().await
                     && current_catalog(&database)
-                        .is_some_and(|it| !is_template_intact(template, &it))
+                        .is_some_and(|it| !are_template_objects_unchanged(template, &it))
                 {
                     self.suspend_template(&template.id).await;
                 }

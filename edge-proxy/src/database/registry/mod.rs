@@ -480,7 +480,9 @@ impl DatabaseHandle {
             excess: self.roles.excess.lock().clone(),
         };
         let state = match self.state.load_full() {
-            Some(before) => state.with_predecessor(&before, self.watch.catalog_confirmed_at()),
+            Some(before) => {
+                state.with_cache_from_predecessor(&before, self.watch.catalog_confirmed_at())
+            }
             None => state,
         };
         self.state.store(Some(Arc::new(state)));

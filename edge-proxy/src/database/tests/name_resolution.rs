@@ -3,8 +3,8 @@
 use writ_edge_postgres::catalog::{
     APPLY_PROBE_SETTINGS_SQL, CATALOG_QUERY, CREATE_SAVEPOINT_SQL, LOCAL_CATALOG_QUERY,
     NAME_RESOLUTION_QUERY, NameResolutionRow, RELEASE_SAVEPOINT_SQL, RESTORE_SETTINGS_SQL,
-    ROLLBACK_TO_SAVEPOINT_SQL, SAVE_AND_APPLY_SETTINGS_SQL, parse_catalog, parse_names,
-    parse_partial_catalog,
+    ROLLBACK_TO_SAVEPOINT_SQL, SAVE_AND_APPLY_SETTINGS_SQL, parse_catalog,
+    parse_name_resolution_row, parse_partial_catalog,
 };
 use writ_model::Catalog;
 
@@ -14,7 +14,8 @@ use crate::upstream::testing::{Postgres, query_one};
 async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
     let rows = upstream.query(NAME_RESOLUTION_QUERY).await.expect("names");
     let row = rows.first().expect("a row");
-    parse_names(&row.iter().map(Option::as_deref).collect::<Vec<_>>()).expect("readable")
+    parse_name_resolution_row(&row.iter().map(Option::as_deref).collect::<Vec<_>>())
+        .expect("readable")
 }
 
 #[tokio::test]

@@ -18,9 +18,11 @@ use crate::upstream::pool::CancelInFlight;
 impl SessionTask {
     /// Asks the server to stop the running statement and any change that is queued behind it.
     fn cancel_running_statement(&mut self) {
-        if closing::has_queued_change(&self.session) {
+        if closing::has_queued_write(&self.session) {
             self.terminate_upstream();
-        } else if self.session.running_since().is_some() || closing::may_commit(&self.session) {
+        } else if self.session.running_since().is_some()
+            || closing::may_commit_in_flight_write(&self.session)
+        {
             self.cancel_upstream(|| {});
         }
     }
@@ -43,7 +45,9 @@ impl SessionTask {
         }
         self.cancel_running_statement();
         // Waiting must not let a statement start.
-        if closing::may_commit(&self.session) && self.outbox.to_upstream().is_empty() {
+        if closing::may_commit_in_flight_write(&self.session)
+            && self.outbox.upstream_bytes_mut().is_empty()
+        {
             // A deployment's backend that does not answer is terminated after half of this time.
             self.supervisor.send_event_after_delay(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
         } else {
@@ -82,8 +86,8 @@ impl SessionTask {
             SessionEvent::Wake => self.session.on_wake(),
             SessionEvent::CancelSent => self.session.on_cancel_sent(),
             SessionEvent::Approval(number, news) => self.on_approval(number, news),
-            SessionEvent::DatabaseFresh => self.session.on_reload_done(),
-            SessionEvent::DatabaseUnread => self.session.on_reload_failed(),
+            SessionEvent::DatabaseFresh => self.session.on_catalog_reloaded(),
+            SessionEvent::DatabaseUnread => self.session.on_catalog_reload_failed(),
             SessionEvent::Revoked => {
                 let text = "access was revoked for this session's principal or its credentials";
                 self.begin_closing(shutdown_error(text.to_owned()), EndReason::Revoked);
@@ -152,7 +156,7 @@ impl SessionTask {
                 if !self.supervisor.services.sessions.stop_own_session(principal, stop, now) {
                     let mut cx =
                         StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-                    self.session.on_stop_target_missing(stop.process_id, &mut cx);
+                    self.session.warn_no_session_to_stop(stop.process_id, &mut cx);
                 }
             }
             Effect::Redefining => {
@@ -181,7 +185,7 @@ impl SessionTask {
     fn start_row_estimate(&mut self, search_path: Vec<String>, text: String, parameters: u32) {
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
-        let login = self.session.gate_mut().login();
+        let login = self.session.gate_mut().login_kind();
         let (events, principal) =
             (self.supervisor.events.clone(), self.session.profile().principal.clone());
         self.supervisor.services.background.spawn(async move {
@@ -216,7 +220,7 @@ impl SessionTask {
 
     /// Terminates the session's backend. A cancel request follows, because that works even if the server has no free connection.
     fn terminate_upstream(&mut self) {
-        let (served, login) = (Arc::clone(&self.database), self.session.gate_mut().login());
+        let (served, login) = (Arc::clone(&self.database), self.session.gate_mut().login_kind());
         let Some((key, hold)) = self.backend_cancel_key() else { return };
         hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
         self.supervisor.services.background.spawn(async move {

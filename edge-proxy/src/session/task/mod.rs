@@ -226,8 +226,10 @@ impl SessionTask {
         let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let (used, is_done) = self.link.peer_mut().map_or((0, true), |side| {
             let (used, is_done) = match self.supervisor.closing {
-                None => (self.session.on_upstream(&side.inbox, &mut cx), false),
-                Some(_) => closing::on_upstream(&mut self.session, &side.inbox, &mut cx),
+                None => (self.session.on_upstream_bytes(&side.inbox, &mut cx), false),
+                Some(_) => {
+                    closing::on_upstream_while_closing(&mut self.session, &side.inbox, &mut cx)
+                }
             };
             side.inbox.advance(used);
             (used, is_done)
@@ -244,7 +246,7 @@ impl SessionTask {
         let before = self.session.statement_count();
         let now = self.supervisor.now();
         acquire_buffer(&mut self.outbox.to_client);
-        acquire_buffer(self.outbox.to_upstream());
+        acquire_buffer(self.outbox.upstream_bytes_mut());
         loop {
             let from_upstream = self.process_replies(now);
             if from_upstream > 0 {
@@ -254,7 +256,7 @@ impl SessionTask {
             let from_client = if self.supervisor.closing.is_some() {
                 0
             } else {
-                self.session.on_client(&self.client.inbox, &mut cx)
+                self.session.on_client_bytes(&self.client.inbox, &mut cx)
             };
             self.client.inbox.advance(from_client);
             if self.main_login.as_ref().is_some_and(|it| it.is_in_use())
@@ -292,7 +294,7 @@ impl SessionTask {
         for effect in std::mem::take(&mut self.outbox.effects) {
             self.execute_effect(effect);
         }
-        if self.link.peer_mut().is_none() && !self.outbox.to_upstream().is_empty() {
+        if self.link.peer_mut().is_none() && !self.outbox.upstream_bytes_mut().is_empty() {
             self.acquire_connection();
         }
         self.release_connection();

@@ -56,17 +56,17 @@ pub(crate) fn poll_io(
         return Poll::Ready(Err(FailedPeer::Client));
     }
     if let Some(upstream) = &mut upstream {
-        if !outbox.to_upstream().is_empty() {
+        if !outbox.upstream_bytes_mut().is_empty() {
             upstream.stop_read_batching();
         }
-        if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.to_upstream(), cx) {
+        if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.upstream_bytes_mut(), cx) {
             return Poll::Ready(Err(FailedPeer::Upstream));
         }
     }
     let mut read = false;
     if !client.eof
         && client.inbox.len() < client.receive_buffer_limit()
-        && outbox.to_upstream().len() < BACKLOG_BYTES_MAX
+        && outbox.upstream_bytes_mut().len() < BACKLOG_BYTES_MAX
     {
         match client.poll_receive(cx) {
             Poll::Ready(Ok(())) => read = true,
@@ -97,7 +97,7 @@ pub(crate) fn poll_io(
         release_buffer(&mut upstream.inbox);
     }
     release_buffer(&mut outbox.to_client);
-    release_buffer(outbox.to_upstream());
+    release_buffer(outbox.upstream_bytes_mut());
     Poll::Pending
 }
 

@@ -447,8 +447,9 @@ impl ConnectionPool {
         let age = |since| now.saturating_duration_since(since);
         pooled.slot.is_leased = false;
         let home = pooled.slot.owner_thread;
-        let worn =
-            lost || pooled.backend.has_too_many() || age(pooled.opened_at) > CONNECTION_AGE_MAX;
+        let worn = lost
+            || pooled.backend.has_too_many_statements()
+            || age(pooled.opened_at) > CONNECTION_AGE_MAX;
         let idle = IdleConnection { pooled, idle_since: now };
         let mut shelf = self.state.lock();
         if worn {

@@ -52,7 +52,7 @@ fn check_body_round_trip(body: &[u8]) {
     if let Some(text) = frame::query_text(body) {
         assert_eq!([text, nul].concat(), body);
     }
-    if let Some(parts) = frame::read_parse(body) {
+    if let Some(parts) = frame::read_parse_message(body) {
         let whole = [parts.name, nul, parts.text, nul, parts.types].concat();
         assert_same_or_truncated(&[parts.name], &whole, body);
     }
@@ -64,12 +64,12 @@ fn check_body_round_trip(body: &[u8]) {
     if let Some((portal, limit)) = frame::read_execute(body) {
         assert_same_or_truncated(&[portal], &[portal, nul, &limit.to_be_bytes()].concat(), body);
     }
-    if let Some((what, name)) = frame::read_target(body) {
+    if let Some((what, name)) = frame::read_describe_or_close(body) {
         assert_same_or_truncated(&[name], &[&[what][..], name, nul].concat(), body);
     }
     if let Some(call) = frame::read_function_call(body) {
         assert_eq!(call.oid.to_be_bytes(), body[..4]);
-        assert_eq!(frame::walk_values(&call.tail, |_, _| {}), Some(call.arguments));
+        assert_eq!(frame::for_each_bind_value(&call.tail, |_, _| {}), Some(call.arguments));
         // One more count: of the results' formats.
         assert_eq!(call.tail.len() + 4, body.len() + 2);
     }
@@ -80,7 +80,7 @@ fn check_body_round_trip(body: &[u8]) {
     for code in *b"CMDst" {
         let _ = frame::error_field(body, code);
     }
-    let _ = frame::tag_row_count(body);
+    let _ = frame::command_tag_row_count(body);
     for more in [&body[..body.len().saturating_sub(1)], &[body, nul].concat()] {
         check_exact_body_length(body, more);
     }
@@ -94,10 +94,13 @@ fn check_exact_body_length(body: &[u8], other: &[u8]) {
     }
     let both = |one: bool, other: bool| assert!(!(one && other), "{body:?}");
     both(frame::query_text(body).is_some(), frame::query_text(other).is_some());
-    both(frame::read_parse(body).is_some(), frame::read_parse(other).is_some());
+    both(frame::read_parse_message(body).is_some(), frame::read_parse_message(other).is_some());
     both(frame::read_bind(body).is_some(), frame::read_bind(other).is_some());
     both(frame::read_execute(body).is_some(), frame::read_execute(other).is_some());
-    both(frame::read_target(body).is_some(), frame::read_target(other).is_some());
+    both(
+        frame::read_describe_or_close(body).is_some(),
+        frame::read_describe_or_close(other).is_some(),
+    );
     both(frame::read_function_call(body).is_some(), frame::read_function_call(other).is_some());
     both(frame::read_data_row(body).is_some(), frame::read_data_row(other).is_some());
 }
@@ -105,7 +108,7 @@ fn check_exact_body_length(body: &[u8], other: &[u8]) {
 fn check_bind_values(tail: &[u8]) {
     let mut bytes = 0;
     let mut seen = 0;
-    let count = frame::walk_values(tail, |_, value| {
+    let count = frame::for_each_bind_value(tail, |_, value| {
         seen += 1;
         bytes += 4 + value.map_or(0, <[u8]>::len);
     });
@@ -136,7 +139,7 @@ fn fuzz_client_bytes(choices: &mut Choices<'_>) {
             && waiting.len() < header.total_len
         {
             // Data that a statement may ask for stays where it is, however long it says it is.
-            let data = header.tag == b'd' && rig.session.is_running();
+            let data = header.tag == b'd' && rig.session.has_pending_replies();
             // A refusal has its place after the answers to what was sent before.
             let turn = matches!(header.tag, b'Q' | b'F') && !rig.session.is_idle();
             let max = client_message_bytes_max(header.tag);

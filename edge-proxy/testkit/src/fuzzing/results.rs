@@ -26,7 +26,7 @@ fn screen_arbitrary_bytes(choices: &mut Choices<'_>) {
     let tables = [(20_000, [1].into())].into();
     let screen = ScreeningRules { tables, masked_tags: BTreeSet::from([0]), adds_costs: false };
     let described = usize::from(choices.byte());
-    let plan = ScreeningPlan::from_description(&screen, choices.bytes(described));
+    let plan = ScreeningPlan::from_row_description(&screen, choices.bytes(described));
     let binary = choices.flag();
     let bytes = choices.rest();
     for copied in [false, true] {

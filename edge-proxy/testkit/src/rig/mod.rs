@@ -92,7 +92,7 @@ impl Rig {
 
     fn process_client_input(&mut self) {
         let mut cx = StepContext { now: self.now, journal: &mut self.journal, out: &mut self.out };
-        let used = self.session.on_client(&self.inbox, &mut cx);
+        let used = self.session.on_client_bytes(&self.inbox, &mut cx);
         let _ = self.inbox.split_to(used);
     }
 
@@ -104,7 +104,7 @@ impl Rig {
 
     pub fn server(&mut self, bytes: &[u8]) -> &mut Self {
         let bytes = bytes.to_vec();
-        self.step(|session, cx| assert_eq!(session.on_upstream(&bytes, cx), bytes.len()));
+        self.step(|session, cx| assert_eq!(session.on_upstream_bytes(&bytes, cx), bytes.len()));
         self
     }
 
@@ -114,7 +114,7 @@ impl Rig {
         let mut all = std::mem::take(&mut self.from_server);
         all.extend_from_slice(bytes);
         let mut used = 0;
-        self.step(|session, cx| used = session.on_upstream(&all, cx));
+        self.step(|session, cx| used = session.on_upstream_bytes(&all, cx));
         self.from_server = all.split_off(used);
         self
     }
@@ -147,7 +147,7 @@ impl Rig {
 
     /// Bytes for the server since the last call.
     pub fn to_server(&mut self) -> Vec<u8> {
-        self.out.to_upstream().split().to_vec()
+        self.out.upstream_bytes_mut().split().to_vec()
     }
 
     /// Bytes for the client since the last call.
@@ -163,6 +163,6 @@ impl Rig {
 /// Returns a pooled session that is attached to `backend`.
 pub fn attached(backend: BackendStatements) -> Rig {
     let mut rig = Rig::pooled();
-    rig.session.attach(backend, &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(backend, &SessionNames::default(), "UTF8");
     rig
 }

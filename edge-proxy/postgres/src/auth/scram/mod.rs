@@ -176,8 +176,8 @@ impl ExpectClientFirst {
             }
         };
         let text = validate_message_text(message)?;
-        let (header, bare) = split_header(text)?;
-        check_binding_flag(header, end_point.is_some(), &channel_binding)?;
+        let (header, bare) = split_gs2_header(text)?;
+        check_channel_binding_flag(header, end_point.is_some(), &channel_binding)?;
         let mut attributes = bare.split(',');
         match attributes.next() {
             Some(first) if first.starts_with("m=") => {
@@ -191,10 +191,10 @@ impl ExpectClientFirst {
             _ => return Err(malformed_error("Attribute expected, but another one was found.")),
         }
         let clients = attributes.next().and_then(|second| second.strip_prefix("r="));
-        let clients = clients.filter(|nonce| is_printable(nonce));
+        let clients = clients.filter(|nonce| is_printable_nonce(nonce));
         let clients =
             clients.ok_or_else(|| malformed_error("The nonce is missing or not printable."))?;
-        if !attributes.all(is_extension) {
+        if !attributes.all(is_extension_attribute) {
             return Err(malformed_error("Malformed attribute after the nonce."));
         }
         let nonce = format!("{clients}{nonce}");
@@ -227,7 +227,7 @@ impl ExpectClientFinal {
         let binding = binding.ok_or_else(|| malformed_error("The channel binding is missing."))?;
         let nonce = attributes.next().and_then(|second| second.strip_prefix("r="));
         let nonce = nonce.ok_or_else(|| malformed_error("The nonce is missing."))?;
-        if !attributes.all(is_extension) {
+        if !attributes.all(is_extension_attribute) {
             return Err(malformed_error("Malformed attribute after the nonce."));
         }
         if !constant_time_eq(binding.as_bytes(), self.expected_binding.as_bytes()) {
@@ -254,7 +254,7 @@ impl ExpectClientFinal {
 }
 
 /// Splits a message into its GS2 header (`n,,`, `y,,` or `p=…,,`) and the rest.
-fn split_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
+fn split_gs2_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
     let flag = text.find(',').ok_or_else(|| malformed_error("Comma expected."))?;
     let (_, rest) = text.split_at_checked(flag + 1).unwrap_or((text, ""));
     if rest.starts_with('a') {
@@ -272,7 +272,7 @@ fn split_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
 
 /// Checks the channel binding flag against the mechanism. This detects a downgrade attack that
 /// strips the offer of channel binding.
-fn check_binding_flag(
+fn check_channel_binding_flag(
     header: &str,
     plus: bool,
     link: &ChannelBindingData,
@@ -315,12 +315,12 @@ fn validate_message_text(message: &[u8]) -> Result<&str, DiagnosticMessage> {
 }
 
 /// Returns true if the nonce consists of printable characters other than a comma (RFC 5802).
-fn is_printable(nonce: &str) -> bool {
+fn is_printable_nonce(nonce: &str) -> bool {
     !nonce.is_empty() && nonce.bytes().all(|byte| (0x21..=0x7e).contains(&byte) && byte != b',')
 }
 
 /// Returns true for a well-formed extension attribute, which is ignored: a letter, `=` and a value.
-fn is_extension(attribute: &str) -> bool {
+fn is_extension_attribute(attribute: &str) -> bool {
     matches!(attribute.as_bytes(), [letter, b'=', _, ..] if letter.is_ascii_alphabetic())
 }
 

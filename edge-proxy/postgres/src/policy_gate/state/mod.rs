@@ -89,7 +89,7 @@ impl DatabaseState {
     /// Marks this state as replacing `before` at time `at`. Keeps the cached decisions of `before`
     /// if none of their inputs changed (E5).
     #[must_use]
-    pub fn with_predecessor(mut self, before: &Self, at: Timestamp) -> Self {
+    pub fn with_cache_from_predecessor(mut self, before: &Self, at: Timestamp) -> Self {
         self.recent_renames =
             RecentRenames::from_catalog_change(before.classified_catalog(), &self.catalog, at);
         let is_same = Arc::ptr_eq(&self.catalog, &before.catalog);
@@ -97,7 +97,7 @@ impl DatabaseState {
         if self.known_columns == before.known_columns {
             self.known_columns = Arc::clone(&before.known_columns);
         }
-        if self.has_same_inputs(before) {
+        if self.has_same_decision_inputs(before) {
             self.scope_cache = Arc::clone(&before.scope_cache);
         }
         self
@@ -105,7 +105,7 @@ impl DatabaseState {
 
     /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
     /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
-    fn has_same_inputs(&self, before: &Self) -> bool {
+    fn has_same_decision_inputs(&self, before: &Self) -> bool {
         let Self { config, policies, database, catalog, known_columns, roles, .. } = before;
         let EdgeConfig {
             environment,
@@ -152,13 +152,13 @@ impl DatabaseState {
         self.sensitive.list()
     }
 
-    pub(super) fn sensitive_set(&self) -> &SensitiveColumns {
+    pub(super) fn sensitive_column_set(&self) -> &SensitiveColumns {
         &self.sensitive
     }
 
     /// Returns the number of cached scopes.
     #[must_use]
-    pub fn scope_count(&self) -> usize {
+    pub fn cached_scope_count(&self) -> usize {
         lock(&self.scope_cache.scopes).len()
     }
 
@@ -320,7 +320,7 @@ impl KnownFactsIndex {
         self.make_room(bytes);
         let entry = (Arc::clone(base), decision.qualified.clone());
         if self.texts.insert(decision.text.clone(), entry).is_none() {
-            self.charge_entry(bytes);
+            self.charge_entry_to_cache_budget(bytes);
         }
     }
 
@@ -330,7 +330,7 @@ impl KnownFactsIndex {
             shape.len() + base.as_ref().map_or(0, |base| 2 * estimated_bytes(&base.decision));
         self.make_room(bytes);
         if self.shapes.insert(shape.into(), base).is_none() {
-            self.charge_entry(bytes);
+            self.charge_entry_to_cache_budget(bytes);
         }
     }
 
@@ -340,7 +340,7 @@ impl KnownFactsIndex {
         }
     }
 
-    fn charge_entry(&mut self, bytes: usize) {
+    fn charge_entry_to_cache_budget(&mut self, bytes: usize) {
         self.budget.charge(bytes + INDEX_ENTRY_OVERHEAD_BYTES);
     }
 
@@ -364,7 +364,7 @@ impl DecisionCache {
 
     /// Returns true if `text` was seen recently, and marks it as seen. SQL that never repeats is
     /// not worth caching.
-    fn check_and_mark_seen(&mut self, text: &[u8]) -> bool {
+    fn check_and_mark_sql_seen(&mut self, text: &[u8]) -> bool {
         if self.seen_once.is_empty() {
             self.seen_once = vec![0; SEEN_SQL_FILTER_SIZE];
         }
@@ -416,7 +416,8 @@ impl DecisionScope {
         }
         let (base, sent) = decisions.facts_index.texts.get(text)?.clone();
         drop(decisions);
-        let decision = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?, sent)?);
+        let decision =
+            Arc::new(base.reuse_for_secret_free_sql(std::str::from_utf8(text).ok()?, sent)?);
         let mut decisions = lock(&self.decisions);
         // Keep half of the cache free for more frequent statements.
         if decisions.budget.has_room(estimated_bytes(&decision) + CACHE_BYTES_MAX / 2) {
@@ -433,7 +434,7 @@ impl DecisionScope {
     ) -> Option<Arc<PostgresDecision>> {
         let mut decisions = lock(&self.decisions);
         let base = decisions.facts_index.shapes.get(shape.as_bytes())?.clone()?;
-        let again = decisions.check_and_mark_seen(text);
+        let again = decisions.check_and_mark_sql_seen(text);
         drop(decisions);
         // A secret in a string literal changes what the record may contain.
         if shape.has_strings() && !base.decision.redact_binds && secrets::may_contain_secret(text) {
@@ -441,7 +442,7 @@ impl DecisionScope {
         }
         let text = std::str::from_utf8(text).ok()?;
         let sent = base.template.apply(shape, text)?.map(super::evaluation::sql_bytes);
-        let decision = Arc::new(base.decision.for_other_literals(text, sent)?);
+        let decision = Arc::new(base.decision.reuse_for_other_literals(text, sent)?);
         if again {
             lock(&self.decisions).insert_by_text(&decision);
         }
@@ -457,7 +458,8 @@ impl DecisionScope {
     ) {
         let key = shape.as_bytes();
         let mut decisions = lock(&self.decisions);
-        if decisions.facts_index.shapes.contains_key(key) || !decisions.check_and_mark_seen(key) {
+        if decisions.facts_index.shapes.contains_key(key) || !decisions.check_and_mark_sql_seen(key)
+        {
             return;
         }
         drop(decisions);
@@ -467,7 +469,7 @@ impl DecisionScope {
     }
 
     /// Records that the statement of `decision` has the same facts as that of `base`.
-    pub(super) fn note_same_facts(
+    pub(super) fn index_sql_with_same_facts(
         &self,
         decision: &PostgresDecision,
         base: &Arc<PostgresDecision>,
@@ -501,7 +503,7 @@ impl DecisionScope {
             decisions.make_room(decision);
             decisions.by_facts.insert(Arc::clone(&decision.facts), Arc::clone(decision));
         }
-        if decisions.check_and_mark_seen(&decision.text) {
+        if decisions.check_and_mark_sql_seen(&decision.text) {
             decisions.insert_by_text(decision);
         }
     }

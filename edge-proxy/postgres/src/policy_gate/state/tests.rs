@@ -75,7 +75,7 @@ fn decision_cache_stays_bounded_under_unique_statements() {
         let decision = decision(&text);
         scope.cache_decision(&decision);
         scope.cache_by_text(&decision);
-        scope.note_same_facts(&self::decision(&format!("{text} again")), &decision);
+        scope.index_sql_with_same_facts(&self::decision(&format!("{text} again")), &decision);
         assert!(scope.get_by_text(text.as_bytes()).is_some(), "control: the newest is there");
         let decisions = lock(&scope.decisions);
         let kept = decisions.by_text.values().chain(decisions.by_facts.values());
@@ -96,7 +96,7 @@ fn oversized_sql_is_not_cached() {
     let decision = decision(&text);
     scope.cache_decision(&decision);
     scope.cache_by_text(&decision);
-    scope.note_same_facts(&decision, &decision);
+    scope.index_sql_with_same_facts(&decision, &decision);
     assert!(
         scope.get_by_text(text.as_bytes()).is_none()
             && scope.get_by_facts(&decision.facts).is_none()

@@ -15,7 +15,7 @@ use writ_model::{StatementFacts, StatementKind, sqlstate};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::probe::{DecisionReadiness, PROBE_STATEMENT_NAME, Probe};
 use crate::session::freshness::{CatalogReloadState, FreshnessTracker};
-use crate::session::limits::metering::ends_transactions;
+use crate::session::limits::metering::is_multi_statement_ending_tx;
 use crate::session::pipeline::LimitCheck;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
@@ -33,14 +33,14 @@ fn resolves_names_at_bind(facts: &StatementFacts) -> bool {
 }
 
 impl<G: Gate> Session<G> {
-    /// Reports that [`crate::Effect::RefreshDatabase`] failed. Call [`Session::on_client`]
+    /// Reports that [`crate::Effect::RefreshDatabase`] failed. Call [`Session::on_client_bytes`]
     /// afterwards.
     ///
     /// The session fails closed. Unknown names stay opaque (E2), an approved statement does not run
     /// unchecked, and nothing is decided on a catalog that is missing the session's own DDL.
-    pub fn on_reload_failed(&mut self) {
+    pub fn on_catalog_reload_failed(&mut self) {
         self.freshness.stale.awaiting_reload = false;
-        self.freshness.ddl_race.note_check_failed();
+        self.freshness.ddl_race.note_catalog_check_failed();
         if self.freshness.reload == CatalogReloadState::Own {
             self.freshness.reload = CatalogReloadState::Failed;
             self.freshness.stale.catalog = true;
@@ -58,7 +58,7 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
     /// change, and `None` while the check is pending.
-    pub(crate) fn advance_recheck(
+    pub(crate) fn advance_approval_recheck(
         &mut self,
         seal: &mut RecheckState,
         decision: &PostgresDecision,
@@ -71,7 +71,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                     return Some(Ok(()));
                 };
                 // A query or DML statement in a portal holds its locks once its Bind is answered.
-                if !self.session.protocol.replies.poll_drained(cx) {
+                if !self.session.protocol.replies.check_all_answered_or_flush(cx) {
                     return None;
                 }
                 let planned =
@@ -80,7 +80,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                     return Some(Err("policy now refuses the statement".to_owned()));
                 };
                 if !planned
-                    && self.session.freshness.acquire_locks(
+                    && self.session.freshness.lock_objects_by_preparing(
                         permit,
                         &texts,
                         &mut self.session.protocol,
@@ -108,7 +108,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                     || self.session.freshness.probe.is_some();
                 if reads
                     || (self.session.freshness.stale.catalog
-                        && self.prepare_to_decide(None, cx) == DecisionReadiness::Wait)
+                        && self.refresh_names_and_catalog(None, cx) == DecisionReadiness::Wait)
                 {
                     *seal = RecheckState::Reading;
                     return None;
@@ -126,14 +126,14 @@ impl<G: Gate> StatementDecider<'_, G> {
 
     /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
     /// that it cannot be rolled back afterwards.
-    pub(crate) fn recheck_irreversible(
+    pub(crate) fn recheck_self_committing_sql(
         &mut self,
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         let Session { gate, protocol, freshness, .. } = self.session;
-        if !(ends_transactions(&decision.facts)
-            && protocol.replies.may_need_rollback(&decision.facts, gate, freshness))
+        if !(is_multi_statement_ending_tx(&decision.facts)
+            && protocol.replies.may_need_ddl_race_rollback(&decision.facts, gate, freshness))
         {
             return LimitCheck::Kept;
         }
@@ -146,7 +146,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
         let looked = freshness.rechecks.get_or_insert_default();
         let mut seal = std::mem::take(&mut looked.recheck);
-        let sealed = self.advance_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
+        let sealed = self.advance_approval_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
         self.session.freshness.rechecks.get_or_insert_default().recheck = seal;
         match sealed {
             None => LimitCheck::Wait,
@@ -163,7 +163,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         let Session { freshness, .. } = self.session;
         if freshness.stale.catalog_in_transaction {
             freshness.stale.catalog = true;
-            let _ = self.prepare_to_decide(None, cx);
+            let _ = self.refresh_names_and_catalog(None, cx);
         } else {
             freshness.stale.awaiting_reload = true;
             cx.out.effects.push(crate::outbox::Effect::RefreshDatabase);
@@ -173,7 +173,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 
 impl PreparedNames {
     /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
-    pub(crate) fn executed_texts(&self, decision: &PostgresDecision) -> Vec<&[u8]> {
+    pub(crate) fn prepared_sql_executed_by(&self, decision: &PostgresDecision) -> Vec<&[u8]> {
         let mut texts: Vec<&[u8]> = Vec::new();
         for name in &decision.facts.executes {
             let name = name.as_bytes();
@@ -188,7 +188,7 @@ impl PreparedNames {
 impl FreshnessTracker {
     /// Prepares and closes `texts` to take their locks, which last until the end of the
     /// transaction. Returns true if there are replies to wait for.
-    fn acquire_locks(
+    fn lock_objects_by_preparing(
         &mut self,
         permit: PreparePermit,
         texts: &[String],
@@ -206,8 +206,8 @@ impl FreshnessTracker {
         }
         let out = cx.out.prepare_buffer(permit);
         for text in &texts {
-            write::parse(PROBE_STATEMENT_NAME, text.as_bytes(), &[], out);
-            write::close(b'S', PROBE_STATEMENT_NAME, out);
+            write::parse_frame(PROBE_STATEMENT_NAME, text.as_bytes(), &[], out);
+            write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
         }
         // Use Flush, because Sync would end an implicit transaction.
         write::empty_frame(b'H', out);
@@ -252,13 +252,13 @@ impl FreshnessTracker {
 
     /// Returns true if the server is taking locks for a statement, and so may be blocked by other
     /// sessions.
-    pub(crate) fn is_locking(&self) -> bool {
+    pub(crate) fn is_acquiring_locks(&self) -> bool {
         self.probe.as_ref().is_some_and(Probe::takes_locks)
     }
 
     /// Returns true if the locks are held in an implicit transaction, which a Sync from the edge
     /// would end.
-    pub(crate) fn has_locks_to_keep(
+    pub(crate) fn holds_locks_in_implicit_tx(
         &self,
         replies: &ReplyTracker,
         enforcer: &PostgresEnforcer,

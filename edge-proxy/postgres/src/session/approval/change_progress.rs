@@ -11,8 +11,8 @@ use writ_model::{Decision, RuleId, StatementKind, Verdict};
 
 use crate::gate::PostgresDecision;
 use crate::pre_approval::{
-    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, hold_rule_key,
-    statement_digest,
+    ApprovedChange, DependencyAspect, DependencyDigests, HalfDigest, statement_digest,
+    statement_held_by_rule_key,
 };
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl ChangeProgress {
     }
 
     /// Keeps the progress and switches to the latest version of the change.
-    pub(in crate::session) fn with_change(self, change: Arc<ApprovedChange>) -> Self {
+    pub(in crate::session) fn with_updated_change(self, change: Arc<ApprovedChange>) -> Self {
         Self { change, ..self }
     }
 
@@ -128,7 +128,7 @@ impl ChangeProgress {
 
     /// Returns the positions of these statements if they are next in the change. Each position can
     /// be used once, so a rolled-back statement needs a new approval.
-    pub(in crate::session) fn next_positions(
+    pub(in crate::session) fn positions_if_next_in_change(
         &self,
         statements: &[[u8; 32]],
     ) -> Option<Range<usize>> {
@@ -136,7 +136,8 @@ impl ChangeProgress {
         for statement in statements {
             if self.change.statements.get(places.end) == Some(statement) {
                 places.end += 1;
-            } else if !self.lists_unordered(statement) && !is_transaction_wrapper(statement) {
+            } else if !self.has_unordered_statement(statement) && !is_transaction_wrapper(statement)
+            {
                 return None;
             }
         }
@@ -146,8 +147,8 @@ impl ChangeProgress {
     }
 
     /// Returns true if the change has this statement without a position, such as `SET LOCAL lock_timeout`.
-    pub(in crate::session) fn lists_unordered(&self, statement: &[u8; 32]) -> bool {
-        self.change.dependencies.definitions.contains_key(&unordered_entry(statement).0)
+    pub(in crate::session) fn has_unordered_statement(&self, statement: &[u8; 32]) -> bool {
+        self.change.dependencies.definitions.contains_key(&unordered_statement_marker(statement).0)
     }
 
     /// Returns true if these rules also held these statements when approval was requested. A
@@ -158,7 +159,10 @@ impl ChangeProgress {
         rules: &[RuleId],
     ) -> bool {
         let known = |rule: &RuleId, one: &[u8; 32]| {
-            self.change.dependencies.definitions.contains_key(&hold_rule_key(one, rule.as_str()))
+            self.change
+                .dependencies
+                .definitions
+                .contains_key(&statement_held_by_rule_key(one, rule.as_str()))
         };
         rules.iter().all(|rule| statements.iter().any(|one| known(rule, one)))
     }
@@ -174,24 +178,29 @@ fn is_transaction_wrapper(digest: &[u8; 32]) -> bool {
 
 /// Returns the `DependencyDigests` entries that record which rules decided these statements. A query string is
 /// decided by the rules of all its statements, also of those that are not held.
-pub(in crate::session) fn hold_rule_entries(
+pub(in crate::session) fn hold_rule_digest_entries(
     statements: &[[u8; 32]],
     decision: &Decision,
 ) -> Vec<(HalfDigest, HalfDigest)> {
     let rules = || decision.rules.iter();
-    let of_one =
-        |one| rules().map(move |rule| (hold_rule_key(one, rule.as_str()), HalfDigest::default()));
+    let of_one = |one| {
+        rules().map(move |rule| {
+            (statement_held_by_rule_key(one, rule.as_str()), HalfDigest::default())
+        })
+    };
     statements.iter().flat_map(of_one).collect()
 }
 
 /// Returns the `DependencyDigests` entry which records that a change has this statement, which has no position.
-pub(in crate::session) fn unordered_entry(statement: &[u8; 32]) -> (HalfDigest, HalfDigest) {
+pub(in crate::session) fn unordered_statement_marker(
+    statement: &[u8; 32],
+) -> (HalfDigest, HalfDigest) {
     // No rule id contains a space.
-    (hold_rule_key(statement, "is listed"), HalfDigest::default())
+    (statement_held_by_rule_key(statement, "is listed"), HalfDigest::default())
 }
 
 /// Returns the `DependencyDigests` entry which records that all statements of a change were shown to its
 /// approvers, so that a session of the writer role runs it on the main login.
-pub(in crate::session) fn main_login_entry() -> (HalfDigest, HalfDigest) {
-    unordered_entry(&[0; 32])
+pub(in crate::session) fn runs_on_main_login_marker() -> (HalfDigest, HalfDigest) {
+    unordered_statement_marker(&[0; 32])
 }

@@ -3,7 +3,7 @@
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, StatementKind};
 
-use super::change_progress::{ChangeProgress, main_login_entry};
+use super::change_progress::{ChangeProgress, runs_on_main_login_marker};
 use crate::gate::{CatalogView, Gate, PostgresDecision};
 use crate::pre_approval::statement_digest;
 use crate::session::approval::pre_approval::ChangeTracker;
@@ -11,7 +11,7 @@ use crate::wire::frame::{self, BindParameters};
 
 /// Returns true if a statement has a position in a change. Statements that change nothing may run
 /// in between, in any order.
-pub(in crate::session) fn has_position(facts: &StatementFacts) -> bool {
+pub(in crate::session) fn is_ordered_in_change(facts: &StatementFacts) -> bool {
     // When a change is requested, the temporary table that it drops does not exist yet, so the DROP gets a position.
     let drops_temporary = facts.kinds.contains(&StatementKind::Discard)
         && facts.session.contains(&SessionEffect::Definitions);
@@ -21,7 +21,7 @@ pub(in crate::session) fn has_position(facts: &StatementFacts) -> bool {
 }
 
 /// Returns true if a statement may leave row or relation locks that block other sessions.
-pub(crate) fn may_block_others(facts: &StatementFacts) -> bool {
+pub(crate) fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let stops = |kind: &K| {
         matches!(
@@ -56,7 +56,7 @@ pub(crate) fn may_block_others(facts: &StatementFacts) -> bool {
 /// Returns the types and values of a Bind message, or empty slices if it has no values.
 fn bind_types_and_values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
     let BindParameters { tail, types } = bind.unwrap_or_default();
-    match frame::walk_values(tail, |_, _| {}) {
+    match frame::for_each_bind_value(tail, |_, _| {}) {
         Some(0) | None => (&[], &[]),
         Some(_) => (types, tail),
     }
@@ -78,29 +78,29 @@ pub(in crate::session) fn statement_digests(
 }
 
 /// Returns true if the session's settings leave a statement's meaning unchanged, or if the approvers saw them.
-pub(crate) fn are_settings_covered(
+pub(crate) fn are_settings_harmless_or_approved(
     changes: &ChangeTracker,
     progress: &ChangeProgress,
     decision: &PostgresDecision,
     gate: &impl Gate,
 ) -> bool {
     let settings = &changes.settings;
-    settings.preserves_meaning(decision, None, || gate.may_use_time_settings(decision))
-        || settings.digest().is_some_and(|it| progress.lists_unordered(&it))
+    settings.preserves_statement_meaning(decision, None, || gate.may_use_time_settings(decision))
+        || settings.digest().is_some_and(|it| progress.has_unordered_statement(&it))
 }
 
 pub(crate) fn runs_on_main_login(progress: &&ChangeProgress) -> bool {
-    progress.change.dependencies.definitions.contains_key(&main_login_entry().0)
+    progress.change.dependencies.definitions.contains_key(&runs_on_main_login_marker().0)
 }
 
 /// Returns true if a statement comes next in an approved change that runs on the main login. A statement
 /// that changes nothing may come anywhere in it.
-pub(in crate::session) fn belongs_to_change(
+pub(in crate::session) fn is_next_in_main_login_change(
     change_tracker: &mut ChangeTracker,
     decision: &PostgresDecision,
     gate: &impl Gate,
 ) -> bool {
-    if !change_tracker.update_progress(gate) {
+    if !change_tracker.refresh_change_progress(gate) {
         return false;
     }
     let Some(statements) = statement_digests(decision, None) else { return false };
@@ -113,18 +113,18 @@ pub(in crate::session) fn belongs_to_change(
         .iter()
         .filter(runs_on_main_login)
         .filter(is_own)
-        .filter(|one| are_settings_covered(change_tracker, one, decision, gate));
-    if !has_position(&decision.facts) {
-        return changes.any(|one| statements.iter().all(|it| one.lists_unordered(it)));
+        .filter(|one| are_settings_harmless_or_approved(change_tracker, one, decision, gate));
+    if !is_ordered_in_change(&decision.facts) {
+        return changes.any(|one| statements.iter().all(|it| one.has_unordered_statement(it)));
     }
     changes.any(|one| {
-        one.next_positions(&statements).is_some()
+        one.positions_if_next_in_change(&statements).is_some()
             && one.matches_definitions(&gate.dependency_digests(&[decision], CatalogView::Here))
     })
 }
 
 /// Returns true if the session has run some, but not all, of a change that runs on the main login.
-pub(in crate::session) fn is_change_in_progress(
+pub(in crate::session) fn is_main_login_change_in_progress(
     change_tracker: &ChangeTracker,
     gate: &impl Gate,
 ) -> bool {

@@ -28,7 +28,7 @@ impl DataCheck {
 
 /// Returns true if a held statement destroys no data after all. Returns `None` while
 /// the check is pending.
-pub(in crate::session) fn drops_no_data<G: Gate>(
+pub(in crate::session) fn poll_destroys_no_data<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     cx: &mut StepContext<'_>,
@@ -37,7 +37,7 @@ pub(in crate::session) fn drops_no_data<G: Gate>(
     let Some(query) = gate.destroyed_data(decision).map(|it| it.data_exists_sql()) else {
         return Some(false);
     };
-    if freshness.probe.is_some() || !protocol.replies.poll_drained(cx) {
+    if freshness.probe.is_some() || !protocol.replies.check_all_answered_or_flush(cx) {
         return None;
     }
     if protocol.replies.is_transaction_failed() {
@@ -47,7 +47,7 @@ pub(in crate::session) fn drops_no_data<G: Gate>(
     if let Some(is_empty) = check.is_empty.filter(|_| check.query == query) {
         return Some(is_empty);
     }
-    probe::start_data_probe(freshness, &query, &mut protocol.replies, enforcer, cx);
+    probe::start_data_loss_probe(freshness, &query, &mut protocol.replies, enforcer, cx);
     changes.data_check.query = query;
     None
 }

@@ -35,7 +35,7 @@ pub(crate) enum DryRunStep {
 }
 
 impl<G: Gate> Session<G> {
-    /// Delivers the result of [`Effect::DryRun`]. Call [`Session::on_client`] afterwards.
+    /// Delivers the result of [`Effect::DryRun`]. Call [`Session::on_client_bytes`] afterwards.
     pub fn on_dry_run(&mut self, of: u64, result: DryRunResult, cx: &mut StepContext<'_>) {
         if let Some(&DryRunStep::Running { number, started }) = self.changes.dry_run.as_deref()
             && number == of
@@ -75,7 +75,7 @@ pub(crate) fn advance_dry_run<G: Gate>(
             DryRunStep::Refreshing
         }
         Some(DryRunStep::Refreshing) if !freshness.stale.awaiting_reload => {
-            match record_intent(changes, decision, bind, purpose, gate, enforcer, cx) {
+            match record_dry_run_intent(changes, decision, bind, purpose, gate, enforcer, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
@@ -98,7 +98,7 @@ fn has_open_transaction(changes: &ChangeTracker, protocol: &ProtocolState) -> bo
         || protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
 }
 
-fn record_intent(
+fn record_dry_run_intent(
     changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
@@ -121,13 +121,13 @@ fn record_intent(
     let seq = enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now);
     let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
     cx.out.effects.push(Effect::Sync(seq));
-    let count = frame::walk_values(values.tail, |_, _| {}).unwrap_or(0);
+    let count = frame::for_each_bind_value(values.tail, |_, _| {}).unwrap_or(0);
     let request = DryRunRequest {
         sql: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),
         bind: values.tail.to_vec(),
         types: (0..count).map(|index| values.type_at(index)).collect(),
         names: std::sync::Arc::clone(gate.names()),
-        settings: changes.settings.plain_statements(),
+        settings: changes.settings.plain_set_statements(),
         number,
         digest,
         is_recheck,

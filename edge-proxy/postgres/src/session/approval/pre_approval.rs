@@ -20,12 +20,13 @@ use writ_model::pre_approval::{
 use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
 
 use super::change_progress::{
-    ChangeProgress, hold_rule_entries, main_login_entry, unordered_entry,
+    ChangeProgress, hold_rule_digest_entries, runs_on_main_login_marker, unordered_statement_marker,
 };
 use super::change_statements::{
-    are_settings_covered, has_position, may_block_others, runs_on_main_login, statement_digests,
+    are_settings_harmless_or_approved, is_ordered_in_change, may_hold_blocking_locks,
+    runs_on_main_login, statement_digests,
 };
-use super::settings::{MeaningfulSettings, can_change_meaning, reads_session_state};
+use super::settings::{MeaningfulSettings, can_change_sql_meaning, reads_session_state};
 use crate::approver_view::approver_view;
 use crate::gate::{CatalogView, Gate, PostgresDecision};
 use crate::pre_approval::{ApprovedChange, HalfDigest, statement_digest};
@@ -120,7 +121,7 @@ impl ChangeTracker {
     }
 
     /// Updates the session's progress through each available change. Returns true if there is one.
-    pub(crate) fn update_progress(&mut self, gate: &impl Gate) -> bool {
+    pub(crate) fn refresh_change_progress(&mut self, gate: &impl Gate) -> bool {
         self.is_tracking = true;
         let approved = gate.pre_approved_changes();
         if approved.is_empty() {
@@ -142,8 +143,8 @@ impl ChangeTracker {
             let known = before.iter().position(|one| one.change.id == change.id);
             let known = known.map(|at| before.swap_remove(at));
             self.progress.push(match known {
-                Some(known) => known.with_change(change),
-                None => initial_progress(gate, change, &early),
+                Some(known) => known.with_updated_change(change),
+                None => initial_change_progress(gate, change, &early),
             });
         }
         self.recent_ddl = early;
@@ -151,20 +152,21 @@ impl ChangeTracker {
     }
 
     /// Returns the pre-approved change and position that cover a held statement, if any.
-    fn position_in_change(
+    fn find_pre_approved_position(
         &mut self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         gate: &impl Gate,
     ) -> Option<(ApprovalId, Range<usize>)> {
-        if !self.update_progress(gate) {
+        if !self.refresh_change_progress(gate) {
             return None;
         }
         let statements = statement_digests(decision, bind)?;
         let now = gate.dependency_digests(&[decision], CatalogView::Here);
         self.progress.iter().find_map(|one| {
-            let place = one.next_positions(&statements).filter(|_| {
-                one.matches_definitions(&now) && are_settings_covered(self, one, decision, gate)
+            let place = one.positions_if_next_in_change(&statements).filter(|_| {
+                one.matches_definitions(&now)
+                    && are_settings_harmless_or_approved(self, one, decision, gate)
             })?;
             let is_covered = one.was_held_by_rules(&statements, &decision.policy.rules);
             is_covered.then(|| (one.change.id.clone(), place))
@@ -173,7 +175,7 @@ impl ChangeTracker {
 
     /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
     /// blocks other sessions, pre-approval of the transaction is requested where possible.
-    pub(crate) fn purpose_without_change(
+    pub(crate) fn choose_new_approval_kind(
         &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
@@ -184,7 +186,7 @@ impl ChangeTracker {
     ) -> ApprovalPurpose {
         let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
         // If the transaction has to run again on the main login, all of its statements need the approval.
-        let (whole, cannot_wait) = routing::transaction_to_approve(login, decision);
+        let (whole, cannot_wait) = routing::tx_statements_to_approve(login, decision);
         // A deployment ends when its tool fails, so it could not run the transaction again.
         if gate.deployment().is_some() || (!cannot_wait && (!begun || !self.may_hold_locks)) {
             return ApprovalPurpose::Waits;
@@ -199,21 +201,21 @@ impl ChangeTracker {
             let Some(found) = statement_digests(decision, None) else {
                 return ApprovalPurpose::Waits;
             };
-            if has_position(&decision.facts) {
-                held.extend(hold_rule_entries(&found, &decision.policy));
+            if is_ordered_in_change(&decision.facts) {
+                held.extend(hold_rule_digest_entries(&found, &decision.policy));
                 statements.extend(found);
             } else if decision.policy.verdict == Verdict::Allow {
-                held.extend(found.iter().map(unordered_entry));
+                held.extend(found.iter().map(unordered_statement_marker));
             }
             let text = String::from_utf8_lossy(&decision.text);
             before.push_str(text.trim_end_matches([';', ' ', '\n']));
             before.push_str(";\n");
         }
         let Some(found) = statement_digests(decision, bind) else { return ApprovalPurpose::Waits };
-        held.extend(hold_rule_entries(&found, &decision.policy));
+        held.extend(hold_rule_digest_entries(&found, &decision.policy));
         statements.extend(found);
-        held.extend(on_main.then(main_login_entry));
-        held.extend(self.settings.digest().as_ref().map(unordered_entry));
+        held.extend(on_main.then(runs_on_main_login_marker));
+        held.extend(self.settings.digest().as_ref().map(unordered_statement_marker));
         decisions.push(decision);
         let mut footing = gate.dependency_digests(&decisions, CatalogView::Everywhere);
         footing.definitions.extend(held);
@@ -241,9 +243,9 @@ impl ChangeTracker {
         if facts.session.contains(&SessionEffect::Undo) {
             self.note_rollback();
         }
-        self.may_hold_locks = self.may_hold_locks || may_block_others(facts);
+        self.may_hold_locks = self.may_hold_locks || may_hold_blocking_locks(facts);
         self.settings.track_statement(facts, &decision.text);
-        if !has_position(facts) {
+        if !is_ordered_in_change(facts) {
             return;
         }
         let defines = facts.session.contains(&SessionEffect::Definitions);
@@ -252,7 +254,7 @@ impl ChangeTracker {
             self.ddl_and_held.push(Arc::clone(decision));
         }
         let granted = self.granted.take().filter(|_| held);
-        let knows_changes = self.update_progress(gate);
+        let knows_changes = self.refresh_change_progress(gate);
         if defines && !held {
             let early = &mut self.recent_ddl;
             if early.len() >= RECENT_DDL_MAX {
@@ -268,7 +270,9 @@ impl ChangeTracker {
         for one in &mut self.progress {
             let place = match &granted {
                 Some((change, place)) if *change == one.change.id => Some(place.clone()),
-                _ => one.next_positions(&statements).filter(|_| one.matches_definitions(&now)),
+                _ => one
+                    .positions_if_next_in_change(&statements)
+                    .filter(|_| one.matches_definitions(&now)),
             };
             one.owns_last_statement = place.is_some();
             one.current.next = place.map_or(one.current.next, |place| place.end);
@@ -285,28 +289,33 @@ impl<G: Gate> Session<G> {
     /// Records a startup setting that changes the meaning of statements (`can_change_meaning`).
     pub fn note_startup_setting(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
-        self.changes.settings.note_startup(name, &text, DRIVER_SETTINGS.contains(&name));
+        self.changes.settings.note_startup_parameter(name, &text, DRIVER_SETTINGS.contains(&name));
     }
 
     /// Chooses the kind of approval to request for a held statement, and completes the content
     /// shown to approvers.
-    pub(crate) fn approval_purpose(
+    pub(crate) fn choose_approval_kind(
         &mut self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         shown: &mut ApproverView,
     ) -> ApprovalPurpose {
-        self.changes.granted = self.changes.position_in_change(decision, bind, &self.gate);
+        self.changes.granted = self.changes.find_pre_approved_position(decision, bind, &self.gate);
         if let Some((change, places)) = &self.changes.granted
             && let Ok(place) = u32::try_from(places.start)
         {
             let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
             return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
         }
-        match template::covering_template(&self.changes, decision, bind, &self.gate, &self.enforcer)
-        {
+        match template::find_matching_template(
+            &self.changes,
+            decision,
+            bind,
+            &self.gate,
+            &self.enforcer,
+        ) {
             Some(template) => ApprovalPurpose::Template(template),
-            None => self.changes.purpose_without_change(
+            None => self.changes.choose_new_approval_kind(
                 decision,
                 bind,
                 shown,
@@ -319,7 +328,7 @@ impl<G: Gate> Session<G> {
 }
 
 /// Computes the session's progress through a change that the edge has just received.
-fn initial_progress(
+fn initial_change_progress(
     gate: &impl Gate,
     change: Arc<ApprovedChange>,
     early: &VecDeque<(Timestamp, Arc<PostgresDecision>)>,
@@ -330,7 +339,7 @@ fn initial_progress(
     // outdated.
     for (_, ran) in early.iter().filter(|(at, _)| at.plus(VALIDITY_PERIOD) >= usable_until) {
         let Some(statements) = statement_digests(ran, None) else { continue };
-        let Some(place) = begun.next_positions(&statements) else { continue };
+        let Some(place) = begun.positions_if_next_in_change(&statements) else { continue };
         begun.record_definitions(ran, &gate.dependency_digests(&[ran], CatalogView::Here), true);
         begun.current.next = place.end;
     }
@@ -339,7 +348,7 @@ fn initial_progress(
 
 /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
 /// that the objects created by earlier statements exist.
-pub(crate) fn evaluate_change(
+pub(crate) fn evaluate_proposed_change(
     gate: &mut impl Gate,
     file: &str,
     now: Timestamp,
@@ -370,7 +379,7 @@ pub(crate) fn evaluate_change(
         match &policy.verdict {
             Verdict::Allow => {}
             Verdict::Hold(of_one) => {
-                merge_terms(&mut terms, of_one.clone());
+                merge_hold_terms(&mut terms, of_one.clone());
                 rules.extend(policy.rules.iter().map(ToString::to_string));
             }
             Verdict::Deny(denial) => {
@@ -382,22 +391,22 @@ pub(crate) fn evaluate_change(
                 return Err(refused(what, &denial.next_step));
             }
         }
-        if let Some((why, next)) = pre_approval_obstacle(gate, &decision) {
+        if let Some((why, next)) = why_not_pre_approvable(gate, &decision) {
             return Err(refused(format!("statement {} of the change {why}", number + 1), next));
         }
         defines |= decision.facts.session.contains(&SessionEffect::Definitions);
         let digest = statement_digest(&one.words, &[], &[]);
-        held.extend(hold_rule_entries(&[digest], &policy));
+        held.extend(hold_rule_digest_entries(&[digest], &policy));
         if changes_rows(&decision.facts) {
             // A tool may send the whole transaction as one query string, whose rows cannot be counted.
             let framed = gate.decide(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
-            held.extend(hold_rule_entries(&[digest], &gate.decide_as_if_defined(&framed)));
+            held.extend(hold_rule_digest_entries(&[digest], &gate.decide_as_if_defined(&framed)));
         }
-        match has_position(&decision.facts) {
+        match is_ordered_in_change(&decision.facts) {
             true => statements.push(digest),
             // A listed statement may run any number of times.
             false if policy.verdict != Verdict::Allow => {}
-            false => held.push(unordered_entry(&digest)),
+            false => held.push(unordered_statement_marker(&digest)),
         }
         decisions.push(decision);
     }
@@ -409,12 +418,12 @@ pub(crate) fn evaluate_change(
 }
 
 /// Returns the reason and a hint if a statement cannot be pre-approved.
-fn pre_approval_obstacle(
+fn why_not_pre_approvable(
     gate: &impl Gate,
     decision: &PostgresDecision,
 ) -> Option<(&'static str, &'static str)> {
     let facts = &decision.facts;
-    let changes = has_position(facts);
+    let changes = is_ordered_in_change(facts);
     // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
     // can be pre-approved.
     let alters = facts
@@ -453,7 +462,7 @@ fn pre_approval_obstacle(
             "replace the settings with literal values",
         ));
     }
-    let means = facts.settings.iter().any(|name| can_change_meaning(name));
+    let means = facts.settings.iter().any(|name| can_change_sql_meaning(name));
     if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
         return Some((
             "changes the meaning of later statements",
@@ -477,7 +486,7 @@ fn build_change_submission(
     let mut footing = gate.dependency_digests(&all, CatalogView::Everywhere);
     footing
         .definitions
-        .extend(held.into_iter().chain(login.limited.is_some().then(main_login_entry)));
+        .extend(held.into_iter().chain(login.limited.is_some().then(runs_on_main_login_marker)));
     let footing = footing.to_digest_list();
     if statements.len() > STATEMENTS_MAX || footing.0.len() > DEPENDENCIES_MAX {
         let what = format!(
@@ -520,18 +529,18 @@ fn build_change_submission(
 }
 
 /// Returns true if a statement stores masked values, or uses them to select the rows to change.
-pub(crate) fn writes_using_masks(decision: &PostgresDecision) -> bool {
+pub(crate) fn write_depends_on_masked_values(decision: &PostgresDecision) -> bool {
     use StatementKind as K;
     let stores =
         |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
-    decision.reads_masks()
+    decision.is_rewritten_for_masking()
         && !decision.facts.reads.is_empty()
         && decision.mask_write_backs.is_empty()
         && decision.facts.kinds.iter().any(stores)
 }
 
 /// Merges the terms of several statements into those of one request.
-fn merge_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
+fn merge_hold_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
     match all {
         Some(all) => all.merge(&one),
         None => *all = Some(one),

@@ -43,7 +43,7 @@ const HARMLESS_PREFIXES: [&str; 7] =
 /// Returns true if a setting can change the meaning of an approved statement. Custom settings
 /// always can, because code reads them.
 #[must_use]
-pub fn can_change_meaning(setting: &str) -> bool {
+pub fn can_change_sql_meaning(setting: &str) -> bool {
     let is_own = setting.contains('.');
     is_own
         || !HARMLESS_SETTINGS.contains(&setting)
@@ -51,7 +51,7 @@ pub fn can_change_meaning(setting: &str) -> bool {
 }
 
 /// Returns true if a setting is known to be readable by any role.
-pub(in crate::session) fn is_readable_by_all(setting: &str) -> bool {
+pub(in crate::session) fn is_setting_readable_by_any_role(setting: &str) -> bool {
     const PREFIXES: [&str; 7] = [
         "datestyle",
         "enable_",
@@ -156,7 +156,7 @@ fn is_plausible_time_zone(value: &str) -> bool {
 
 fn may_depend_on_date_order(decision: &PostgresDecision, bind: Option<BindParameters<'_>>) -> bool {
     let mut values = Vec::new();
-    frame::walk_values(bind.unwrap_or_default().tail, |_, value| {
+    frame::for_each_bind_value(bind.unwrap_or_default().tail, |_, value| {
         values.push(String::from_utf8_lossy(value.unwrap_or_default()).into_owned())
     });
     decision.facts.may_run_user_code()
@@ -291,11 +291,11 @@ impl MeaningfulSettings {
         let sets = |name: &String| {
             name.rsplit('.').next().is_some_and(|last| SETTING_CHANGING_FUNCTIONS.contains(&last))
         };
-        let means = facts.settings.iter().any(|name| can_change_meaning(name));
+        let means = facts.settings.iter().any(|name| can_change_sql_meaning(name));
         if means || facts.functions.iter().any(sets) {
             let is_plain = facts.statements == 1 && facts.kinds.iter().eq([&StatementKind::Set]);
             let text = String::from_utf8_lossy(text);
-            let changed = facts.settings.iter().filter(|name| can_change_meaning(name));
+            let changed = facts.settings.iter().filter(|name| can_change_sql_meaning(name));
             let change = changed
                 .map(|name| SettingChange::from_statement(name, &text))
                 .max()
@@ -316,7 +316,7 @@ impl MeaningfulSettings {
 
     /// Records a startup parameter. `text` is the SET statement with the same effect. Approvers do not
     /// see a setting that drivers send by themselves.
-    pub(crate) fn note_startup(&mut self, name: &str, text: &str, is_of_drivers: bool) {
+    pub(crate) fn note_startup_parameter(&mut self, name: &str, text: &str, is_of_drivers: bool) {
         let change = SettingChange::from_statement(&name.to_ascii_lowercase(), text);
         self.largest_change = self.largest_change.max(change);
         if !is_of_drivers || change != SettingChange::None {
@@ -326,7 +326,7 @@ impl MeaningfulSettings {
     }
 
     /// Returns true if a statement means the same under these settings as under the default ones.
-    pub(crate) fn preserves_meaning(
+    pub(crate) fn preserves_statement_meaning(
         &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
@@ -351,12 +351,12 @@ impl MeaningfulSettings {
             .then(|| crate::pre_approval::statement_digest(&self.approver_preamble(), &[], &[]))
     }
 
-    pub(crate) fn largest_change(&self) -> SettingChange {
+    pub(crate) fn most_significant_change(&self) -> SettingChange {
         self.largest_change
     }
 
     /// Returns the plain SET statements, oldest first.
-    pub(crate) fn plain_statements(&self) -> Vec<String> {
+    pub(crate) fn plain_set_statements(&self) -> Vec<String> {
         self.statements.iter().filter(|it| it.is_plain).map(|it| it.text.to_string()).collect()
     }
 
@@ -409,10 +409,10 @@ mod tests {
         for setting in
             ["bytea_output", "transform_null_equals", "extra_float_digits", "app.tenant", "log_x.n"]
         {
-            assert!(can_change_meaning(setting), "{setting}");
+            assert!(can_change_sql_meaning(setting), "{setting}");
         }
         for setting in ["lock_timeout", "enable_seqscan", "search_path"] {
-            assert!(!can_change_meaning(setting), "{setting}");
+            assert!(!can_change_sql_meaning(setting), "{setting}");
         }
     }
 

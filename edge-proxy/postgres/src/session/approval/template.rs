@@ -36,7 +36,7 @@ fn can_be_template(facts: &StatementFacts) -> bool {
 
 /// Returns the template under which a held statement may run. A statement that has just exceeded
 /// its template's row limit gets none, so that people can approve it.
-pub(crate) fn covering_template(
+pub(crate) fn find_matching_template(
     changes: &ChangeTracker,
     decision: &PostgresDecision,
     bind: Option<BindParameters<'_>>,
@@ -47,7 +47,7 @@ pub(crate) fn covering_template(
         && can_be_template(&decision.facts)
         && changes
             .settings
-            .preserves_meaning(decision, bind, || gate.may_use_time_settings(decision))
+            .preserves_statement_meaning(decision, bind, || gate.may_use_time_settings(decision))
         && !enforcer
             .admission
             .approved
@@ -56,7 +56,7 @@ pub(crate) fn covering_template(
 }
 
 /// Checks a proposed template. Its approvers are those that its statement would need.
-pub(crate) fn evaluate_template(
+pub(crate) fn evaluate_proposed_template(
     gate: &mut impl Gate,
     json: &str,
     now: Timestamp,

@@ -14,7 +14,7 @@ const RETRIED_STATEMENTS_MAX: usize = 8;
 
 /// Returns true if a newer catalog could change this refusal.
 #[inline]
-fn may_be_outdated(decision: &PostgresDecision) -> bool {
+fn may_change_with_newer_catalog(decision: &PostgresDecision) -> bool {
     use OpaqueReason as R;
     let by_names = |reason: &R| match reason {
         R::UnknownRelation(_)
@@ -40,14 +40,14 @@ fn may_be_outdated(decision: &PostgresDecision) -> bool {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
     /// statement must wait for it.
-    pub(crate) fn reload_for_retry(
+    pub(crate) fn reload_catalog_to_retry_refusal(
         &mut self,
         text: &[u8],
         decision: &PostgresDecision,
         cx: &mut StepContext<'_>,
     ) -> bool {
         let Session { protocol, freshness, .. } = self.session;
-        if !may_be_outdated(decision)
+        if !may_change_with_newer_catalog(decision)
             || protocol.replies.transaction == TransactionStatus::Failed
             || protocol.replies.skipping_to_sync
         {
@@ -64,7 +64,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             // This session uses a session-local catalog, which must be read again to see other
             // sessions' DDL.
             freshness.stale.catalog = true;
-            let _ = self.prepare_to_decide(None, cx);
+            let _ = self.refresh_names_and_catalog(None, cx);
         } else {
             freshness.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);

@@ -16,7 +16,7 @@ use crate::outbox::Effect;
 use crate::pre_approval::DependencyDigests;
 use crate::session::compact_timestamp::CompactTimestamp;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::limits::metering::ends_transactions;
+use crate::session::limits::metering::is_multi_statement_ending_tx;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
@@ -90,7 +90,7 @@ pub(crate) struct DdlRaceDetector {
 
 impl DdlRaceDetector {
     /// Returns true if the running statement calls functions that can resolve names at any time.
-    pub(crate) fn resolves_names_late(&self) -> bool {
+    pub(crate) fn resolves_names_at_run_time(&self) -> bool {
         self.resolves_late
     }
 
@@ -100,7 +100,7 @@ impl DdlRaceDetector {
     }
 
     /// Records that the catalog check failed, so the withheld result cannot be validated.
-    pub(crate) fn note_check_failed(&mut self) {
+    pub(crate) fn note_catalog_check_failed(&mut self) {
         self.check_failed = self.stage == ReplyHandling::Looking;
     }
 
@@ -118,19 +118,19 @@ impl DdlRaceDetector {
 
     /// Returns true if replies are neither withheld nor dropped.
     #[inline]
-    pub(crate) fn is_forwarding(&self) -> bool {
+    pub(crate) fn is_forwarding_replies(&self) -> bool {
         self.stage == ReplyHandling::Pass
     }
 
     /// Returns true if replies are being dropped.
     #[inline]
-    pub(crate) fn is_discarding(&self) -> bool {
+    pub(crate) fn is_discarding_replies(&self) -> bool {
         self.stage == ReplyHandling::Dropping
     }
 
     /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
-    pub(crate) fn note_late_resolution(&mut self, facts: &StatementFacts) {
+    pub(crate) fn note_run_time_name_resolution(&mut self, facts: &StatementFacts) {
         self.resolves_late |= !facts.functions.is_empty() && facts.may_run_user_code();
     }
 
@@ -195,13 +195,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         if more {
             freshness.ddl_race.at_result_start = true;
-            let _ = self.must_withhold(&[], cx);
+            let _ = self.must_withhold_result(&[], cx);
         }
     }
 
     /// Returns true if the server's `input` must be withheld.
     #[inline]
-    pub(crate) fn must_withhold(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn must_withhold_result(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { gate, freshness, .. } = self.session;
         let DdlRaceDetector {
             stage,
@@ -219,11 +219,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
             freshness.ddl_race.note_reply_forwarded();
             return false;
         }
-        self.withhold_for_check(input, cx)
+        self.withhold_for_catalog_check(input, cx)
     }
 
     #[cold]
-    fn withhold_for_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    fn withhold_for_catalog_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { gate, protocol, freshness, .. } = self.session;
         match freshness.ddl_race.stage {
             ReplyHandling::Dropping => return false,
@@ -259,7 +259,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
         if replaced {
             // The catalog is current, but the statement may have been decided against an older one.
-            return self.discard_if_outdated(input, cx);
+            return self.discard_result_if_outdated(input, cx);
         }
         freshness.ddl_race.note_reply_forwarded();
         false
@@ -274,12 +274,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
         freshness.ddl_race.stage = ReplyHandling::Pass;
         freshness.ddl_race.resumed_at = CompactTimestamp::from_timestamp(cx.now);
-        self.discard_if_outdated(input, cx)
+        self.discard_result_if_outdated(input, cx)
     }
 
     /// Discards the result if the running statements' decisions no longer hold. Returns true if the
     /// session has ended.
-    fn discard_if_outdated(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+    fn discard_result_if_outdated(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
         let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
@@ -295,7 +295,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
         // statement at a time.
         let defines = freshness.stale.catalog_in_transaction;
         let stood = defines.then(|| dependency_digests(gate, &running));
-        if gate.refresh(cx.now).is_err() && commits_without_rows(protocol, &running, enforcer) {
+        if gate.refresh(cx.now).is_err()
+            && commits_without_returning_rows(protocol, &running, enforcer)
+        {
             // E10: the revocation ends the session after this answer.
             freshness.ddl_race.has_lost_race = true;
             return false;
@@ -324,7 +326,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 .all(|decision| is_decision_unchanged(gate, decision, &protocol.prepared, cx)),
         };
         freshness.ddl_race.config_refreshed = false;
-        if !stands && commits_without_rows(&self.session.protocol, &running, &self.session.enforcer)
+        if !stands
+            && commits_without_returning_rows(
+                &self.session.protocol,
+                &running,
+                &self.session.enforcer,
+            )
         {
             // E10: an error could not undo the change, whose effect the client can read anyway.
             self.session.freshness.ddl_race.has_lost_race = true;
@@ -339,7 +346,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
     fn send_race_error(&mut self, alone: bool, cx: &mut StepContext<'_>) {
         let Session { enforcer, protocol, freshness, masking, changes, .. } = self.session;
         let lasts = |pending: &PendingReply| {
-            pending.running_statement().is_some_and(|run| survives_rollback(&run.decision))
+            pending
+                .running_statement()
+                .is_some_and(|run| may_leave_state_after_rollback(&run.decision))
         };
         let lasts = protocol.replies.pending.iter().any(lasts);
         if enforcer.usage.meter.is_some()
@@ -347,7 +356,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
             && let Some(run) =
                 protocol.replies.pending.iter().find_map(PendingReply::running_statement)
         {
-            let error = ddl_race_error(&run.decision, !ends_transactions(&run.decision.facts));
+            let error =
+                ddl_race_error(&run.decision, !is_multi_statement_ending_tx(&run.decision.facts));
             return protocol.replies.cancel_over_limit(
                 &CutoffReason::Engine(Box::new(error)),
                 &mut masking.guesses,
@@ -388,7 +398,11 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
     /// Returns true if a message is forwarded even while a result is dropped: a notification or
     /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
-    pub(crate) fn is_always_forwarded(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn is_forwarded_while_discarding(
+        &mut self,
+        tag: u8,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         match tag {
             b'Z' => self.session.freshness.ddl_race.stage = ReplyHandling::Pass,
             // The server is waiting for COPY data, but the client was told that the statement
@@ -408,7 +422,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 impl FreshnessTracker {
     /// Records that a statement message is being forwarded.
     #[inline]
-    pub(crate) fn note_sent(&mut self, now: Timestamp, replies: &ReplyTracker) {
+    pub(crate) fn note_statement_sent(&mut self, now: Timestamp, replies: &ReplyTracker) {
         self.ddl_race.at_result_start = true;
         if replies.pending.is_empty() {
             let now = CompactTimestamp::from_timestamp(now);
@@ -495,7 +509,7 @@ pub(in crate::session) fn statements_run_by(
 }
 
 /// Returns true if these statements change something that the edge cannot roll back, and return no rows.
-fn commits_without_rows(
+fn commits_without_returning_rows(
     protocol: &ProtocolState,
     running: &[Arc<PostgresDecision>],
     enforcer: &PostgresEnforcer,
@@ -509,7 +523,8 @@ fn commits_without_rows(
     let can_undo = protocol.replies.transaction == TransactionStatus::Open
         || (enforcer.usage.meter.is_some() && running.iter().any(is_limited));
     let is_silent = |it: &Arc<PostgresDecision>| {
-        !survives_rollback(it) && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
+        !may_leave_state_after_rollback(it)
+            && !writ_sql::may_return_rows(&String::from_utf8_lossy(&it.text))
     };
     (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
         && running
@@ -555,7 +570,7 @@ fn completes_without_rows(mut input: &[u8]) -> bool {
 
 /// Returns true if a statement may leave session state that survives ROLLBACK and could reveal a
 /// value: an advisory lock, a sequence value or a random seed.
-fn survives_rollback(decision: &PostgresDecision) -> bool {
+fn may_leave_state_after_rollback(decision: &PostgresDecision) -> bool {
     let lasts = |name: &String| {
         name.strip_prefix("pg_catalog.").is_some_and(|name| {
             matches!(name, "nextval" | "set_config" | "setseed" | "setval")

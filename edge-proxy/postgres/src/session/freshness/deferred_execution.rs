@@ -36,7 +36,8 @@ impl<G: Gate> StatementDecider<'_, G> {
             let fresh = bound_settings::decide_at_parse(gate, fresh, cx.now);
             let fresh =
                 bound_settings::decide_at_bind(gate, &fresh, &portal.bind, cx.now).unwrap_or(fresh);
-            let fresh = omitted_masks::rewrite_for_values(gate, fresh, &before.parameters, cx.now);
+            let fresh =
+                omitted_masks::rewrite_for_bind_values(gate, fresh, &before.parameters, cx.now);
             let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sql_to_send() == before.sql_to_send()).then_some(fresh));
         }
@@ -59,7 +60,7 @@ impl<G: Gate> StatementDecider<'_, G> {
 }
 
 /// Returns true if a portal resolves some names only when it runs.
-pub(crate) fn resolves_names_late(
+pub(crate) fn portal_resolves_names_at_run_time(
     prepared: &PreparedNames,
     portal: &[u8],
     screening: &mut ScreeningState,
@@ -76,7 +77,7 @@ pub(crate) fn resolves_names_late(
 /// Refuses SQL that changes names or definitions if a cursor could then run functions before
 /// the edge can decide again.
 #[inline]
-pub(crate) fn refuse_cursor_race(
+pub(crate) fn refuse_redefinition_under_cursor(
     gate: &mut impl Gate,
     facts: &StatementFacts,
     replies: &ReplyTracker,
@@ -87,7 +88,7 @@ pub(crate) fn refuse_cursor_race(
     if !changes {
         return None;
     }
-    let in_text = facts.statements > 1 && runs_cursor_functions(screening, facts);
+    let in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
     // Sync commits an implicit transaction, but is not a statement that could be refused.
     let at_sync = replies.series_open
         && replies.transaction == TransactionStatus::Idle
@@ -102,7 +103,7 @@ pub(crate) fn refuse_cursor_race(
 }
 
 /// Returns true if a statement runs user-defined functions through a cursor.
-fn runs_cursor_functions(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
+fn runs_user_code_through_cursor(screening: &mut ScreeningState, facts: &StatementFacts) -> bool {
     let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
     let ends = facts.session.contains(&SessionEffect::TransactionEnd);
     (of_text && facts.may_run_user_code())

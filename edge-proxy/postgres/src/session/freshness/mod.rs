@@ -42,7 +42,7 @@ impl StaleFlags {
     }
 
     /// Records that name resolution may have changed.
-    pub(crate) fn invalidate_names(&mut self) {
+    pub(crate) fn invalidate_name_resolution(&mut self) {
         (self.names, self.names_in_transaction) = (true, true);
     }
 
@@ -106,7 +106,7 @@ pub(crate) struct FreshnessTracker {
 impl FreshnessTracker {
     /// Resets the per-message state after a client message is consumed.
     #[inline]
-    pub(crate) fn end_message(&mut self) {
+    pub(crate) fn reset_per_message_state(&mut self) {
         self.rechecks = None;
         self.probe_retries.0 = 0;
     }
@@ -143,7 +143,7 @@ mod tests {
         );
         // A held statement is decided on the state at the end of its wait.
         assert!(asked(true, at(60)));
-        freshness.end_message();
+        freshness.reset_per_message_state();
         assert!(freshness.should_probe_again(true, at(60)));
     }
 }

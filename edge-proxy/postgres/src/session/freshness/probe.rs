@@ -10,7 +10,7 @@ use super::{CatalogReloadState, FreshnessTracker};
 use crate::catalog::{
     APPLY_PROBE_SETTINGS_SQL, CREATE_SAVEPOINT_SQL, LOCAL_CATALOG_QUERY, NAME_RESOLUTION_QUERY,
     RELEASE_SAVEPOINT_SQL, RESTORE_SETTINGS_SQL, ROLLBACK_TO_SAVEPOINT_SQL,
-    SAVE_AND_APPLY_SETTINGS_SQL, parse_names,
+    SAVE_AND_APPLY_SETTINGS_SQL, parse_name_resolution_row,
 };
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::Effect;
@@ -159,12 +159,12 @@ impl ProbeKind {
 }
 
 /// Writes the messages that run `text` under a name, and close it again.
-pub(crate) fn write_probe(name: &[u8], text: &str, out: &mut bytes::BytesMut) {
-    write::parse(name, text.as_bytes(), &[], out);
-    write::bind_plain(name, name, out);
-    write::execute(name, out);
-    write::close(b'P', name, out);
-    write::close(b'S', name, out);
+pub(crate) fn encode_probe_messages(name: &[u8], text: &str, out: &mut bytes::BytesMut) {
+    write::parse_frame(name, text.as_bytes(), &[], out);
+    write::bind_without_values(name, name, out);
+    write::execute_frame(name, out);
+    write::close_frame(b'P', name, out);
+    write::close_frame(b'S', name, out);
 }
 
 /// Sends the statements of a probe, and expects their replies.
@@ -180,10 +180,10 @@ fn send_probe(
     // Closes.
     let left = freshness.probes_cancelled > 0;
     if left {
-        write::close(b'P', PROBE_STATEMENT_NAME, out);
-        write::close(b'S', PROBE_STATEMENT_NAME, out);
+        write::close_frame(b'P', PROBE_STATEMENT_NAME, out);
+        write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
     }
-    texts.iter().for_each(|text| write_probe(PROBE_STATEMENT_NAME, text, out));
+    texts.iter().for_each(|text| encode_probe_messages(PROBE_STATEMENT_NAME, text, out));
     // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
     write::empty_frame(if in_series { b'H' } else { b'S' }, out);
     for _ in 1..REPLIES_PER_PROBE_STATEMENT * texts.len() + 2 * usize::from(left) {
@@ -196,14 +196,14 @@ fn send_probe(
 }
 
 /// Starts the probe of a deployment's guard. No reply may be pending.
-pub(in crate::session) fn start_data_probe(
+pub(in crate::session) fn start_data_loss_probe(
     freshness: &mut FreshnessTracker,
     query: &str,
     replies: &mut ReplyTracker,
     enforcer: &PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) {
-    let in_series = replies.series_open || freshness.has_locks_to_keep(replies, enforcer);
+    let in_series = replies.series_open || freshness.holds_locks_in_implicit_tx(replies, enforcer);
     send_probe(freshness, &[query], in_series, replies, cx);
     freshness.probe = Some(Probe { kind: ProbeKind::Data, ..Probe::for_locks() });
 }
@@ -246,7 +246,7 @@ impl<G: Gate> Session<G> {
 impl<G: Gate> StatementDecider<'_, G> {
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
     /// probing the server if necessary.
-    pub(crate) fn prepare_to_decide(
+    pub(crate) fn refresh_names_and_catalog(
         &mut self,
         text: Option<&[u8]>,
         cx: &mut StepContext<'_>,
@@ -338,7 +338,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     self.finish_probe(cx);
                 }
             }
-            b'E' if freshness.is_locking() => {
+            b'E' if freshness.is_acquiring_locks() => {
                 freshness.on_lock_error(body, &mut protocol.replies, enforcer, cx)
             }
             b'E' => {
@@ -373,7 +373,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if let Some(probe) = asked.as_ref().filter(|probe| probe.kind == ProbeKind::LoginChange) {
             return match probe.needs_retry {
                 true => self.session.on_probe_failed("the query was cancelled", cx),
-                false => transfer::on_rows(self.session, &probe.rows, cx),
+                false => transfer::advance_transfer_with_rows(self.session, &probe.rows, cx),
             };
         }
         if let Some(probe) = asked.as_ref().filter(|probe| probe.needs_retry) {
@@ -419,9 +419,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
 impl FreshnessTracker {
     /// Returns true if the cached name resolution state is certainly current.
-    /// `StatementDecider::prepare_to_decide` does the full check.
+    /// `StatementDecider::refresh_names_and_catalog` does the full check.
     #[inline]
-    pub(crate) fn are_names_current(&self, gate: &impl Gate) -> bool {
+    pub(crate) fn is_name_resolution_current(&self, gate: &impl Gate) -> bool {
         let FreshnessTracker { stale, probe, .. } = self;
         !(stale.names || stale.catalog || stale.catalog_in_transaction || stale.awaiting_reload)
             && probe.is_none()
@@ -435,7 +435,7 @@ impl FreshnessTracker {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        let in_series = replies.series_open || self.has_locks_to_keep(replies, enforcer);
+        let in_series = replies.series_open || self.holds_locks_in_implicit_tx(replies, enforcer);
         // In the middle of a series, the transaction block may already have ended. An implicit
         // transaction lasts only until Sync.
         let statements =
@@ -482,7 +482,7 @@ impl FreshnessTracker {
     ) -> Result<(), String> {
         match what {
             ProbeKind::Names => {
-                let names = parse_names(columns).map_err(|e| e.to_string())?;
+                let names = parse_name_resolution_row(columns).map_err(|e| e.to_string())?;
                 protocol.set_client_encoding(&names.client_encoding);
                 gate.set_names(names.into());
                 self.stale.names = false;

@@ -52,7 +52,7 @@ impl FreshnessTracker {
     /// column. Forwarded SQL never returns a masked column directly, so a name must have resolved
     /// to a different object.
     #[inline]
-    pub(crate) fn check_row_description(
+    pub(crate) fn check_for_masked_columns(
         &mut self,
         header: FrameHeader,
         rest: &[u8],
@@ -66,11 +66,11 @@ impl FreshnessTracker {
         let body = frame::body(whole);
         let known = self.checked_descriptions.as_deref();
         !known.is_some_and(|known| known.contains(body, gate.version()))
-            && self.check_new_description(body, gate, cx)
+            && self.check_uncached_row_description(body, gate, cx)
     }
 
     #[cold]
-    fn check_new_description(
+    fn check_uncached_row_description(
         &mut self,
         body: &[u8],
         gate: &impl Gate,

@@ -11,7 +11,7 @@ use super::metering::rows_affected;
 use crate::gate::Gate;
 use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED_CONSTRAINTS_SQL};
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::probe::{Probe, REPLIES_PER_PROBE_STATEMENT, write_probe};
+use crate::session::freshness::probe::{Probe, REPLIES_PER_PROBE_STATEMENT, encode_probe_messages};
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::server_messages::forward_notice;
 use crate::session::protocol::ProtocolState;
@@ -27,7 +27,7 @@ const ROW_COUNT_PROBE_NAME: &[u8] = b"writ_row_counts";
 const NO_TRANSACTION_SQLSTATE: &[u8] = b"25P01";
 
 /// Returns the place for the withheld completion, if the statement's check is open.
-fn withheld_completion(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>> {
+fn withheld_completion_slot(usage: &mut PostgresUsage) -> Option<&mut Option<Vec<u8>>> {
     let meter = usage.meter.as_mut()?;
     meter.check.as_ref()?.is_pending().then_some(&mut meter.engine.completion)
 }
@@ -43,29 +43,31 @@ fn send_row_count_probe(
     let closes = prepared.statements.get(ROW_COUNT_PROBE_NAME).is_none()
         && !prepared.by_sql.contains_key(ROW_COUNT_PROBE_NAME);
     if closes {
-        write::close(b'S', ROW_COUNT_PROBE_NAME, cx.out.control_buffer());
+        write::close_frame(b'S', ROW_COUNT_PROBE_NAME, cx.out.control_buffer());
     }
-    texts.iter().for_each(|text| write_probe(ROW_COUNT_PROBE_NAME, text, cx.out.control_buffer()));
+    texts.iter().for_each(|text| {
+        encode_probe_messages(ROW_COUNT_PROBE_NAME, text, cx.out.control_buffer())
+    });
     freshness.probe = Some(Probe::for_row_counts());
     let replies = usize::from(closes) + REPLIES_PER_PROBE_STATEMENT * texts.len();
     (1..=replies).map(|at| PendingReply::Own { last: at == replies }).collect()
 }
 
 /// Sends the first reading, if the statement that is about to be forwarded has a limit.
-pub(crate) fn count_rows_before(
+pub(crate) fn send_initial_row_count_probe(
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) {
-    if withheld_completion(usage).is_some() {
+    if withheld_completion_slot(usage).is_some() {
         let replies = send_row_count_probe(&protocol.prepared, &[ROW_COUNTS_QUERY], freshness, cx);
         protocol.replies.pending.extend(replies);
     }
 }
 
 /// Sends the second reading, followed by `end`, which is Flush or Sync.
-fn count_rows_after(
+fn send_final_row_count_probe(
     protocol: &mut ProtocolState,
     end: u8,
     freshness: &mut FreshnessTracker,
@@ -86,7 +88,7 @@ fn count_rows_after(
 }
 
 /// Withholds the completion of a statement with a limit. Returns true if it did.
-pub(crate) fn defer_completion(
+pub(crate) fn defer_command_complete(
     protocol: &mut ProtocolState,
     whole: &[u8],
     freshness: &mut FreshnessTracker,
@@ -94,10 +96,12 @@ pub(crate) fn defer_completion(
     cx: &mut StepContext<'_>,
 ) -> bool {
     let is_counting = usage.meter.as_ref().is_some_and(|it| it.stage == MeterStage::Counting);
-    let Some(withheld) = withheld_completion(usage).filter(|_| is_counting) else { return false };
+    let Some(withheld) = withheld_completion_slot(usage).filter(|_| is_counting) else {
+        return false;
+    };
     *withheld = Some(whole.to_vec());
     if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
-        count_rows_after(protocol, b'H', freshness, cx);
+        send_final_row_count_probe(protocol, b'H', freshness, cx);
     }
     true
 }
@@ -111,9 +115,9 @@ pub(crate) fn defer_ready_for_query(
     cx: &mut StepContext<'_>,
 ) -> bool {
     let is_query = matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)));
-    let defers = is_query && withheld_completion(usage).is_some_and(|it| it.is_some());
+    let defers = is_query && withheld_completion_slot(usage).is_some_and(|it| it.is_some());
     if defers {
-        count_rows_after(protocol, b'S', freshness, cx);
+        send_final_row_count_probe(protocol, b'S', freshness, cx);
     }
     defers
 }
@@ -148,7 +152,7 @@ pub(crate) fn on_row_counts<G: Gate>(
 
 /// Handles a notice or an error during a reading. The error of a deferred constraint or a cancel
 /// request becomes the statement's own.
-pub(crate) fn on_notice_or_error<G: Gate>(
+pub(crate) fn on_row_count_notice_or_error<G: Gate>(
     session: &mut Session<G>,
     tag: u8,
     whole: &[u8],
@@ -172,7 +176,8 @@ pub(crate) fn on_notice_or_error<G: Gate>(
     }
     freshness.probe = None;
     protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
-    let is_first = withheld_completion(&mut enforcer.usage).is_some_and(|it| it.take().is_none());
+    let is_first =
+        withheld_completion_slot(&mut enforcer.usage).is_some_and(|it| it.take().is_none());
     if is_first && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_))) {
         // The server skips the Query, and everything else until Sync.
         write::empty_frame(b'S', cx.out.control_buffer());

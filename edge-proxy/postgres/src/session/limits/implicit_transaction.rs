@@ -15,7 +15,7 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::protocol::upstream::send_to_client;
-use crate::session::running::{RunningStatement, finish_statement};
+use crate::session::running::{RunningStatement, record_statement_outcome};
 use crate::session::{ReplyHandler, Session, StepContext};
 use crate::wire::{frame, write};
 
@@ -40,7 +40,7 @@ pub(crate) enum ImplicitTransaction {
 
 impl ImplicitTransaction {
     /// Withholds a completion message until the transaction ends. Returns true if it did.
-    pub(crate) fn withhold_completion(&mut self, whole: &[u8]) -> bool {
+    pub(crate) fn withhold_command_complete(&mut self, whole: &[u8]) -> bool {
         match self {
             Self::Inside(held) => {
                 held.extend_from_slice(whole);
@@ -68,7 +68,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 &mut self.session.enforcer.usage,
                 cx,
             ),
-            b'Z' => self.on_implicit_tx_ready(whole, body, cx),
+            b'Z' => self.on_implicit_tx_ready_for_query(whole, body, cx),
             b'C' => {}
             other => self.end_on_unexpected_reply(
                 &format!("message type 0x{other:02x} for a transaction"),
@@ -77,7 +77,12 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
     }
 
-    fn on_implicit_tx_ready(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+    fn on_implicit_tx_ready_for_query(
+        &mut self,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
         let status = body.first().copied().unwrap_or_default();
         let Some(PendingReply::Wrap(run)) = self.session.protocol.replies.pending.pop_front()
         else {
@@ -87,9 +92,17 @@ impl<G: Gate> ReplyHandler<'_, G> {
             (ImplicitTransaction::Begin(permit), b'T') => {
                 let Session { enforcer, protocol, freshness, .. } = self.session;
                 let decision = std::sync::Arc::clone(&run.decision);
-                freshness.note_sent(cx.now, &protocol.replies);
-                approved_rows::count_rows_before(protocol, freshness, &mut enforcer.usage, cx);
-                write::query(protocol.encoded_sql(&decision), cx.out.statement_buffer(permit));
+                freshness.note_statement_sent(cx.now, &protocol.replies);
+                approved_rows::send_initial_row_count_probe(
+                    protocol,
+                    freshness,
+                    &mut enforcer.usage,
+                    cx,
+                );
+                write::query_frame(
+                    protocol.encoded_sql(&decision),
+                    cx.out.statement_buffer(permit),
+                );
                 self.session.track_session_effects(&decision, cx);
                 set_implicit_tx(
                     &mut self.session.enforcer.usage,
@@ -101,7 +114,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             (ImplicitTransaction::Rollback(times), b'T' | b'E')
                 if times < ROLLBACK_ATTEMPTS_MAX =>
             {
-                write::query(b"ROLLBACK", cx.out.control_buffer());
+                write::query_frame(b"ROLLBACK", cx.out.control_buffer());
                 set_implicit_tx(
                     &mut self.session.enforcer.usage,
                     ImplicitTransaction::Rollback(times + 1),
@@ -115,7 +128,15 @@ impl<G: Gate> ReplyHandler<'_, G> {
             (_, b'I') => {}
             _ => {
                 let Session { gate, enforcer, protocol, login, .. } = self.session;
-                finish_statement(gate, &run, true, &mut protocol.prepared, login, enforcer, cx);
+                record_statement_outcome(
+                    gate,
+                    &run,
+                    true,
+                    &mut protocol.prepared,
+                    login,
+                    enforcer,
+                    cx,
+                );
                 self.end_on_unexpected_reply(
                     "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK",
                     cx,
@@ -125,7 +146,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
         let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
         send_to_client(&mut enforcer.usage, whole, cx);
-        finish_statement(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
+        record_statement_outcome(gate, &run, false, &mut protocol.prepared, login, enforcer, cx);
         masking.guesses.on_transaction_status(body, gate, cx);
         self.on_transaction_status(body, cx);
     }
@@ -142,7 +163,7 @@ impl ProtocolState {
         cx: &mut StepContext<'_>,
     ) {
         lease.note_unnamed_dropped(&mut self.prepared);
-        write::query(b"BEGIN", cx.out.control_buffer());
+        write::query_frame(b"BEGIN", cx.out.control_buffer());
         set_implicit_tx(usage, ImplicitTransaction::Begin(permit));
         self.replies.pending.push_back(PendingReply::Wrap(run));
         (self.replies.series_open, self.replies.flushed) = (false, true);
@@ -170,11 +191,11 @@ impl ReplyTracker {
         };
         let ok = body.first() == Some(&b'T') && run.sqlstate.is_none() && run.refusal.is_none();
         if ok {
-            write::query(b"COMMIT", cx.out.control_buffer());
+            write::query_frame(b"COMMIT", cx.out.control_buffer());
             set_implicit_tx(usage, ImplicitTransaction::Commit(held));
         } else {
             guesses.on_rollback();
-            write::query(b"ROLLBACK", cx.out.control_buffer());
+            write::query_frame(b"ROLLBACK", cx.out.control_buffer());
             set_implicit_tx(usage, ImplicitTransaction::Rollback(1));
         }
         self.pending.push_back(PendingReply::Wrap(run));

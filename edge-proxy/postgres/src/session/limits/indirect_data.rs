@@ -16,7 +16,7 @@ const READ_DURING_COPY_MESSAGE: &[u8] =
 
 /// Returns the shortened fields of an error, or `None` if it needs no shortening. An error can
 /// quote any value, such as a whole table in one string.
-pub(crate) fn shortened_error(
+pub(crate) fn truncate_error_fields(
     meter: Option<&StatementMeter<MeteredReply>>,
     body: &[u8],
 ) -> Option<Vec<u8>> {
@@ -41,7 +41,7 @@ pub(crate) fn shortened_error(
 
 /// Forwards CopyDone or CopyFail. The data was chosen after the COPY was decided, so the COPY
 /// fails if the delegation has read something since that could change the decision.
-pub(crate) fn end_copy_in(gate: &impl Gate, whole: &[u8], cx: &mut StepContext<'_>) {
+pub(crate) fn finish_or_fail_copy_in(gate: &impl Gate, whole: &[u8], cx: &mut StepContext<'_>) {
     if whole.first() == Some(&b'c') && gate.has_read_new_tags(cx.now) {
         write::framed(b'f', cx.out.control_buffer(), |out| {
             out.extend_from_slice(READ_DURING_COPY_MESSAGE)

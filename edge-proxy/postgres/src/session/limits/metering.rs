@@ -54,7 +54,7 @@ fn may_create_table_as(facts: &StatementFacts) -> bool {
 
 /// Returns true if a multi-statement query string ends a transaction.
 #[inline]
-pub(crate) fn ends_transactions(facts: &StatementFacts) -> bool {
+pub(crate) fn is_multi_statement_ending_tx(facts: &StatementFacts) -> bool {
     facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd)
 }
 
@@ -71,7 +71,7 @@ fn writes_and_returns_rows(facts: &StatementFacts) -> bool {
 
 impl<G: Gate> Session<G> {
     /// Reports that the request for [`Effect::CancelUpstream`] has completed. Call
-    /// [`Session::on_client`] afterwards.
+    /// [`Session::on_client_bytes`] afterwards.
     pub fn on_cancel_sent(&mut self) {
         self.enforcer.usage.cancelling = false;
     }
@@ -123,7 +123,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
     /// Meters CommandComplete or an equivalent message. `Drop` means that it is discarded or
     /// deferred.
-    pub(crate) fn meter_completion(
+    pub(crate) fn meter_command_complete(
         &mut self,
         whole: &[u8],
         tag: &[u8],
@@ -138,7 +138,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         {
             let facts = &run.decision.facts;
             let stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
-                frame::tag_row_count(tag)
+                frame::command_tag_row_count(tag)
             } else {
                 0
             };
@@ -166,14 +166,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
         if meter.stage == MeterStage::Counting {
             let last = meter.engine.completed_count >= statements;
             // Report completion only after the transaction has committed, as the server does.
-            return if last && meter.engine.implicit_tx.withhold_completion(whole) {
+            return if last && meter.engine.implicit_tx.withhold_command_complete(whole) {
                 FrameAction::Drop
             } else {
                 FrameAction::Pass
             };
         }
         if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
-            protocol.replies.fail_completed_execute(&mut enforcer.usage, cx);
+            protocol.replies.fail_tx_after_over_limit_execute(&mut enforcer.usage, cx);
         }
         FrameAction::Drop
     }
@@ -192,14 +192,15 @@ impl ReplyTracker {
         freshness: &FreshnessTracker,
         usage: &PostgresUsage,
     ) -> bool {
-        self.may_need_rollback(facts, gate, freshness) || usage.needs_meter(facts, limits, portal)
+        self.may_need_ddl_race_rollback(facts, gate, freshness)
+            || usage.needs_meter(facts, limits, portal)
     }
 
     /// Returns true if a statement must run alone and in a transaction, so that it can be rolled
     /// back after a DDL race (see [`crate::session::freshness::ddl_race`]). This applies if it stores what it reads,
     /// if it would commit before its rows are checked, or if the session has uncommitted DDL.
     #[inline]
-    pub(crate) fn may_need_rollback(
+    pub(crate) fn may_need_ddl_race_rollback(
         &self,
         facts: &StatementFacts,
         gate: &impl Gate,
@@ -252,13 +253,17 @@ impl ReplyTracker {
 
     /// Makes the server fail the transaction after an Execute that completed but exceeded a limit
     /// (E4).
-    fn fail_completed_execute(&mut self, usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
+    fn fail_tx_after_over_limit_execute(
+        &mut self,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
         if let Some(meter) = &mut usage.meter {
             meter.stage = MeterStage::Refused;
         }
         if let Some(PendingReply::Execute(run)) = self.pending.pop_front() {
             let out = cx.out.control_buffer();
-            write::parse(
+            write::parse_frame(
                 crate::session::protocol::extended_query::REFUSAL_STATEMENT_NAME,
                 write::FAILING_SUBSTITUTE_SQL,
                 &[],
@@ -271,7 +276,7 @@ impl ReplyTracker {
 
     /// Handles ReadyForQuery for a metered query. `Drop` means that the edge has more to send
     /// before the client sees it.
-    pub(crate) fn meter_ready(
+    pub(crate) fn meter_ready_for_query(
         &mut self,
         body: &[u8],
         guesses: &mut UncommittedGuesses,
@@ -285,7 +290,7 @@ impl ReplyTracker {
         };
         if meter.stage == MeterStage::Cut && !failed {
             meter.stage = MeterStage::Refused;
-            write::query(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
+            write::query_frame(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
             return FrameAction::Drop;
         }
         self.end_implicit_tx(body, guesses, usage, cx)
@@ -301,13 +306,13 @@ impl ReplyTracker {
                 || facts.rows.copies == ValueRetention::Kept
                 || writes_and_returns_rows(facts))
             && !facts.cursors.iter().any(ends)
-            && !ends_transactions(facts)
+            && !is_multi_statement_ending_tx(facts)
             // The edge must not commit a transaction that the query itself begins.
             && !facts.kinds.contains(&StatementKind::Transaction)
     }
 
     /// Returns true if a client message must wait for the metered statement to finish.
-    pub(crate) fn must_wait_for_meter(&self, tag: u8, usage: &PostgresUsage) -> bool {
+    pub(crate) fn must_wait_for_metered_statement(&self, tag: u8, usage: &PostgresUsage) -> bool {
         usage.must_run_alone()
             && self.copy_in == CopyInState::No
             && !matches!(tag, b'd' | b'c' | b'f' | b'H')
@@ -324,7 +329,10 @@ pub(crate) fn is_exposed_to_ddl_race(gate: &impl Gate, facts: &StatementFacts) -
 
 /// Fails a COPY FROM STDIN that starts in a query which already exceeded a limit, so that the
 /// server does not wait for data.
-pub(crate) fn meter_copy_in(usage: &PostgresUsage, cx: &mut StepContext<'_>) -> FrameAction {
+pub(crate) fn fail_copy_in_if_over_limit(
+    usage: &PostgresUsage,
+    cx: &mut StepContext<'_>,
+) -> FrameAction {
     match &usage.meter {
         Some(meter) if meter.stage != MeterStage::Counting => {
             write::framed(b'f', cx.out.control_buffer(), |out| out.extend_from_slice(b"\0"));
@@ -336,7 +344,7 @@ pub(crate) fn meter_copy_in(usage: &PostgresUsage, cx: &mut StepContext<'_>) -> 
 
 /// Returns the reason and a hint if the limits on a data-changing statement cannot be enforced
 /// in this form.
-pub(crate) fn why_unenforceable(
+pub(crate) fn why_limits_unenforceable(
     facts: &StatementFacts,
     limits: &Limits,
 ) -> Option<(&'static str, &'static str)> {
@@ -358,5 +366,9 @@ pub(crate) fn why_unenforceable(
 /// Returns the number of changed rows in a command tag.
 pub(crate) fn rows_affected(tag: &[u8]) -> u64 {
     let changes = [&b"INSERT "[..], b"UPDATE ", b"DELETE ", b"MERGE ", b"COPY "];
-    if changes.iter().any(|word| tag.starts_with(word)) { frame::tag_row_count(tag) } else { 0 }
+    if changes.iter().any(|word| tag.starts_with(word)) {
+        frame::command_tag_row_count(tag)
+    } else {
+        0
+    }
 }

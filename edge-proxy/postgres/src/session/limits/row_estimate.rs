@@ -32,7 +32,7 @@ enum EstimateState {
 }
 
 impl<G: Gate> Session<G> {
-    /// Delivers the planner's row estimate, or `None` if it has none. Call [`Session::on_client`]
+    /// Delivers the planner's row estimate, or `None` if it has none. Call [`Session::on_client_bytes`]
     /// afterwards.
     pub fn on_estimate(&mut self, rows: Option<u64>) {
         if let Some(estimate) = &mut self.freshness.estimate
@@ -66,7 +66,7 @@ impl<G: Gate> StatementDecider<'_, G> {
                 ));
             }
         }
-        if self.reload_for_retry(text, &decision, cx) {
+        if self.reload_catalog_to_retry_refusal(text, &decision, cx) {
             return None;
         }
         let Session { gate, freshness, .. } = self.session;

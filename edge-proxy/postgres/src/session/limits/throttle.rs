@@ -17,7 +17,7 @@ impl<G: Gate> Session<G> {
         self.enforcer.throttle.set_rate(rate);
     }
 
-    /// Reports that the time of [`Effect::Wake`] has come. Call [`Session::on_client`] afterwards.
+    /// Reports that the time of [`Effect::Wake`] has come. Call [`Session::on_client_bytes`] afterwards.
     pub fn on_wake(&mut self) {
         self.enforcer.throttle.on_wake();
     }

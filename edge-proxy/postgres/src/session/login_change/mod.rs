@@ -12,12 +12,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use transaction_log::{TransactionLog, changes_settings};
-pub use transfer::{on_connected, on_returned_to_writer};
+pub use transfer::{on_main_login_connect_result, on_returned_to_writer};
 use writ_enforcement::DiagnosticMessage;
 use writ_model::config::LoginKind;
 use writ_model::sqlstate::SqlState;
 
-use super::approval::change_statements::is_change_in_progress;
+use super::approval::change_statements::is_main_login_change_in_progress;
 use super::pooling::lease::ConnectionLease;
 use super::protocol::pending::PendingReply;
 use super::{Session, StepContext};
@@ -85,12 +85,12 @@ impl LimitedSession {
     }
 
     /// Records a successful `DEALLOCATE ALL`.
-    pub(crate) fn note_deallocated(&mut self) {
+    pub(crate) fn note_deallocate_all(&mut self) {
         self.main_login.iter_mut().for_each(|visit| visit.has_deallocated = true);
     }
 
     /// Returns the body of an error with a hint added, if the role's privileges caused it.
-    pub(crate) fn with_hint(&self, body: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn add_privilege_hint_to_error(&self, body: &[u8]) -> Option<Vec<u8>> {
         // The main login cannot read the protected system catalogs either.
         let is_of_catalog = |said: &[u8]| said.starts_with(b"permission denied for table pg_");
         let is_denied = frame::error_field(body, b'C') == Some(b"42501")
@@ -130,7 +130,7 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
 }
 
 /// Tracks a statement that is being forwarded.
-pub(super) fn note_forwarded(
+pub(super) fn note_statement_forwarded(
     login_state: &mut LoginState,
     decision: &Arc<PostgresDecision>,
     protocol: &ProtocolState,
@@ -186,9 +186,9 @@ pub fn leave_main_login_if_done<G: Gate>(session: &mut Session<G>, cx: &mut Step
         && session.is_idle()
         && session.end_reason.is_none()
         && !session.enforcer.usage.must_run_alone()
-        && !is_change_in_progress(&session.changes, &session.gate)
+        && !is_main_login_change_in_progress(&session.changes, &session.gate)
     {
-        transfer::start_transfer(
+        transfer::start_login_transfer(
             &mut session.login,
             &mut session.protocol,
             &mut session.freshness,

@@ -11,13 +11,14 @@ use writ_enforcement::{HeldStatement, RecheckState};
 use writ_model::config::LoginKind;
 use writ_model::{Verdict, sqlstate};
 
-use super::transaction_log::{is_session_control, leaves_no_work};
+use super::transaction_log::{is_session_control, leaves_nothing_to_commit};
 use super::{LimitedSession, transfer};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::change_statements::{
-    belongs_to_change, has_position, is_change_in_progress, statement_digests,
+    is_main_login_change_in_progress, is_next_in_main_login_change, is_ordered_in_change,
+    statement_digests,
 };
-use crate::session::approval::settings::{SettingChange, is_readable_by_all};
+use crate::session::approval::settings::{SettingChange, is_setting_readable_by_any_role};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::login_change::LoginState;
@@ -60,7 +61,7 @@ fn can_change_login(replies: &ReplyTracker, login: &LimitedSession) -> bool {
 }
 
 /// Returns true for maintenance outside a transaction. A transaction that moved could do nothing else afterwards.
-fn is_lone_maintenance(replies: &ReplyTracker, decision: &PostgresDecision) -> bool {
+fn is_maintenance_outside_tx(replies: &ReplyTracker, decision: &PostgresDecision) -> bool {
     is_maintenance(&decision.facts) && replies.transaction == TransactionStatus::Idle
 }
 
@@ -69,13 +70,13 @@ fn shows_privileged_setting(decision: &PostgresDecision) -> bool {
     let shows = |words: String| {
         words
             .strip_prefix("show\0")
-            .is_some_and(|name| !is_readable_by_all(name.trim_end_matches('\0')))
+            .is_some_and(|name| !is_setting_readable_by_any_role(name.trim_end_matches('\0')))
     };
     let statements = writ_sql::normalize_statements(&String::from_utf8_lossy(&decision.text));
     statements.map_or(true, |all| all.iter().any(|it| shows(it.words.to_ascii_lowercase())))
 }
 
-fn uses_temporary(decision: &PostgresDecision) -> bool {
+fn mentions_temp_schema(decision: &PostgresDecision) -> bool {
     // The edge has qualified every name.
     let sent = String::from_utf8_lossy(decision.sql_to_send());
     sent.contains("pg_temp.") || sent.contains("pg_temp\".")
@@ -83,7 +84,7 @@ fn uses_temporary(decision: &PostgresDecision) -> bool {
 
 /// Returns true if a statement may name a temporary relation of the current connection. On the other connection,
 /// that name would mean a permanent relation or none.
-fn may_name_temporary(gate: &impl Gate, decision: &PostgresDecision) -> bool {
+fn may_reference_temp_relation(gate: &impl Gate, decision: &PostgresDecision) -> bool {
     let temporary = &gate.names().temp_relations;
     if temporary.is_empty() {
         return false;
@@ -100,7 +101,7 @@ fn may_name_temporary(gate: &impl Gate, decision: &PostgresDecision) -> bool {
                 && (!after.starts_with(is_part) || name.len() >= TRUNCATED_NAME_BYTES_MIN)
         })
     };
-    uses_temporary(decision)
+    mentions_temp_schema(decision)
         || text.contains("u&")
         || temporary.iter().any(|name| is_word(&name.to_lowercase()))
 }
@@ -108,12 +109,12 @@ fn may_name_temporary(gate: &impl Gate, decision: &PostgresDecision) -> bool {
 /// Returns true if the writer role cannot run a statement. Work on temporary tables stays with them.
 fn exceeds_writer_rights(decision: &PostgresDecision) -> bool {
     needs_main_login(&decision.facts)
-        && (decision.facts.has_permanent_ddl() || !uses_temporary(decision))
+        && (decision.facts.has_permanent_ddl() || !mentions_temp_schema(decision))
 }
 
 /// Starts a move or refuses the statement. Returns `None` if it can continue on the current connection.
 #[inline]
-pub(crate) fn route<G: Gate>(
+pub(crate) fn route_statement_to_login<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     stage: RouteStage,
@@ -124,7 +125,9 @@ pub(crate) fn route<G: Gate>(
     let outcome = match (session.enforcer.admission.is_pending(), is_on_main) {
         (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
         (_, true) => route_from_main_login(session, decision, stage, cx),
-        (false, false) if stage == RouteStage::Start => route_from_writer(session, decision, cx),
+        (false, false) if stage == RouteStage::Start => {
+            route_from_writer_role(session, decision, cx)
+        }
         (_, false) => return None,
     };
     match outcome {
@@ -139,7 +142,7 @@ pub(crate) fn route<G: Gate>(
 /// True if the message must wait, or the reason and the next step of its refusal.
 type Routed = Result<bool, (String, &'static str)>;
 
-fn route_from_writer<G: Gate>(
+fn route_from_writer_role<G: Gate>(
     session: &mut Session<G>,
     decision: &PostgresDecision,
     cx: &mut StepContext<'_>,
@@ -148,7 +151,7 @@ fn route_from_writer<G: Gate>(
     match &decision.policy.verdict {
         Verdict::Deny(_) => Ok(false),
         Verdict::Hold(_) if !exceeds_writer_rights(decision) => Ok(false),
-        Verdict::Hold(_) => refuse_futile_hold(
+        Verdict::Hold(_) => refuse_if_approval_cannot_help(
             &session.login,
             decision,
             &session.gate,
@@ -160,19 +163,19 @@ fn route_from_writer<G: Gate>(
             let may_start_change = || {
                 let is_open = session.protocol.replies.transaction == TransactionStatus::Open
                     || session.protocol.replies.series_open;
-                (has_position(facts) || (is_open && !leaves_no_work(facts)))
+                (is_ordered_in_change(facts) || (is_open && !leaves_nothing_to_commit(facts)))
                     && !session.gate.pre_approved_changes().is_empty()
             };
             let stops = is_cancel_or_terminate_query(facts) && decision.stop_request.is_none();
             if !stops && !is_maintenance(facts) && !may_start_change() {
                 return Ok(false);
             }
-            if !session.protocol.replies.poll_drained(cx) {
+            if !session.protocol.replies.check_all_answered_or_flush(cx) {
                 return Ok(true);
             }
             if is_maintenance(facts)
                 && !facts.writes.is_empty()
-                && session.changes.settings.largest_change() == SettingChange::Any
+                && session.changes.settings.most_significant_change() == SettingChange::Any
             {
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
                 return Err((reason.to_owned(), "run it in a new session"));
@@ -180,12 +183,12 @@ fn route_from_writer<G: Gate>(
             let is_free = writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
             let moves = is_free
-                && !may_name_temporary(&session.gate, decision)
+                && !may_reference_temp_relation(&session.gate, decision)
                 && (stops
-                    || is_lone_maintenance(&session.protocol.replies, decision)
-                    || belongs_to_change(&mut session.changes, decision, &session.gate));
+                    || is_maintenance_outside_tx(&session.protocol.replies, decision)
+                    || is_next_in_main_login_change(&mut session.changes, decision, &session.gate));
             if moves {
-                change_login(
+                start_login_change(
                     &mut session.login,
                     &mut session.protocol,
                     &mut session.freshness,
@@ -200,14 +203,14 @@ fn route_from_writer<G: Gate>(
 }
 
 /// Refuses a held statement now if no approval could make it run.
-fn refuse_futile_hold(
+fn refuse_if_approval_cannot_help(
     login_state: &LoginState,
     decision: &PostgresDecision,
     gate: &impl Gate,
     replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
 ) -> Routed {
-    if !replies.poll_drained(cx) {
+    if !replies.check_all_answered_or_flush(cx) {
         return Ok(true);
     }
     let Some(login) = writer_session(login_state).filter(|_| !replies.is_transaction_failed())
@@ -216,7 +219,7 @@ fn refuse_futile_hold(
     };
     let elsewhere =
         "an approved statement that needs the main login runs on another connection, which has";
-    if may_name_temporary(gate, decision) {
+    if may_reference_temp_relation(gate, decision) {
         let next_step = "run it in a new session; if it needs the temporary table, submit both in one file with `writ approvals request`";
         return Err((format!("{elsewhere} none of this session's temporary tables"), next_step));
     }
@@ -230,8 +233,8 @@ fn refuse_futile_hold(
         work.iter().all(|it| statement_digests(it, None).is_some())
     };
     let can_repeat = || {
-        login.log.replay_statements().is_some()
-            && login.log.work_statements().is_some_and(is_listable)
+        login.log.statements_to_replay().is_some()
+            && login.log.non_control_statements().is_some_and(is_listable)
     };
     match login.log.can_replay() || can_repeat() {
         true => Ok(false),
@@ -251,25 +254,25 @@ fn route_from_main_login<G: Gate>(
     if (is_allowed
         && ((is_session_control(facts) && !shows_privileged_setting(decision))
             || is_cancel_or_terminate_query(facts)
-            || is_lone_maintenance(&session.protocol.replies, decision)))
+            || is_maintenance_outside_tx(&session.protocol.replies, decision)))
         || (is_held && stage == RouteStage::Execute)
     {
         return Ok(false);
     }
     // The position in a change depends on whether the earlier statements have run.
-    if !session.protocol.replies.poll_drained(cx) {
+    if !session.protocol.replies.check_all_answered_or_flush(cx) {
         return Ok(true);
     }
     if (is_held && needs_main_login(facts))
         || ((is_held || is_allowed)
-            && belongs_to_change(&mut session.changes, decision, &session.gate))
+            && is_next_in_main_login_change(&mut session.changes, decision, &session.gate))
     {
         return Ok(false);
     }
     // Leaving would close the connection, and the file's later statements would find permanent tables under those names.
     let needs_temporary = has_temporary_relations(&session.gate)
-        && (is_change_in_progress(&session.changes, &session.gate)
-            || may_name_temporary(&session.gate, decision));
+        && (is_main_login_change_in_progress(&session.changes, &session.gate)
+            || may_reference_temp_relation(&session.gate, decision));
     if needs_temporary && !matches!(verdict, Verdict::Deny(_)) && stage != RouteStage::Parse {
         let reason = "an approved file has temporary tables on the main login, and the statement does not come next in it";
         return Err((
@@ -282,7 +285,7 @@ fn route_from_main_login<G: Gate>(
         && writer_session(&session.login)
             .is_some_and(|login| can_change_login(&session.protocol.replies, login))
     {
-        return change_login(
+        return start_login_change(
             &mut session.login,
             &mut session.protocol,
             &mut session.freshness,
@@ -298,7 +301,7 @@ fn route_from_main_login<G: Gate>(
 }
 
 /// Starts a move, or reports why the last one failed. No reply may be pending.
-fn change_login(
+fn start_login_change(
     login_state: &mut LoginState,
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
@@ -313,13 +316,13 @@ fn change_login(
     if login.transfer_count > LOGIN_CHANGES_MAX {
         return Err((MEANING_DIFFERS_MESSAGE.to_owned(), "qualify its names with their schemas"));
     }
-    transfer::start_transfer(login_state, protocol, freshness, lease, cx);
+    transfer::start_login_transfer(login_state, protocol, freshness, lease, cx);
     Ok(true)
 }
 
 /// Returns true if a held statement may move or is on the main login, and so needs its approval before its Bind.
 #[inline]
-pub(crate) fn is_admitted_at_bind(
+pub(crate) fn needs_approval_before_bind(
     login_state: &LoginState,
     decision: &PostgresDecision,
     gate: &impl Gate,
@@ -334,14 +337,14 @@ pub(crate) fn is_admitted_at_bind(
 
 /// Returns the transaction's statements if a request for `decision` has to cover all of them. The flag is true if
 /// the statement cannot run in this transaction even with an approval.
-pub(crate) fn transaction_to_approve(
+pub(crate) fn tx_statements_to_approve(
     login_state: &LoginState,
     decision: &PostgresDecision,
 ) -> (Option<Vec<Arc<PostgresDecision>>>, bool) {
     match writer_session(login_state) {
-        Some(login) if login.main_login.is_some() => (login.log.work_statements(), false),
+        Some(login) if login.main_login.is_some() => (login.log.non_control_statements(), false),
         Some(login) if exceeds_writer_rights(decision) => {
-            (login.log.work_statements(), !login.log.can_replay())
+            (login.log.non_control_statements(), !login.log.can_replay())
         }
         Some(_) | None => (None, false),
     }
@@ -349,7 +352,7 @@ pub(crate) fn transaction_to_approve(
 
 /// Moves the session to the main login if an approved statement belongs there, and then runs its final check.
 /// Returns `None` while either is pending.
-pub(crate) fn route_and_recheck<G: Gate>(
+pub(crate) fn route_and_recheck_approved<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement<PostgresDecision>,
     decision: &PostgresDecision,
@@ -359,18 +362,18 @@ pub(crate) fn route_and_recheck<G: Gate>(
     let has_begun = held.recheck != RecheckState::Open;
     if !has_begun && writer_session(&session.login).is_some_and(|login| login.main_login.is_none())
     {
-        if !session.protocol.replies.poll_drained(cx) {
+        if !session.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
         // At Execute the portal exists, and cannot move.
         let is_free = protocol != ProtocolKind::Execute
-            && !may_name_temporary(&session.gate, decision)
+            && !may_reference_temp_relation(&session.gate, decision)
             && writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
         let is_of_change = held.is_in_pre_approved_change();
         let is_needed = exceeds_writer_rights(decision);
         if is_free && (is_needed || (is_of_change && session.changes.is_granted_on_main_login())) {
-            let refused = change_login(
+            let refused = start_login_change(
                 &mut session.login,
                 &mut session.protocol,
                 &mut session.freshness,
@@ -390,5 +393,5 @@ pub(crate) fn route_and_recheck<G: Gate>(
     if !is_same && writer_session(&session.login).is_some_and(|login| login.main_login.is_some()) {
         return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
-    session.decider().advance_recheck(&mut held.recheck, decision, protocol, cx)
+    session.decider().advance_approval_recheck(&mut held.recheck, decision, protocol, cx)
 }

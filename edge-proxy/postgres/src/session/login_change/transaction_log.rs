@@ -19,7 +19,7 @@ pub(super) struct TransactionLog {
 }
 
 /// Returns true if a statement leaves nothing in its transaction but settings, savepoints and the locks of a read.
-pub(super) fn leaves_no_work(facts: &StatementFacts) -> bool {
+pub(super) fn leaves_nothing_to_commit(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let only_reads = facts
         .kinds
@@ -48,7 +48,7 @@ pub(super) fn changes_settings(facts: &StatementFacts) -> bool {
 }
 
 /// Returns true if these tokens, in lower case, only select calls of `set_config` with literals.
-fn only_sets_literals(words: &str) -> bool {
+fn is_set_config_with_literals(words: &str) -> bool {
     let known = ["select", "pg_catalog", ".", "set_config", "(", ",", ")", "true", "false"];
     words.split_terminator('\0').all(|word| known.contains(&word) || word.starts_with('\''))
 }
@@ -74,8 +74,8 @@ impl TransactionLog {
 
     /// Returns true if the transaction can be rolled back, and repeated on another connection.
     pub(super) fn can_replay(&self) -> bool {
-        self.statements.iter().all(|it| leaves_no_work(&it.facts))
-            && self.replay_statements().is_some()
+        self.statements.iter().all(|it| leaves_nothing_to_commit(&it.facts))
+            && self.statements_to_replay().is_some()
     }
 
     pub(super) fn changes_settings(&self) -> bool {
@@ -83,19 +83,19 @@ impl TransactionLog {
     }
 
     /// Returns true if the transaction has read a table, and so may depend on its snapshot.
-    pub(super) fn has_read(&self) -> bool {
+    pub(super) fn has_read_table(&self) -> bool {
         self.statements.iter().any(|it| !it.facts.reads.is_empty())
     }
 
     /// Returns the statements that do more than control the transaction, or `None` if some are not known.
-    pub(super) fn work_statements(&self) -> Option<Vec<Arc<PostgresDecision>>> {
+    pub(super) fn non_control_statements(&self) -> Option<Vec<Arc<PostgresDecision>>> {
         let work = self.statements.iter().filter(|it| !is_session_control(&it.facts));
         (!self.is_incomplete).then(|| work.cloned().collect())
     }
 
     /// Returns the statements that give a new transaction the same settings and savepoints. Returns `None` if
     /// one of them is not known, depends on data or parameters, or cannot be sent in every encoding.
-    pub(super) fn replay_statements(&self) -> Option<Vec<String>> {
+    pub(super) fn statements_to_replay(&self) -> Option<Vec<String>> {
         let mut found = Vec::new();
         for decision in &self.statements {
             let facts = &decision.facts;
@@ -116,7 +116,7 @@ impl TransactionLog {
                         false
                     }
                     ["begin" | "start", ..] => false,
-                    _ if calls_set_config && !only_sets_literals(&words) => return None,
+                    _ if calls_set_config && !is_set_config_with_literals(&words) => return None,
                     _ => calls_set_config,
                 };
                 if is_repeated {

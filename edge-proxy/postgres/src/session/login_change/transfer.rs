@@ -15,7 +15,7 @@ use crate::gate::{Gate, SessionNames};
 use crate::outbox::Effect;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{
-    PROBE_STATEMENT_NAME, Probe, REPLIES_PER_PROBE_STATEMENT, write_probe,
+    PROBE_STATEMENT_NAME, Probe, REPLIES_PER_PROBE_STATEMENT, encode_probe_messages,
 };
 use crate::session::login_change::LoginState;
 use crate::session::pooling::lease::{BackendStatements, ConnectionLease};
@@ -91,7 +91,7 @@ fn set_config_sql(name: &str, digits: &str) -> String {
 }
 
 /// Parses the row of [`TRANSACTION_MODE_QUERY`] into a BEGIN statement. Fails if the transaction cannot move.
-fn matching_begin_sql(row: &[u8], has_read: bool) -> Result<String, &'static str> {
+fn begin_sql_for_same_tx_mode(row: &[u8], has_read: bool) -> Result<String, &'static str> {
     let columns = frame::read_data_row(row).unwrap_or_default();
     let [Some(level), Some(read_only), Some(deferrable), Some(b"t")] = columns.as_slice() else {
         return Err("the transaction has already changed data, so it cannot move to another login");
@@ -109,14 +109,14 @@ fn matching_begin_sql(row: &[u8], has_read: bool) -> Result<String, &'static str
 }
 
 /// Sends statements of the edge's own. Their Sync also ends the client's series, which has changed nothing.
-fn send_own_statements(
+fn send_internal_statements(
     tracker: &mut ReplyTracker,
     texts: &[String],
     freshness: &mut FreshnessTracker,
     cx: &mut StepContext<'_>,
 ) {
     let out = cx.out.control_buffer();
-    texts.iter().for_each(|text| write_probe(PROBE_STATEMENT_NAME, text, out));
+    texts.iter().for_each(|text| encode_probe_messages(PROBE_STATEMENT_NAME, text, out));
     write::empty_frame(b'S', out);
     let replies = tracker;
     replies.pending.extend(
@@ -128,7 +128,7 @@ fn send_own_statements(
 }
 
 /// Starts to move the session to its other login. No reply may be pending.
-pub(super) fn start_transfer(
+pub(super) fn start_login_transfer(
     login_state: &mut LoginState,
     protocol: &mut ProtocolState,
     freshness: &mut FreshnessTracker,
@@ -140,16 +140,20 @@ pub(super) fn start_transfer(
         .main_login
         .as_ref()
         .map_or(login.settings.is_empty(), |visit| !visit.has_changed_settings);
-    let lease = lease_state.suspend(&protocol.prepared);
+    let lease = lease_state.take_for_parked_connection(&protocol.prepared);
     login.transfer = Some(Transfer { step: TransferStep::Reading, lease, restore_sql: Vec::new() });
     if is_unchanged && protocol.replies.is_idle() {
-        return request_other_login(login, Vec::new(), cx);
+        return request_other_login_connection(login, Vec::new(), cx);
     }
     let texts = [TRANSACTION_MODE_QUERY.to_owned(), settings_query(login)];
-    send_own_statements(&mut protocol.replies, &texts, freshness, cx);
+    send_internal_statements(&mut protocol.replies, &texts, freshness, cx);
 }
 
-fn request_other_login(login: &mut LimitedSession, restore: Vec<String>, cx: &mut StepContext<'_>) {
+fn request_other_login_connection(
+    login: &mut LimitedSession,
+    restore: Vec<String>,
+    cx: &mut StepContext<'_>,
+) {
     let Some(transfer) = &mut login.transfer else { return };
     (transfer.step, transfer.restore_sql) = (TransferStep::Connecting, restore);
     cx.out.effects.push(if login.main_login.is_some() {
@@ -160,7 +164,7 @@ fn request_other_login(login: &mut LimitedSession, restore: Vec<String>, cx: &mu
 }
 
 /// Continues the move with the rows of the statements that were sent last.
-pub(crate) fn on_rows<G: Gate>(
+pub(crate) fn advance_transfer_with_rows<G: Gate>(
     session: &mut Session<G>,
     rows: &[Vec<u8>],
     cx: &mut StepContext<'_>,
@@ -179,22 +183,22 @@ pub(crate) fn on_rows<G: Gate>(
             else {
                 login.failure =
                     Some("the session has too many settings to move to another login".to_owned());
-                return finish_transfer(state, &protocol.replies, freshness, lease);
+                return finish_login_transfer(state, &protocol.replies, freshness, lease);
             };
             if protocol.replies.transaction == TransactionStatus::Idle {
                 let restore = settings(rest);
-                return request_other_login(login, restore, cx);
+                return request_other_login_connection(login, restore, cx);
             }
-            match matching_begin_sql(first, login.log.has_read()) {
+            match begin_sql_for_same_tx_mode(first, login.log.has_read_table()) {
                 Ok(begin) => transfer.step = TransferStep::RollingBack { begin },
                 Err(reason) => {
                     login.failure = Some(reason.to_owned());
-                    return finish_transfer(state, &protocol.replies, freshness, lease);
+                    return finish_login_transfer(state, &protocol.replies, freshness, lease);
                 }
             }
             // Its locks would block the other connection.
             let texts = ["ROLLBACK".to_owned(), settings_query(login)];
-            send_own_statements(&mut protocol.replies, &texts, freshness, cx);
+            send_internal_statements(&mut protocol.replies, &texts, freshness, cx);
         }
         TransferStep::RollingBack { begin } => {
             let mut restore = settings(rows);
@@ -204,10 +208,12 @@ pub(crate) fn on_rows<G: Gate>(
                 restore.push("COMMIT".to_owned());
             }
             restore.push(begin);
-            restore.extend(login.log.replay_statements().unwrap_or_default());
-            request_other_login(login, restore, cx);
+            restore.extend(login.log.statements_to_replay().unwrap_or_default());
+            request_other_login_connection(login, restore, cx);
         }
-        TransferStep::Restoring => finish_transfer(state, &protocol.replies, freshness, lease),
+        TransferStep::Restoring => {
+            finish_login_transfer(state, &protocol.replies, freshness, lease)
+        }
         TransferStep::Connecting => {
             session.end_with_error(
                 sqlstate::UNAVAILABLE,
@@ -220,8 +226,8 @@ pub(crate) fn on_rows<G: Gate>(
 }
 
 /// Reports the result of [`Effect::ConnectMainLogin`]: the new connection's names, or the reason that there is
-/// none. After a failure the session must still have its old connection. Call [`Session::on_client`] afterwards.
-pub fn on_connected<G: Gate>(
+/// none. After a failure the session must still have its old connection. Call [`Session::on_client_bytes`] afterwards.
+pub fn on_main_login_connect_result<G: Gate>(
     session: &mut Session<G>,
     connected: Result<&SessionNames, String>,
     cx: &mut StepContext<'_>,
@@ -254,7 +260,7 @@ pub fn on_connected<G: Gate>(
     );
 }
 
-/// Reports that [`Effect::ReturnToWriter`] is done. Call [`Session::on_client`] afterwards.
+/// Reports that [`Effect::ReturnToWriter`] is done. Call [`Session::on_client_bytes`] afterwards.
 pub fn on_returned_to_writer<G: Gate>(session: &mut Session<G>, cx: &mut StepContext<'_>) {
     let Some(login) = session.login.limited.as_deref_mut() else { return };
     let (Some(transfer), Some(visit)) = (&mut login.transfer, login.main_login.take()) else {
@@ -296,14 +302,14 @@ fn restore_session_state(
     };
     let texts = std::mem::take(&mut transfer.restore_sql);
     if texts.is_empty() {
-        return finish_transfer(login_state, replies, freshness, lease);
+        return finish_login_transfer(login_state, replies, freshness, lease);
     }
     transfer.step = TransferStep::Restoring;
-    send_own_statements(replies, &texts, freshness, cx);
+    send_internal_statements(replies, &texts, freshness, cx);
 }
 
 /// Ends the move, so that the client's messages are processed again.
-fn finish_transfer(
+fn finish_login_transfer(
     login_state: &mut LoginState,
     replies: &ReplyTracker,
     freshness: &mut FreshnessTracker,
@@ -317,6 +323,6 @@ fn finish_transfer(
     }
     // The settings may have changed name resolution or the encoding.
     if !login.settings.is_empty() {
-        freshness.stale.invalidate_names();
+        freshness.stale.invalidate_name_resolution();
     }
 }

@@ -7,7 +7,7 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::approval::pre_approval::writes_using_masks;
+use crate::session::approval::pre_approval::write_depends_on_masked_values;
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::MaskingState;
 use crate::session::protocol::ProtocolState;
@@ -23,7 +23,7 @@ const PG_DUMP_APPLICATION_NAME: &str = "pg_dump";
 const NOTICE_COLUMNS_MAX: usize = 8;
 
 impl WrittenBackValues<'_> {
-    fn is_mask(&self, back: &MaskWriteBack) -> bool {
+    fn is_assigned_value_a_mask(&self, back: &MaskWriteBack) -> bool {
         let Some(number) = back.parameter else { return true };
         let at = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
         let Some(Some(value)) = at.and_then(|at| self.0.get(at)) else { return false };
@@ -40,7 +40,7 @@ struct WrittenBackValues<'b>(Vec<Option<&'b [u8]>>);
 
 impl<G: Gate> Session<G> {
     /// Warns the client that [`crate::Effect::Stop`] found no session to stop.
-    pub fn on_stop_target_missing(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
+    pub fn warn_no_session_to_stop(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
         let notice = DiagnosticMessage {
             severity: "WARNING",
             code: SqlState("01000"),
@@ -67,7 +67,7 @@ impl MaskingState {
         if decision.rewritten.is_none() && decision.mask_write_backs.is_empty() {
             return;
         }
-        if decision.reads_masks() {
+        if decision.is_rewritten_for_masking() {
             warn_masks_stored(protocol, decision, enforcer, cx);
             self.warn_computed_on_masks(decision, protocol, &mut enforcer.usage, cx);
         }
@@ -75,10 +75,13 @@ impl MaskingState {
             return;
         }
         let mut values = Vec::new();
-        frame::walk_values(bind, |_, value| values.push(value));
+        frame::for_each_bind_value(bind, |_, value| values.push(value));
         let values = WrittenBackValues(values);
-        let back: Vec<&MaskWriteBack> =
-            decision.mask_write_backs.iter().filter(|back| values.is_mask(back)).collect();
+        let back: Vec<&MaskWriteBack> = decision
+            .mask_write_backs
+            .iter()
+            .filter(|back| values.is_assigned_value_a_mask(back))
+            .collect();
         let left = back.iter().filter(|column| !column.ordinary || back.len() > 1);
         let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
         if left.is_empty() {
@@ -103,8 +106,11 @@ impl MaskingState {
         cx: &mut StepContext<'_>,
     ) {
         // Writes already get a notice every time.
-        let Some(columns) =
-            decision.masking.computed_on.as_deref().filter(|_| !writes_using_masks(decision))
+        let Some(columns) = decision
+            .masking
+            .computed_on
+            .as_deref()
+            .filter(|_| !write_depends_on_masked_values(decision))
         else {
             return;
         };
@@ -138,7 +144,7 @@ fn warn_masks_stored(
         let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
         copies && enforcer.recorder.profile().application_name == PG_DUMP_APPLICATION_NAME
     };
-    let (what, hint) = if writes_using_masks(decision) {
+    let (what, hint) = if write_depends_on_masked_values(decision) {
         (
             "the statement operates on masked values, not on the real ones",
             "have someone with unmasked access run it",
@@ -179,7 +185,7 @@ fn send_notice(
 }
 
 /// Returns the error that replaces the server's if it rejected a row that contains masks.
-pub(in crate::session) fn rejected_masks_error(body: &[u8]) -> Option<DiagnosticMessage> {
+pub(in crate::session) fn masked_row_rejected_error(body: &[u8]) -> Option<DiagnosticMessage> {
     let message = frame::error_field(body, b'M')?;
     let has = |marker: &str| message.windows(marker.len()).any(|part| part == marker.as_bytes());
     if has(MASK_OVERWRITE_ERROR) {

@@ -9,13 +9,16 @@ const DUMMY_COST_FIELDS: [(&str, &str); 4] =
 const DUMMY_COST_TEXT: &[u8] = b"  (cost=0.00..0.00 rows=1 width=0)";
 
 /// Returns the body of a DataRow of EXPLAIN with estimates, or `None` if the row has another form.
-pub(super) fn add_costs_to_row(body: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn add_dummy_costs_to_explain_row(body: &[u8]) -> Option<Vec<u8>> {
     let columns = frame::read_data_row(body)?;
     let [Some(plan)] = columns.as_slice() else { return None };
     let is_document = [&b"[\n"[..], b"<", b"- "].iter().any(|start| plan.starts_with(start));
     let plan = match is_document {
-        true => plan.split_inclusive(|byte| *byte == b'\n').flat_map(add_document_costs).collect(),
-        false => add_text_costs(plan)?,
+        true => plan
+            .split_inclusive(|byte| *byte == b'\n')
+            .flat_map(add_dummy_costs_to_structured_line)
+            .collect(),
+        false => add_dummy_costs_to_text_line(plan)?,
     };
     Some([&[0, 1][..], &u32::try_from(plan.len()).ok()?.to_be_bytes(), &plan].concat())
 }
@@ -25,7 +28,7 @@ fn find_bytes(text: &[u8], part: &[u8]) -> Option<usize> {
 }
 
 /// Returns a line of JSON, XML or YAML, followed by the estimates if it starts a node.
-fn add_document_costs(line: &[u8]) -> Vec<u8> {
+fn add_dummy_costs_to_structured_line(line: &[u8]) -> Vec<u8> {
     let indent = line.iter().take_while(|byte| b" -".contains(byte)).count();
     let starts = |key: &[u8]| line.get(indent..).is_some_and(|rest| rest.starts_with(key));
     let field = |(name, value): (&str, &str)| {
@@ -42,7 +45,7 @@ fn add_document_costs(line: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a line of the text format with the estimates, or `None` if it is not a node.
-fn add_text_costs(line: &[u8]) -> Option<Vec<u8>> {
+fn add_dummy_costs_to_text_line(line: &[u8]) -> Option<Vec<u8>> {
     // The other lines without indentation are properties, such as `Planning Time: 0.1 ms`.
     let is_root =
         !line.starts_with(b" ") && !line.ends_with(b":") && find_bytes(line, b": ").is_none();
@@ -58,7 +61,8 @@ mod tests {
 
     fn with_costs(plan: &str) -> Option<String> {
         let length = u32::try_from(plan.len()).expect("short").to_be_bytes();
-        let body = add_costs_to_row(&[&[0, 1][..], &length, plan.as_bytes()].concat())?;
+        let body =
+            add_dummy_costs_to_explain_row(&[&[0, 1][..], &length, plan.as_bytes()].concat())?;
         let columns = frame::read_data_row(&body).expect("a valid row");
         Some(String::from_utf8(columns[0].expect("not NULL").to_vec()).expect("UTF-8"))
     }

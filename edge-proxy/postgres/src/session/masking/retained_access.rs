@@ -139,7 +139,7 @@ impl ScreeningState {
 
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
     #[inline]
-    pub(crate) fn drop_cursors(&mut self, usage: &mut PostgresUsage) {
+    pub(crate) fn drop_non_holdable_cursors(&mut self, usage: &mut PostgresUsage) {
         usage.drop_non_holdable_cursors();
         self.retained_data().into_iter().for_each(RetainedData::end_transaction);
     }

@@ -34,7 +34,7 @@ pub(crate) struct UncommittedGuesses {
 }
 
 impl UncommittedGuesses {
-    fn add_bits(&mut self, bits: u64) {
+    fn add_leaked_bits(&mut self, bits: u64) {
         let all = u64::from(self.pending_bits).saturating_add(bits);
         let all = u32::try_from(all).unwrap_or(u32::MAX);
         self.last_bits = all - self.pending_bits;
@@ -51,8 +51,8 @@ impl UncommittedGuesses {
     ) -> Option<DiagnosticMessage> {
         // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
         // changes.
-        let looks =
-            decision.reads_masks() && decision.facts.kinds.contains(&StatementKind::Explain);
+        let looks = decision.is_rewritten_for_masking()
+            && decision.facts.kinds.contains(&StatementKind::Explain);
         if decision.guesses_per_row == 0 && !looks {
             return None;
         }
@@ -63,7 +63,7 @@ impl UncommittedGuesses {
         } else {
             // A rollback inside a query string is known only after the whole string has run.
             let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd);
-            let least = on_conflict_guesses(decision).max(1);
+            let least = count_upsert_guesses(decision).max(1);
             bits.left >= if ends { u64::from(decision.facts.statements).max(least) } else { least }
         };
         if enough {
@@ -89,8 +89,8 @@ impl UncommittedGuesses {
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) {
-        match tag_rolls_back(tag) {
-            Some(true) => return self.charge_pending_bits(gate, cx),
+        match command_tag_rolls_back(tag) {
+            Some(true) => return self.charge_pending_leaked_bits(gate, cx),
             Some(false) => return self.discard_after_commit(),
             None => {}
         }
@@ -100,18 +100,20 @@ impl UncommittedGuesses {
             return;
         };
         if run.decision.leaks_after_commit {
-            let freed = match tag_counts_changes(tag) && !run.decision.facts.uncounted_changes {
+            let freed = match command_tag_counts_changed_rows(tag)
+                && !run.decision.facts.uncounted_changes
+            {
                 true => rows_affected(tag),
                 false => rows_affected(tag).max(ASSUMED_ROW_COUNT),
             };
-            charge_bits(gate, freed.saturating_sub(on_conflict_guesses(&run.decision)), cx);
+            charge_leaked_bits(gate, freed.saturating_sub(count_upsert_guesses(&run.decision)), cx);
         }
         let bits = u64::from(run.decision.guesses_per_row);
         if bits > 0 {
             let uncounted =
                 if run.decision.facts.uncounted_changes { ASSUMED_ROW_COUNT } else { 1 };
             let rows = rows_affected(tag).max(uncounted);
-            self.add_bits(bits.saturating_mul(rows));
+            self.add_leaked_bits(bits.saturating_mul(rows));
         }
     }
 
@@ -124,7 +126,7 @@ impl UncommittedGuesses {
         {
             let (guesses, tries) = (run.decision.guesses_per_row, run.decision.values_tested);
             let bits = u64::from(guesses).saturating_mul(tries.into());
-            self.add_bits(bits.saturating_sub(on_conflict_guesses(&run.decision)));
+            self.add_leaked_bits(bits.saturating_sub(count_upsert_guesses(&run.decision)));
         }
         self.has_rolled_back = true;
     }
@@ -151,7 +153,7 @@ impl UncommittedGuesses {
     ) {
         let failed = status.first() == Some(&b'E');
         if failed || self.has_rolled_back {
-            self.charge_pending_bits(gate, cx);
+            self.charge_pending_leaked_bits(gate, cx);
         } else if status.first() == Some(&b'I') {
             self.discard_after_commit();
         }
@@ -166,8 +168,8 @@ impl UncommittedGuesses {
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) {
-        self.add_bits(guesses_in_flight(replies));
-        self.charge_pending_bits(gate, cx);
+        self.add_leaked_bits(count_guesses_in_flight(replies));
+        self.charge_pending_leaked_bits(gate, cx);
     }
 
     /// Discards the open guesses after a commit.
@@ -175,15 +177,15 @@ impl UncommittedGuesses {
         self.pending_bits = 0;
     }
 
-    fn charge_pending_bits(&mut self, gate: &impl Gate, cx: &StepContext<'_>) {
+    fn charge_pending_leaked_bits(&mut self, gate: &impl Gate, cx: &StepContext<'_>) {
         let open = u64::from(std::mem::take(&mut self.pending_bits));
-        charge_bits(gate, open, cx);
+        charge_leaked_bits(gate, open, cx);
     }
 }
 
 /// Returns `Some(true)` if a command tag undoes earlier changes, `Some(false)` if it commits them,
 /// and otherwise `None`.
-fn tag_rolls_back(tag: &[u8]) -> Option<bool> {
+fn command_tag_rolls_back(tag: &[u8]) -> Option<bool> {
     match tag {
         b"COMMIT" => Some(false),
         // Includes ROLLBACK TO. The edge cannot see whether a prepared transaction commits, so it
@@ -195,14 +197,14 @@ fn tag_rolls_back(tag: &[u8]) -> Option<bool> {
 
 /// Returns true if a command tag counts changed rows. SELECT counts returned rows, and EXPLAIN has
 /// no count.
-fn tag_counts_changes(tag: &[u8]) -> bool {
+fn command_tag_counts_changed_rows(tag: &[u8]) -> bool {
     [&b"DELETE"[..], b"UPDATE", b"MERGE", b"INSERT"].iter().any(|command| tag.starts_with(command))
 }
 
 /// Returns the number of values that a statement tests with ON CONFLICT on a masked key. The result
 /// reveals whether each one exists.
 #[inline]
-fn on_conflict_guesses(decision: &PostgresDecision) -> u64 {
+fn count_upsert_guesses(decision: &PostgresDecision) -> u64 {
     if decision.leaks_after_commit && decision.facts.rows.upserts {
         decision.values_tested.into()
     } else {
@@ -213,16 +215,16 @@ fn on_conflict_guesses(decision: &PostgresDecision) -> u64 {
 /// Charges the guesses that a statement makes whether or not it commits. They are charged before it is forwarded, so the
 /// principal's other sessions see them while its transaction is open.
 #[inline]
-pub(crate) fn charge_upfront_guesses(
+pub(crate) fn charge_guesses_before_forwarding(
     gate: &impl Gate,
     decision: &PostgresDecision,
     cx: &StepContext<'_>,
 ) {
-    charge_bits(gate, on_conflict_guesses(decision), cx);
+    charge_leaked_bits(gate, count_upsert_guesses(decision), cx);
 }
 
 #[inline]
-fn charge_bits(gate: &impl Gate, bits: u64, cx: &StepContext<'_>) {
+fn charge_leaked_bits(gate: &impl Gate, bits: u64, cx: &StepContext<'_>) {
     if bits > 0 {
         gate.budgets().charge_bits(cx.now, bits);
     }
@@ -230,7 +232,7 @@ fn charge_bits(gate: &impl Gate, bits: u64, cx: &StepContext<'_>) {
 
 /// Returns true if a change must wait for those in flight, because rolling them back could
 /// exhaust the budget.
-pub(crate) fn must_wait_for_guesses(
+pub(crate) fn must_wait_for_leak_budget(
     gate: &impl Gate,
     decision: &PostgresDecision,
     replies: &ReplyTracker,
@@ -239,7 +241,7 @@ pub(crate) fn must_wait_for_guesses(
     if decision.guesses_per_row == 0 {
         return false;
     }
-    let ahead = guesses_in_flight(replies);
+    let ahead = count_guesses_in_flight(replies);
     ahead > 0
         && gate
             .budgets()
@@ -247,7 +249,7 @@ pub(crate) fn must_wait_for_guesses(
             .is_some_and(|b| ahead >= b.left)
 }
 
-fn guesses_in_flight(replies: &ReplyTracker) -> u64 {
+fn count_guesses_in_flight(replies: &ReplyTracker) -> u64 {
     let running = replies.pending.iter().map(|pending| match pending {
         PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
             run.decision.guesses_per_row
@@ -258,7 +260,7 @@ fn guesses_in_flight(replies: &ReplyTracker) -> u64 {
 }
 
 /// Accounts for a suspended portal. Its changes are already made, and it may never complete.
-pub(crate) fn charge_suspended_portal(
+pub(crate) fn charge_suspended_portal_guesses(
     gate: &impl Gate,
     replies: &ReplyTracker,
     cx: &StepContext<'_>,
@@ -266,6 +268,6 @@ pub(crate) fn charge_suspended_portal(
     if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = replies.pending.front()
         && run.decision.leaks_after_commit
     {
-        charge_bits(gate, ASSUMED_ROW_COUNT, cx);
+        charge_leaked_bits(gate, ASSUMED_ROW_COUNT, cx);
     }
 }

@@ -90,5 +90,5 @@ fn has_stricter_masks(before: &PostgresDecision, now: &PostgresDecision) -> bool
     let (masked_before, masked_now) = (masked(before), masked(now));
     let has_fewer_masks = masked_now.len() < masked_before.len()
         && masked_now.iter().all(|column| masked_before.contains(column));
-    now.reads_masks() && now.sql_to_send() != before.sql_to_send() && !has_fewer_masks
+    now.is_rewritten_for_masking() && now.sql_to_send() != before.sql_to_send() && !has_fewer_masks
 }

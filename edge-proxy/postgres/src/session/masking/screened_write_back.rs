@@ -18,7 +18,7 @@ const REDACTED_CHARS_MIN: usize = 6;
 const SEPARATORS: &[u8] = b" -.@+()_/:=%!$#&";
 
 /// Returns true if `value` has a run of words that screening may have hidden.
-fn looks_screened(value: &[u8]) -> bool {
+fn looks_redacted(value: &[u8]) -> bool {
     // In JSON, screening replaces each digit with 1.
     let is_json = value.iter().take(4).any(|byte| b"{[\"".contains(byte));
     let is_hidden = |byte: &u8| *byte == b'*' || (is_json && *byte == b'1');
@@ -36,7 +36,11 @@ fn looks_screened(value: &[u8]) -> bool {
 
 /// Returns true if a value that can reach one of the screened `columns` looks screened.
 #[cold]
-fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind: &[u8]) -> bool {
+fn writes_back_redacted_text(
+    decision: &PostgresDecision,
+    columns: &[ColumnRef],
+    bind: &[u8],
+) -> bool {
     // Most updates end here, before their SQL is scanned.
     let may_have = |bytes: &[u8]| {
         bytes.contains(&b'*') || bytes.windows(3).any(|it| it == b"111" || it == b"1.1")
@@ -46,7 +50,7 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
         return false;
     }
     let mut parameters = Vec::new();
-    frame::walk_values(bind, |_, value| parameters.push(value));
+    frame::for_each_bind_value(bind, |_, value| parameters.push(value));
     let is_screened = |given: GivenValue<'_>| {
         let number = given.token.strip_prefix('$').and_then(|it| it.parse::<usize>().ok());
         let parameter = number.and_then(|number| *parameters.get(number.checked_sub(1)?)?);
@@ -61,7 +65,7 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
             Some(name) => columns.iter().any(|it| it.column.eq_ignore_ascii_case(name)),
             None => !may_be_mask(),
         };
-        reaches && looks_screened(value)
+        reaches && looks_redacted(value)
     };
     writ_sql::find_literals_and_parameters(&text)
         .is_none_or(|values| values.into_iter().any(is_screened))
@@ -69,13 +73,13 @@ fn writes_screened_text(decision: &PostgresDecision, columns: &[ColumnRef], bind
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.
 #[inline]
-pub(in crate::session) fn refuse_write_back(
+pub(in crate::session) fn refuse_redacted_write_back(
     gate: &mut impl Gate,
     decision: &PostgresDecision,
     bind: &[u8],
 ) -> Option<LimitCheck> {
     let columns = decision.masking.replaces_screened.as_deref()?;
-    writes_screened_text(decision, columns, bind).then(|| {
+    writes_back_redacted_text(decision, columns, bind).then(|| {
         LimitCheck::Refused(gate.refuse(
             sqlstate::REFUSED,
             "the statement would overwrite real text with what looks like a copy in which Writ hid sensitive values",
@@ -102,7 +106,7 @@ mod tests {
             ("order 111111111", false),
             (r#"{"at": "2011-11-11 11:11:11", "all": [1, 1, 1, 1, 1, 1, 1, 1, 1]}"#, false),
         ] {
-            assert_eq!(looks_screened(value.as_bytes()), expected, "{value}");
+            assert_eq!(looks_redacted(value.as_bytes()), expected, "{value}");
         }
     }
 }

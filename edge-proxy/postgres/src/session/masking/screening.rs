@@ -92,7 +92,7 @@ impl ScreeningState {
 
     /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
     /// are screened when they are read later.
-    pub(crate) fn retain_rules(&mut self, decision: &PostgresDecision) {
+    pub(crate) fn save_rules_for_later_reads(&mut self, decision: &PostgresDecision) {
         let Some(screen) = decision.screening.as_deref().filter(|it| !it.masked_tags.is_empty())
         else {
             return;
@@ -109,7 +109,7 @@ impl ScreeningState {
 
     /// Sends Describe for a portal before its Execute, if its results are screened.
     #[inline]
-    pub(crate) fn describe_if_screened(
+    pub(crate) fn describe_portal_if_screened(
         &self,
         portal: &[u8],
         decision: &PostgresDecision,
@@ -123,7 +123,7 @@ impl ScreeningState {
     }
 
     /// Handles the reply to the edge's own Describe.
-    pub(crate) fn on_own_describe_reply(
+    pub(crate) fn on_internal_describe_reply(
         &mut self,
         tag: u8,
         body: &[u8],
@@ -132,14 +132,14 @@ impl ScreeningState {
         replies.pending.pop_front();
         // The Execute that asked for it comes next.
         match tag {
-            b'T' => self.plan_from_description(body, replies),
+            b'T' => self.set_plan_from_row_description(body, replies),
             _ => self.plan = ScreeningPlan::default(),
         }
     }
 
-    fn plan_from_description(&mut self, description: &[u8], replies: &ReplyTracker) {
+    fn set_plan_from_row_description(&mut self, description: &[u8], replies: &ReplyTracker) {
         if let Some(screen) = self.rules_for_reply(b'T', replies) {
-            self.plan = ScreeningPlan::from_description(&screen, description);
+            self.plan = ScreeningPlan::from_row_description(&screen, description);
         }
     }
 
@@ -156,14 +156,14 @@ impl ScreeningState {
         let start = cx.out.to_client.len();
         let tag = whole.first().copied().unwrap_or_default();
         match (screen.adds_costs && tag == b'D')
-            .then(|| plan_costs::add_costs_to_row(frame::body(whole)))
+            .then(|| plan_costs::add_dummy_costs_to_explain_row(frame::body(whole)))
             .flatten()
         {
             Some(row) => send_frame_parts(usage, b'D', &[&row], cx),
             None => send_to_client(usage, whole, cx),
         }
         match tag {
-            b'T' => return self.plan_from_description(frame::body(whole), replies),
+            b'T' => return self.set_plan_from_row_description(frame::body(whole), replies),
             b'H' => {
                 self.binary_copy = frame::body(whole).first() == Some(&1);
                 return;

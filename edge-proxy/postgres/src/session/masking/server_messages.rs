@@ -34,7 +34,7 @@ impl ValueDetector for NoopDetector {
 
 /// Returns true if a function, trigger or DO block raised this message. Errors about the client's
 /// own COPY or Bind data also have a context, but do not count.
-fn is_raised_by_code(body: &[u8]) -> bool {
+fn is_raised_by_user_code(body: &[u8]) -> bool {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
     let context = field(b'W');
     let of_client = [&b"COPY "[..], b"unnamed portal parameter $", b"portal \""];
@@ -51,7 +51,11 @@ const SQLSTATES_WITHOUT_ROW_DATA: [&[u8]; 9] =
 
 /// Returns true if the running statement may have used real values of masked columns. REFRESH and ANALYZE evaluate
 /// stored expressions on them.
-fn may_quote_masked(gate: &impl Gate, replies: &ReplyTracker, ddl_race: &DdlRaceDetector) -> bool {
+fn may_reveal_masked_values(
+    gate: &impl Gate,
+    replies: &ReplyTracker,
+    ddl_race: &DdlRaceDetector,
+) -> bool {
     let front = replies.pending.front().and_then(PendingReply::running_statement);
     let maintains = front.is_some_and(|run| {
         run.decision.facts.kinds.contains(&writ_model::StatementKind::Maintenance)
@@ -105,24 +109,24 @@ pub(crate) fn forward_notice(
 ) {
     // Debug messages report what VERBOSE would.
     let is_debug = matches!(frame::error_field(body, b'V'), Some(b"DEBUG" | b"LOG"));
-    if is_debug && may_quote_masked(gate, &protocol.replies, ddl_race) {
+    if is_debug && may_reveal_masked_values(gate, &protocol.replies, ddl_race) {
         return;
     }
-    match redact_fields(gate, body, protocol, ddl_race) {
+    match redact_diagnostic_fields(gate, body, protocol, ddl_race) {
         None => send_to_client(usage, whole, cx),
         Some(fields) => send_frame_parts(usage, b'N', &[&fields], cx),
     }
 }
 
 /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
-pub(crate) fn redact_fields(
+pub(crate) fn redact_diagnostic_fields(
     gate: &impl Gate,
     body: &[u8],
     protocol: &ProtocolState,
     ddl_race: &DdlRaceDetector,
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
-    if may_quote_masked(gate, &protocol.replies, ddl_race)
+    if may_reveal_masked_values(gate, &protocol.replies, ddl_race)
         && !SQLSTATES_WITHOUT_ROW_DATA.iter().any(|code| field(b'C').starts_with(code))
     {
         return Some(
@@ -141,9 +145,9 @@ pub(crate) fn redact_fields(
         );
     }
     let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
-    let of_code = is_raised_by_code(body);
+    let of_code = is_raised_by_user_code(body);
     // PostgreSQL's own data errors can quote a value that screening would hide in a result.
-    if !(of_code || of_value && is_screened(&protocol.replies)) {
+    if !(of_code || of_value && is_running_statement_screened(&protocol.replies)) {
         return None;
     }
     let hidden = gate.redaction_rules()?;
@@ -154,14 +158,16 @@ pub(crate) fn redact_fields(
             // PostgreSQL quotes the offending value, as in `invalid input syntax for type
             // integer: "Ann"`.
             b'M' if of_code && of_value => {
-                rewrite_encoded_text(protocol, value, |text| redact_quoted(text, '"'))
+                rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '"'))
             }
             // Code can also put arbitrary text in the name fields.
             b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
                 redact_bytes(gate, value, &hidden, protocol)
             }
             // Dynamic SQL has the values in its literals.
-            b'W' | b'q' => rewrite_encoded_text(protocol, value, |text| redact_quoted(text, '\'')),
+            b'W' | b'q' => {
+                rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '\''))
+            }
             _ => None,
         };
         changed |= seen.is_some();
@@ -173,7 +179,7 @@ pub(crate) fn redact_fields(
     changed.then_some(out)
 }
 
-fn is_screened(replies: &ReplyTracker) -> bool {
+fn is_running_statement_screened(replies: &ReplyTracker) -> bool {
     let front = replies.pending.front().and_then(PendingReply::running_statement);
     front.is_some_and(|run| run.decision.screening.is_some())
 }
@@ -218,12 +224,12 @@ fn redact_bytes(
     protocol: &ProtocolState,
 ) -> Option<Vec<u8>> {
     let detect = gate.detector().unwrap_or(&NoopDetector);
-    rewrite_encoded_text(protocol, text, |text| redact_message(text, hidden, detect))
+    rewrite_in_client_encoding(protocol, text, |text| redact_message(text, hidden, detect))
 }
 
 /// Applies `rewrite` to text in the client's encoding. Text that cannot be decoded is redacted
 /// entirely.
-fn rewrite_encoded_text(
+fn rewrite_in_client_encoding(
     protocol: &ProtocolState,
     text: &[u8],
     rewrite: impl FnOnce(&str) -> Option<String>,

@@ -15,7 +15,7 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::limits::metering::PostgresUsage;
 use crate::session::protocol::prepared_names::PreparedNames;
-use crate::session::running::finish_statement;
+use crate::session::running::record_statement_outcome;
 use crate::session::{PostgresEnforcer, RequestHandler, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self, DiagnosticFrame};
@@ -32,7 +32,7 @@ impl ConnectionLease {
     }
 
     /// Clears the request for a connection. Returns true if there was one.
-    fn clear_request(&mut self) -> bool {
+    fn clear_connection_request(&mut self) -> bool {
         match self {
             Self::None { asked, .. } => std::mem::take(asked),
             Self::Own | Self::Shared { .. } | Self::Changing => false,
@@ -40,7 +40,7 @@ impl ConnectionLease {
     }
 
     /// Cancels the message that is waiting for a connection. Returns true if there was one.
-    pub(crate) fn cancel_waiting(&mut self, enforcer: &PostgresEnforcer) -> bool {
+    pub(crate) fn cancel_wait_for_connection(&mut self, enforcer: &PostgresEnforcer) -> bool {
         let held = enforcer.admission.held().is_some();
         match self {
             ConnectionLease::None { asked, instead } if *asked || held => {
@@ -55,7 +55,7 @@ impl ConnectionLease {
     /// the waiting statement itself.
     pub(crate) fn clear_wait_if_admitting(&mut self, enforcer: &PostgresEnforcer) {
         if enforcer.admission.is_pending() {
-            let _ = self.clear_request();
+            let _ = self.clear_connection_request();
         }
     }
 }
@@ -65,19 +65,19 @@ impl<G: Gate> Session<G> {
     /// the client's unprocessed input.
     pub fn record_abandoned_wait(&mut self, input: &[u8], cx: &mut StepContext<'_>) {
         let ConnectionLease::None { asked: true, instead: Some(code) } = self.lease else { return };
-        let _ = self.lease.clear_request();
+        let _ = self.lease.clear_connection_request();
         if self.end_reason.is_none() {
             return;
         }
         if let FrameScan::Frame(header) = frame::scan_header(input) {
             let whole = input.get(..header.total_len).unwrap_or_default();
-            let _ = self.record_not_run(header.tag, whole, code, cx);
+            let _ = self.record_statement_not_run(header.tag, whole, code, cx);
         }
     }
 
     /// Records that a statement did not run, and returns the error for the client. Returns `None`
     /// if the message is not part of a statement.
-    fn record_not_run(
+    fn record_statement_not_run(
         &mut self,
         tag: u8,
         whole: &[u8],
@@ -90,7 +90,7 @@ impl<G: Gate> Session<G> {
         let (decision, protocol, bind) = match tag {
             b'Q' => (frame::query_text(body).map(&mut rule), ProtocolKind::Simple, None),
             b'P' => {
-                let parts = frame::read_parse(body);
+                let parts = frame::read_parse_message(body);
                 (parts.map(|parts| rule(parts.text)), ProtocolKind::Parse, None)
             }
             b'B' => {
@@ -99,7 +99,7 @@ impl<G: Gate> Session<G> {
                     .as_ref()
                     .and_then(|parts| self.protocol.prepared.statements.get(parts.statement));
                 let decision = bound.map(|prepared| Arc::clone(&prepared.decision));
-                types = bound.map(|prepared| Arc::clone(prepared.known_types()));
+                types = bound.map(|prepared| Arc::clone(prepared.known_parameter_types()));
                 (decision, ProtocolKind::Execute, parts.map(|parts| parts.tail))
             }
             b'E' => (None, ProtocolKind::Execute, None),
@@ -113,11 +113,11 @@ impl<G: Gate> Session<G> {
         let types = types.as_deref().unwrap_or_default();
         let bind = bind.map(|tail| BindParameters { tail, types });
         let run = writ_enforcement::record_unrunnable_statement(
-            &mut self.engine(protocol, bind, cx),
+            &mut self.admission_engine(protocol, bind, cx),
             &decision,
             message.clone(),
         );
-        finish_statement(
+        record_statement_outcome(
             &self.gate,
             &run,
             true,
@@ -148,11 +148,11 @@ impl<G: Gate> RequestHandler<'_, G> {
         }
         let ConnectionLease::None { instead, .. } = lease else { return false };
         let Some(code) = instead.take() else { return false };
-        if lease.clear_request() {
+        if lease.clear_connection_request() {
             cx.out.effects.push(Effect::StopAcquiring);
         }
         let held = self.session.abandon_admission("cancelled by the client", cx);
-        let told = held.or_else(|| self.session.record_not_run(tag, whole, code, cx));
+        let told = held.or_else(|| self.session.record_statement_not_run(tag, whole, code, cx));
         let Session { enforcer, protocol, freshness, lease, .. } = self.session;
         if let Some(message) = told {
             let before = cx.out.to_client.len();
@@ -162,13 +162,13 @@ impl<G: Gate> RequestHandler<'_, G> {
         }
         match tag {
             b'Q' => lease.note_unnamed_dropped(&mut protocol.prepared),
-            b'P' => protocol.prepared.forget_unnamed(whole),
+            b'P' => protocol.prepared.forget_unnamed_statement(whole),
             _ => {}
         }
         if matches!(tag, b'Q' | b'F' | b'S') {
             send_ready_for_query(&mut enforcer.usage, cx);
         }
-        freshness.end_message();
+        freshness.reset_per_message_state();
         enforcer.throttle.end_request();
         true
     }
@@ -176,8 +176,9 @@ impl<G: Gate> RequestHandler<'_, G> {
 
 impl PreparedNames {
     /// Drops the unnamed statement, as a failed Parse does in PostgreSQL.
-    fn forget_unnamed(&mut self, whole: &[u8]) {
-        if frame::read_parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
+    fn forget_unnamed_statement(&mut self, whole: &[u8]) {
+        if frame::read_parse_message(frame::body(whole)).is_some_and(|parts| parts.name.is_empty())
+        {
             self.statements.remove(b"");
         }
     }

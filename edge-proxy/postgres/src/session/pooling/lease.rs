@@ -53,7 +53,7 @@ pub struct BackendStatements {
 impl BackendStatements {
     /// Returns true if the connection has too many statements and should be replaced.
     #[must_use]
-    pub fn has_too_many(&self) -> bool {
+    pub fn has_too_many_statements(&self) -> bool {
         self.statements.len() > BACKEND_STATEMENTS_MAX
     }
 
@@ -67,14 +67,14 @@ impl BackendStatements {
 
     /// Returns true if the connection may have a statement under `name` other than the session's
     /// own.
-    fn may_have_other(&self, name: &[u8], own: Option<&PreparedStatement>) -> bool {
+    fn may_have_conflicting_statement(&self, name: &[u8], own: Option<&PreparedStatement>) -> bool {
         self.statements.contains_key(name)
             && !own.is_some_and(|own| self.has_statement(name, &own.decision, &own.types))
     }
 
     /// Returns true if the connection has this statement with the same SQL, facts and types, so
     /// that another Parse would give the same result.
-    fn has_identical(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+    fn has_identical_statement(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
         let (known_of, own) = (&known.decision, &prepared.decision);
         let same = Arc::ptr_eq(known_of, own)
@@ -125,7 +125,7 @@ impl ConnectionLease {
 
     /// Takes the lease of a connection that is set aside. The session's statements may change in the
     /// meantime, so even a dedicated connection is tracked from now on.
-    pub(crate) fn suspend(&mut self, prepared: &PreparedNames) -> Self {
+    pub(crate) fn take_for_parked_connection(&mut self, prepared: &PreparedNames) -> Self {
         let lease = std::mem::replace(self, Self::Changing);
         let Self::Own = lease else { return lease };
         let known = |it: &PreparedStatement| BackendStatement {
@@ -133,7 +133,7 @@ impl ConnectionLease {
             types: Arc::clone(&it.types),
         };
         let statements =
-            prepared.statements.named().map(|(name, it)| (name.into(), Some(known(it))));
+            prepared.statements.named_entries().map(|(name, it)| (name.into(), Some(known(it))));
         Self::unshared(BackendStatements {
             statements: statements.collect(),
             changed_by_sql: !prepared.by_sql.is_empty(),
@@ -199,7 +199,7 @@ impl ConnectionLease {
     /// Returns true if a statement could read another session's state. `currval` and `lastval` are
     /// per connection.
     #[inline]
-    pub(crate) fn may_read_others_state(
+    pub(crate) fn may_read_other_sessions_state(
         &self,
         facts: &StatementFacts,
         replies: &ReplyTracker,
@@ -213,7 +213,7 @@ impl ConnectionLease {
 
     /// Marks a statement name as unknown, because the server skipped a message about it after an
     /// error.
-    pub(crate) fn mark_name_unknown(&mut self, name: &[u8]) {
+    pub(crate) fn mark_statement_name_unknown(&mut self, name: &[u8]) {
         let known = self.backend_statements().and_then(|backend| backend.statements.get_mut(name));
         known.into_iter().for_each(|known| *known = None);
     }
@@ -231,8 +231,8 @@ impl ConnectionLease {
         }
     }
 
-    fn backend_has_identical(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
-        matches!(self, ConnectionLease::Shared { backend, .. } if backend.has_identical(name, prepared))
+    fn backend_has_identical_statement(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        matches!(self, ConnectionLease::Shared { backend, .. } if backend.has_identical_statement(name, prepared))
     }
 
     /// Returns true if the session has a dedicated connection.
@@ -242,12 +242,16 @@ impl ConnectionLease {
 
     /// Returns true if `EXECUTE name` could run a statement that another session prepared on this
     /// connection (E1).
-    pub(crate) fn backend_may_have_other(&self, name: &[u8], prepared: &PreparedNames) -> bool {
+    pub(crate) fn backend_may_have_name_conflict(
+        &self,
+        name: &[u8],
+        prepared: &PreparedNames,
+    ) -> bool {
         match self {
             ConnectionLease::Own => false,
             ConnectionLease::None { .. } | ConnectionLease::Changing => true,
             ConnectionLease::Shared { backend, .. } => {
-                backend.may_have_other(name, prepared.statements.get(name))
+                backend.may_have_conflicting_statement(name, prepared.statements.get(name))
             }
         }
     }
@@ -279,7 +283,7 @@ impl ConnectionLease {
     }
 
     /// Prepares the session's statement `name` on a connection that lacks it.
-    pub(crate) fn prepare_again(
+    pub(crate) fn reprepare_on_backend(
         &mut self,
         name: &[u8],
         prepared: &PreparedStatement,
@@ -293,8 +297,8 @@ impl ConnectionLease {
             }
             None => (write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer()),
         };
-        write::close(b'S', name, out);
-        write::parse(name, text, &prepared.types, out);
+        write::close_frame(b'S', name, out);
+        write::parse_frame(name, text, &prepared.types, out);
         let before = protocol.prepared.statements.get(name).cloned().map(Box::new);
         let undo = match undo {
             UndoRecord::Nothing => UndoRecord::Statement(name.into(), before),
@@ -308,7 +312,7 @@ impl ConnectionLease {
 
     /// Closes another session's statement under `name`, so that this session can use the name.
     #[inline]
-    fn free_statement_name(
+    fn close_conflicting_statement(
         &mut self,
         name: &[u8],
         replies: &mut ReplyTracker,
@@ -317,7 +321,7 @@ impl ConnectionLease {
         let Some(backend) = self.backend_statements() else { return };
         let taken = backend.statements.get_mut(name).map(|known| *known = None).is_some();
         if taken && !name.is_empty() {
-            write::close(b'S', name, cx.out.control_buffer());
+            write::close_frame(b'S', name, cx.out.control_buffer());
             replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
             replies.flushed = false;
         }
@@ -335,7 +339,7 @@ impl ConnectionLease {
         for name in prepared_names_in(facts) {
             let name = name.as_bytes();
             match protocol.prepared.statements.get(name).cloned() {
-                None => self.free_statement_name(name, &mut protocol.replies, cx),
+                None => self.close_conflicting_statement(name, &mut protocol.replies, cx),
                 Some(own) if !self.backend_has_statement(name, &own) => {
                     self.reserve_statement_name(name, &mut protocol.replies, cx)
                 }
@@ -346,7 +350,7 @@ impl ConnectionLease {
 
     /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
     #[inline]
-    pub(crate) fn are_names_pending(
+    pub(crate) fn are_statement_names_pending(
         &self,
         facts: &StatementFacts,
         replies: &mut ReplyTracker,
@@ -369,8 +373,8 @@ impl ConnectionLease {
         cx: &mut StepContext<'_>,
     ) {
         let out = cx.out.control_buffer();
-        write::close(b'S', name, out);
-        write::parse(name, b"", &[], out);
+        write::close_frame(b'S', name, out);
+        write::parse_frame(name, b"", &[], out);
         replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         self.note_prepared(name, None);
@@ -403,18 +407,18 @@ impl ConnectionLease {
             return false;
         }
         if !name.is_empty()
-            && self.backend_has_identical(name, prepared)
-            && !protocol.replies.may_have_failed()
+            && self.backend_has_identical_statement(name, prepared)
+            && !protocol.replies.may_be_in_failed_transaction()
         {
             // The server already has the statement. Send a no-op, so that the reply arrives in
             // order.
-            write::close(b'S', UNUSED_STATEMENT_NAME, cx.out.control_buffer());
+            write::close_frame(b'S', UNUSED_STATEMENT_NAME, cx.out.control_buffer());
             protocol.replies.mark_series_open();
             let undo = protocol.prepared.set_statement(name, Some(prepared.clone()));
             protocol.replies.pending.push_back(PendingReply::Known(undo));
             return true;
         }
-        self.free_statement_name(name, &mut protocol.replies, cx);
+        self.close_conflicting_statement(name, &mut protocol.replies, cx);
         self.note_prepared(name, Some(prepared));
         false
     }
@@ -434,8 +438,8 @@ impl<G: Gate> Session<G> {
     }
 
     /// Attaches a connection after [`Effect::Acquire`]. `names` is its name resolution state. Call
-    /// [`Session::on_client`] afterwards.
-    pub fn attach(
+    /// [`Session::on_client_bytes`] afterwards.
+    pub fn attach_pooled_connection(
         &mut self,
         backend: BackendStatements,
         names: &SessionNames,
@@ -459,7 +463,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Releases the connection if it holds no state of this session.
-    pub fn detach(&mut self) -> Option<BackendStatements> {
+    pub fn detach_pooled_connection(&mut self) -> Option<BackendStatements> {
         if !self.can_detach() {
             return None;
         }
@@ -503,7 +507,7 @@ impl PreparedNames {
                 // DEALLOCATE ALL does not affect the unnamed statement.
                 None => {
                     self.statements.retain(<[u8]>::is_empty);
-                    login_state.limited.iter_mut().for_each(|login| login.note_deallocated());
+                    login_state.limited.iter_mut().for_each(|login| login.note_deallocate_all());
                 }
             }
         }

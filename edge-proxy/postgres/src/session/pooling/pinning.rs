@@ -26,11 +26,11 @@ const PG_CATALOG_PREFIX: &str = "pg_catalog.";
 
 /// Returns true if calling `function` may leave session state. User-defined functions may do
 /// anything (E2).
-fn may_leave_state(function: &str) -> bool {
+fn may_leave_session_state(function: &str) -> bool {
     function.strip_prefix(PG_CATALOG_PREFIX).is_none_or(|name| STATEFUL_FUNCTIONS.contains(&name))
 }
 
-fn kind_pin_reason(kind: StatementKind) -> Option<&'static str> {
+fn pin_reason_for_statement_kind(kind: StatementKind) -> Option<&'static str> {
     use StatementKind as Kind;
     Some(match kind {
         Kind::SetRole => "a role",
@@ -54,13 +54,15 @@ pub(crate) fn pin_reason(facts: &StatementFacts) -> Option<&'static str> {
         Some("SET")
     } else if !facts.prepares.is_empty() || !facts.executes.is_empty() {
         Some("PREPARE")
-    } else if let Some(why) = facts.kinds.iter().find_map(|kind| kind_pin_reason(*kind)) {
+    } else if let Some(why) =
+        facts.kinds.iter().find_map(|kind| pin_reason_for_statement_kind(*kind))
+    {
         Some(why)
     } else if session(SessionEffect::Names) {
         Some("temporary relations or names")
     } else if facts.cursors.iter().any(held) {
         Some("a cursor WITH HOLD")
-    } else if facts.functions.iter().any(|function| may_leave_state(function)) {
+    } else if facts.functions.iter().any(|function| may_leave_session_state(function)) {
         Some("a function that may keep something")
     } else {
         None

@@ -25,7 +25,7 @@ fn only_calls_set_config(facts: &StatementFacts) -> bool {
 }
 
 #[cold]
-fn decide_with_parameters(
+fn decide_set_config_with_values(
     gate: &mut impl Gate,
     decision: Arc<PostgresDecision>,
     parameters: ParameterValues,
@@ -49,7 +49,9 @@ pub(crate) fn decide_at_parse(
     now: Timestamp,
 ) -> Arc<PostgresDecision> {
     match decision.policy.verdict {
-        Verdict::Deny(_) => decide_with_parameters(gate, decision, ParameterValues::Unbound, now),
+        Verdict::Deny(_) => {
+            decide_set_config_with_values(gate, decision, ParameterValues::Unbound, now)
+        }
         _ => decision,
     }
 }
@@ -66,7 +68,7 @@ pub(crate) fn decide_at_bind(
         return None;
     }
     let mut names = Vec::new();
-    frame::walk_values(bind, |_, value| {
+    frame::for_each_bind_value(bind, |_, value| {
         names.push(value.and_then(writ_sql::setting_name_from_bind_value))
     });
     let hints =

@@ -13,11 +13,11 @@ use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::deferred_execution::refuse_cursor_race;
+use crate::session::freshness::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::freshness::probe::has_temporary_relations;
-use crate::session::limits::indirect_data::end_copy_in;
+use crate::session::limits::indirect_data::finish_or_fail_copy_in;
 use crate::session::login_change::{self, LoginState};
-use crate::session::pipeline::send_refused;
+use crate::session::pipeline::send_failing_substitute;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{
@@ -54,7 +54,7 @@ pub fn client_message_bytes_max(tag: u8) -> usize {
 impl<G: Gate> Session<G> {
     /// Processes bytes from the client and returns the number consumed. Call it again with the
     /// remaining bytes when more arrive or after any event.
-    pub fn on_client(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
+    pub fn on_client_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         let mut used = 0;
         while self.end_reason.is_none() {
             let rest = input.get(used..).unwrap_or_default();
@@ -68,7 +68,7 @@ impl<G: Gate> Session<G> {
             match frame::scan_header(rest) {
                 FrameScan::Incomplete => break,
                 FrameScan::Malformed(length) => {
-                    self.end_on_violation(&format!("a message of {length} bytes"), cx);
+                    self.end_on_protocol_violation(&format!("a message of {length} bytes"), cx);
                 }
                 FrameScan::Frame(header) => {
                     match self.request_handler().on_frame(header, rest, cx) {
@@ -108,19 +108,19 @@ impl<G: Gate> Session<G> {
     ) {
         let facts = &decision.facts;
         if self.login.limited.is_some() {
-            login_change::note_forwarded(&mut self.login, decision, &self.protocol, cx);
+            login_change::note_statement_forwarded(&mut self.login, decision, &self.protocol, cx);
         }
         if facts.leaves_no_session_state() {
             return;
         }
-        self.freshness.ddl_race.note_late_resolution(facts);
-        self.protocol.replies.block.note_forwarded(facts);
+        self.freshness.ddl_race.note_run_time_name_resolution(facts);
+        self.protocol.replies.block.note_statement_forwarded(facts);
         self.lease.pin_if_stateful(facts);
         self.changes.track_statement(decision, cx.now, &self.gate);
         // An opaque statement may change anything (E2).
         let unknown = !facts.opaque.is_empty();
         if unknown || facts.session.contains(&SessionEffect::Names) {
-            self.freshness.stale.invalidate_names();
+            self.freshness.stale.invalidate_name_resolution();
         }
         if unknown || facts.session.contains(&SessionEffect::Definitions) {
             self.freshness.stale.invalidate_catalog();
@@ -128,14 +128,14 @@ impl<G: Gate> Session<G> {
             self.freshness.ddl_race.note_ddl(decision, ends, cx);
             if has_temporary_relations(&self.gate) {
                 // The name resolution query also reports the code behind temporary relations.
-                self.freshness.stale.invalidate_names();
+                self.freshness.stale.invalidate_name_resolution();
             }
         }
         if facts.session.contains(&SessionEffect::TransactionEnd) {
             self.freshness.ddl_race.note_possible_commit(cx);
             self.freshness.stale.note_possible_rollback();
         }
-        self.masking.screening.retain_rules(decision);
+        self.masking.screening.save_rules_for_later_reads(decision);
         self.masking.screening.track_retained_data(decision, &self.gate, &self.freshness);
         for cursor in &facts.cursors {
             if let CursorUse::Declare { name, hold } = cursor {
@@ -168,7 +168,7 @@ impl<G: Gate> RequestHandler<'_, G> {
     ) -> Option<usize> {
         let Session { enforcer, protocol, .. } = self.session;
         let FrameHeader { tag, total_len } = header;
-        if protocol.replies.would_be_ignored(tag) {
+        if protocol.replies.would_server_skip_message(tag) {
             // The server would ignore everything until Sync, so do not forward it.
             protocol.frames.client_discard = total_len;
             enforcer.throttle.end_request();
@@ -183,23 +183,23 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'Q' | b'P' | b'B' | b'F' => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
-                self.session.end_on_violation("an oversized control message", cx);
+                self.session.end_on_protocol_violation("an oversized control message", cx);
                 return None;
             }
             // Reject an unknown type at its header, without waiting for its body.
             other => {
-                self.session.end_on_violation(&format!("message type 0x{other:02x}"), cx);
+                self.session.end_on_protocol_violation(&format!("message type 0x{other:02x}"), cx);
                 return None;
             }
         }
         if self.session.protocol.replies.copy_in == CopyInState::Running
             && !matches!(tag, b'c' | b'f' | b'S' | b'H')
         {
-            self.reject_during_copy(tag, cx);
+            self.end_on_invalid_message_in_copy(tag, cx);
             return None;
         }
         let Session { enforcer, protocol, .. } = self.session;
-        if protocol.replies.must_wait_for_meter(tag, &enforcer.usage) {
+        if protocol.replies.must_wait_for_metered_statement(tag, &enforcer.usage) {
             protocol.replies.flush(cx);
             return None;
         }
@@ -221,7 +221,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         }
         let step = self.on_message(tag, whole, cx);
         if step == MessageOutcome::Taken {
-            self.session.freshness.end_message();
+            self.session.freshness.reset_per_message_state();
             self.session.enforcer.throttle.end_request();
         }
         (step == MessageOutcome::Taken).then_some(total_len)
@@ -238,7 +238,7 @@ impl<G: Gate> RequestHandler<'_, G> {
             b'H' => protocol.replies.on_client_flush(cx),
             b'c' | b'f' => protocol.replies.on_client_copy_end(whole, gate, cx),
             // Statements sent before Terminate still run, and their outcomes are recorded.
-            b'X' if protocol.replies.poll_drained(cx) => {
+            b'X' if protocol.replies.check_all_answered_or_flush(cx) => {
                 self.session.end(EndReason::Terminated, cx);
                 MessageOutcome::Taken
             }
@@ -249,10 +249,10 @@ impl<G: Gate> RequestHandler<'_, G> {
 
     /// Ends the session on a message that is not allowed during COPY FROM STDIN. The server is
     /// waiting for data, so the message would never be answered.
-    fn reject_during_copy(&mut self, tag: u8, cx: &mut StepContext<'_>) {
+    fn end_on_invalid_message_in_copy(&mut self, tag: u8, cx: &mut StepContext<'_>) {
         match tag {
             b'X' => self.session.end(EndReason::Terminated, cx),
-            _ => self.session.end_on_violation("an unexpected message during COPY", cx),
+            _ => self.session.end_on_protocol_violation("an unexpected message during COPY", cx),
         }
     }
 
@@ -298,11 +298,11 @@ impl<G: Gate> RequestHandler<'_, G> {
                 if answered { header.total_len } else { 0 };
             return answered.then_some(0);
         }
-        if simple && !self.session.protocol.replies.poll_drained(cx) {
+        if simple && !self.session.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
         match self.session.admit(decision, protocol, None, cx) {
-            AdmissionOutcome::Refuse(run) => send_refused(
+            AdmissionOutcome::Refuse(run) => send_failing_substitute(
                 &mut self.session.protocol,
                 header.tag,
                 run,
@@ -319,21 +319,21 @@ impl<G: Gate> RequestHandler<'_, G> {
 }
 
 impl<G: Gate> StatementDecider<'_, G> {
-    /// Decodes the client's SQL and decides it with `StatementDecider::decide_decoded`.
+    /// Decodes the client's SQL and decides it with `StatementDecider::decide_decoded_sql`.
     pub(crate) fn decide(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         match self.session.protocol.decode_sql(text, &mut self.session.gate) {
-            Ok(text) => self.decide_decoded(&text, cx),
+            Ok(text) => self.decide_decoded_sql(&text, cx),
             Err(refused) => Some(refused),
         }
     }
 
     /// Decides SQL, and the prepared statements that it executes, under the configuration loaded by
     /// [`Session::refresh_config`].
-    pub(crate) fn decide_decoded(
+    pub(crate) fn decide_decoded_sql(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
@@ -343,34 +343,37 @@ impl<G: Gate> StatementDecider<'_, G> {
         if let Some(refused) = protocol.refuse_unencodable(&decision, gate) {
             return Some(refused);
         }
-        if freshness.has_uncertain_names(&decision, gate) && gate.deployment().is_none() {
+        if freshness.has_uncertain_name_resolution(&decision, gate) && gate.deployment().is_none() {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
                 "the query string both uses names and ends a transaction that changed name resolution",
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        if let Some(refused) =
-            refuse_cursor_race(gate, &decision.facts, &protocol.replies, &mut masking.screening)
-            && gate.deployment().is_none()
+        if let Some(refused) = refuse_redefinition_under_cursor(
+            gate,
+            &decision.facts,
+            &protocol.replies,
+            &mut masking.screening,
+        ) && gate.deployment().is_none()
         {
             return Some(refused);
         }
         if let Some(refused) = protocol.prepared.refuse_portal_fetch(&decision.facts, gate) {
-            return if protocol.replies.awaits_end_of_portals(0, cx) {
+            return if protocol.replies.awaits_reply_dropping_portals(0, cx) {
                 None
             } else {
                 Some(refused)
             };
         }
-        if lease.may_read_others_state(&decision.facts, &protocol.replies) {
+        if lease.may_read_other_sessions_state(&decision.facts, &protocol.replies) {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
                 "connections are pooled, so the last value of a sequence may belong to another session",
                 "use RETURNING, or read the value in the transaction that generated it",
             ));
         }
-        self.merge_executed(decision, cx)
+        self.merge_prepared_decisions(decision, cx)
     }
 
     /// Decides previously decided SQL again under the latest configuration.
@@ -380,11 +383,11 @@ impl<G: Gate> StatementDecider<'_, G> {
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let decision = self.decide_with_estimate(text, cx)?;
-        self.merge_executed(decision, cx)
+        self.merge_prepared_decisions(decision, cx)
     }
 
     /// Combines a decision with the current decisions on the prepared statements that it executes.
-    fn merge_executed(
+    fn merge_prepared_decisions(
         &mut self,
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
@@ -405,7 +408,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         }
         let mut prepared = Vec::new();
         for name in &decision.facts.executes {
-            prepared.extend(self.executed_decisions(name.as_bytes(), cx)?);
+            prepared.extend(self.decisions_for_prepared_name(name.as_bytes(), cx)?);
         }
         Some(self.session.gate.decide_execute(&decision, &prepared, cx.now))
     }
@@ -413,7 +416,7 @@ impl<G: Gate> StatementDecider<'_, G> {
     /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
     /// that this session ever prepared under the name, because the success of PREPARE and
     /// DEALLOCATE is not tracked.
-    fn executed_decisions(
+    fn decisions_for_prepared_name(
         &mut self,
         name: &[u8],
         cx: &mut StepContext<'_>,
@@ -421,7 +424,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         let Session { protocol, lease, .. } = self.session;
         let mut known: Vec<_> = protocol.prepared.by_sql.get(name).cloned().unwrap_or_default();
         known.extend(protocol.prepared.statements.get(name).map(|p| Arc::clone(&p.decision)));
-        if lease.backend_may_have_other(name, &protocol.prepared)
+        if lease.backend_may_have_name_conflict(name, &protocol.prepared)
             || known.is_empty()
             || known.len() > PREPARES_PER_NAME_MAX
         {
@@ -490,7 +493,7 @@ impl ReplyTracker {
         match self.copy_in {
             CopyInState::Running => {
                 // The reply to the COPY also answers this message.
-                end_copy_in(gate, whole, cx);
+                finish_or_fail_copy_in(gate, whole, cx);
                 self.copy_in = CopyInState::No;
                 self.flushed = false;
                 MessageOutcome::Taken
@@ -514,13 +517,13 @@ impl FreshnessTracker {
     /// Returns true if one query string both uses names and ends a transaction in which earlier
     /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
     /// the string itself.
-    fn has_uncertain_names(&self, decision: &PostgresDecision, gate: &impl Gate) -> bool {
+    fn has_uncertain_name_resolution(&self, decision: &PostgresDecision, gate: &impl Gate) -> bool {
         let facts = &decision.facts;
         let uses_names = !facts.reads.is_empty()
             || !facts.writes.is_empty()
             // The server replans a prepared statement with the names in effect when it runs.
             || !facts.executes.is_empty()
-            || self.may_use_unlisted(facts, gate);
+            || self.may_use_unlisted_relations(facts, gate);
         facts.statements > 1
             && uses_names
             && facts.session.contains(&SessionEffect::TransactionEnd)
@@ -530,7 +533,7 @@ impl FreshnessTracker {
     /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
     /// relations that it creates itself, and temporary relations, whose names resolve to other
     /// relations once they are dropped.
-    fn may_use_unlisted(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
+    fn may_use_unlisted_relations(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
         use StatementKind as K;
         let uses_none =
             |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);

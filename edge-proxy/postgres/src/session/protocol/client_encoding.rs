@@ -88,13 +88,13 @@ impl ProtocolState {
     }
 
     /// Returns true if the server is certain to read a portal or statement name as the edge does.
-    pub(crate) fn is_name_unambiguous(&self, name: &[u8]) -> bool {
+    pub(crate) fn is_name_encoding_unambiguous(&self, name: &[u8]) -> bool {
         name.is_ascii() || self.server_reads_utf8()
     }
 }
 
 /// Builds the refusal for a non-ASCII name that could be confused with another.
-pub(crate) fn refuse_ambiguous_name(gate: &mut impl Gate) -> Arc<PostgresDecision> {
+pub(crate) fn refuse_non_ascii_name(gate: &mut impl Gate) -> Arc<PostgresDecision> {
     gate.refuse(
         sqlstate::REFUSED,
         "the name of a prepared statement or portal is not in ASCII",

@@ -7,22 +7,22 @@ use writ_audit::ProtocolKind;
 use super::client::MessageOutcome;
 use super::pending::{DescribeTarget, PendingReply};
 use crate::gate::Gate;
-use crate::session::protocol::client_encoding::refuse_ambiguous_name;
+use crate::session::protocol::client_encoding::refuse_non_ascii_name;
 use crate::session::{RequestHandler, Session, StepContext};
 use crate::wire::frame;
 
 impl<G: Gate> RequestHandler<'_, G> {
     pub(crate) fn on_describe(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
         let Session { gate, protocol, lease, .. } = self.session;
-        let Some((what, name)) = frame::read_target(frame::body(whole)) else {
-            return self.reject_malformed(b'D', cx);
+        let Some((what, name)) = frame::read_describe_or_close(frame::body(whole)) else {
+            return self.end_on_malformed_message(b'D', cx);
         };
-        if !protocol.is_name_unambiguous(name) {
-            let decision = refuse_ambiguous_name(gate);
-            return self.refuse_series(&decision, ProtocolKind::Parse, cx);
+        if !protocol.is_name_encoding_unambiguous(name) {
+            let decision = refuse_non_ascii_name(gate);
+            return self.refuse_extended_query(&decision, ProtocolKind::Parse, cx);
         }
         if what == b'S'
-            && (protocol.replies.is_pooled_name_pending(name, lease)
+            && (protocol.replies.is_pooled_statement_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
         {
             return MessageOutcome::Wait;
@@ -30,7 +30,9 @@ impl<G: Gate> RequestHandler<'_, G> {
         if what == b'S' && !self.session.lease.is_dedicated() {
             match self.session.decider().ensure_prepared(name, cx) {
                 None => return MessageOutcome::Wait,
-                Some(Err(refused)) => return self.refuse_series(&refused, ProtocolKind::Parse, cx),
+                Some(Err(refused)) => {
+                    return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
+                }
                 Some(Ok(())) => {}
             }
         }
@@ -47,15 +49,15 @@ impl<G: Gate> RequestHandler<'_, G> {
 
     pub(crate) fn on_close(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
         let Session { gate, protocol, lease, .. } = self.session;
-        let Some((what, name)) = frame::read_target(frame::body(whole)) else {
-            return self.reject_malformed(b'C', cx);
+        let Some((what, name)) = frame::read_describe_or_close(frame::body(whole)) else {
+            return self.end_on_malformed_message(b'C', cx);
         };
-        if !protocol.is_name_unambiguous(name) {
-            let decision = refuse_ambiguous_name(gate);
-            return self.refuse_series(&decision, ProtocolKind::Parse, cx);
+        if !protocol.is_name_encoding_unambiguous(name) {
+            let decision = refuse_non_ascii_name(gate);
+            return self.refuse_extended_query(&decision, ProtocolKind::Parse, cx);
         }
         if what == b'S'
-            && (protocol.replies.is_pooled_name_pending(name, lease)
+            && (protocol.replies.is_pooled_statement_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
         {
             return MessageOutcome::Wait;

@@ -8,12 +8,14 @@ use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
-use crate::session::freshness::deferred_execution::{refuse_cursor_race, resolves_names_late};
+use crate::session::freshness::deferred_execution::{
+    portal_resolves_names_at_run_time, refuse_redefinition_under_cursor,
+};
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{is_exposed_to_ddl_race, why_unenforceable};
+use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
 use crate::session::login_change::routing::{self, RouteStage};
-use crate::session::masking::rollback_oracle::must_wait_for_guesses;
+use crate::session::masking::rollback_oracle::must_wait_for_leak_budget;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::bound_settings;
@@ -52,13 +54,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         // The statement's own names were resolved at Bind, but the functions that it calls resolve
         // theirs when they run.
-        let knows = session.freshness.are_names_current(&session.gate)
-            || !resolves_names_late(
+        let knows = session.freshness.is_name_resolution_current(&session.gate)
+            || !portal_resolves_names_at_run_time(
                 &session.protocol.prepared,
                 self.portal,
                 &mut session.masking.screening,
             )
-            || session.decider().prepare_to_decide(None, cx) == DecisionReadiness::Yes;
+            || session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes;
         knows && session.refresh_config(cx)
     }
 
@@ -86,7 +88,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             let what = "names, definitions or rules changed between Bind and Execute";
             return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
         };
-        if let Some(refused) = refuse_cursor_race(
+        if let Some(refused) = refuse_redefinition_under_cursor(
             &mut session.gate,
             &decision.facts,
             &session.protocol.replies,
@@ -95,7 +97,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return Some(Err(refused));
         }
         match session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate) {
-            Some(_) if session.protocol.replies.awaits_end_of_portals(0, cx) => None,
+            Some(_) if session.protocol.replies.awaits_reply_dropping_portals(0, cx) => None,
             Some(refused) => Some(Err(refused)),
             None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
         }
@@ -107,7 +109,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         ruled: &mut ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        if let Some(check) = routing::route(session, &ruled.decision, RouteStage::Execute, cx) {
+        if let Some(check) =
+            routing::route_statement_to_login(session, &ruled.decision, RouteStage::Execute, cx)
+        {
             return check;
         }
         let (facts, policy) = (&ruled.decision.facts, &ruled.decision.policy);
@@ -127,7 +131,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             )
             || session.enforcer.has_approved_row_limit(&ruled.decision);
         if ruled.metered
-            && let Some((what, next)) = why_unenforceable(facts, &policy.limits)
+            && let Some((what, next)) = why_limits_unenforceable(facts, &policy.limits)
         {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
@@ -151,14 +155,15 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     ) -> AdmissionOutcome {
         let ExecuteDecision { decision, bind, types, grant, .. } = ruled;
         if session.protocol.has_recorded_binds()
-            && let Some(planned) = session.protocol.take_recorded_bind(self.portal, decision, cx)
+            && let Some(planned) =
+                session.protocol.take_admission_recorded_at_bind(self.portal, decision, cx)
         {
             return planned;
         }
         let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
         if let Some(grant) = *grant {
             admit_fetch_under_used_grant(
-                &mut session.engine(ProtocolKind::Execute, Some(bind), cx),
+                &mut session.admission_engine(ProtocolKind::Execute, Some(bind), cx),
                 decision,
                 grant,
             )
@@ -179,7 +184,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         // Admission may have set a limit since `bounds` ran.
         if metered || session.enforcer.has_approved_row_limit(&decision) {
             session.enforcer.start_meter(&run, Some(self.portal), session.gate.budgets(), cx.now);
-            approved_rows::count_rows_before(
+            approved_rows::send_initial_row_count_probe(
                 &mut session.protocol,
                 &mut session.freshness,
                 &mut session.enforcer.usage,
@@ -200,7 +205,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 cx,
             );
         }
-        session.masking.screening.describe_if_screened(
+        session.masking.screening.describe_portal_if_screened(
             self.portal,
             &decision,
             &mut session.protocol.replies,
@@ -246,8 +251,8 @@ impl ReplyTracker {
     ) -> bool {
         let counts = metered && self.has_statement_in_flight();
         let waits = counts
-            || must_wait_for_guesses(gate, decision, self, cx)
-            || lease.are_names_pending(&decision.facts, self, cx);
+            || must_wait_for_leak_budget(gate, decision, self, cx)
+            || lease.are_statement_names_pending(&decision.facts, self, cx);
         if waits {
             self.flush(cx);
         }

@@ -49,11 +49,12 @@ pub(crate) struct RevalidatedStatement {
 impl RevalidatedStatement {
     /// Replaces the statement with one that omits the assignments whose values are masks.
     #[cold]
-    fn omit_masks(&mut self, gate: &mut impl Gate, tail: &[u8], cx: &StepContext<'_>) {
+    fn omit_mask_assignments(&mut self, gate: &mut impl Gate, tail: &[u8], cx: &StepContext<'_>) {
         let prepared = &mut self.prepared;
-        let bind = BindParameters { tail, types: prepared.known_types() };
-        let values = omitted_masks::find_mask_parameters(&prepared.decision.mask_write_backs, bind);
-        let decision = omitted_masks::rewrite_for_values(
+        let bind = BindParameters { tail, types: prepared.known_parameter_types() };
+        let values =
+            omitted_masks::find_parameters_holding_masks(&prepared.decision.mask_write_backs, bind);
+        let decision = omitted_masks::rewrite_for_bind_values(
             gate,
             Arc::clone(&prepared.decision),
             &values,
@@ -83,13 +84,14 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
 
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
         let unsettled = !self.name.is_empty()
-            && session.protocol.replies.is_pooled_name_pending(self.name, &session.lease);
+            && session.protocol.replies.is_pooled_statement_pending(self.name, &session.lease);
         !unsettled && !session.protocol.replies.awaits_deallocate(self.name, cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.are_names_current(&session.gate)
-            || session.decider().prepare_to_decide(Some(self.text), cx) == DecisionReadiness::Yes)
+        (session.freshness.is_name_resolution_current(&session.gate)
+            || session.decider().refresh_names_and_catalog(Some(self.text), cx)
+                == DecisionReadiness::Yes)
             && session.refresh_config(cx)
     }
 
@@ -121,13 +123,15 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         decision: &mut Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        routing::route(session, decision, RouteStage::Parse, cx).unwrap_or_else(|| {
-            check_count_limit(
-                &mut session.gate,
-                session.protocol.prepared.statements.len(),
-                "prepared statements",
-            )
-        })
+        routing::route_statement_to_login(session, decision, RouteStage::Parse, cx).unwrap_or_else(
+            || {
+                check_statement_or_portal_limit(
+                    &mut session.gate,
+                    session.protocol.prepared.statements.len(),
+                    "prepared statements",
+                )
+            },
+        )
     }
 
     fn admit(
@@ -157,7 +161,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             cx.out.prepare_buffer(permit).extend_from_slice(whole);
         } else {
             let text = protocol.encoded_sql(&prepared.decision);
-            write::parse(self.name, text, self.types, cx.out.prepare_buffer(permit));
+            write::parse_frame(self.name, text, self.types, cx.out.prepare_buffer(permit));
         }
         protocol.replies.mark_series_open();
         let undo = protocol.prepared.set_statement(self.name, Some(prepared));
@@ -181,8 +185,9 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.are_names_current(&session.gate)
-            || session.decider().prepare_to_bind(self.statement, cx) == DecisionReadiness::Yes)
+        (session.freshness.is_name_resolution_current(&session.gate)
+            || session.decider().refresh_names_before_bind(self.statement, cx)
+                == DecisionReadiness::Yes)
             && session.refresh_config(cx)
     }
 
@@ -204,7 +209,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
                             cx.now,
                         );
                         if !renewed.prepared.decision.mask_write_backs.is_empty() {
-                            renewed.omit_masks(&mut session.gate, self.tail, cx);
+                            renewed.omit_mask_assignments(&mut session.gate, self.tail, cx);
                         }
                         renewed
                     },
@@ -213,7 +218,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
             None => Some(Err(session
                 .protocol
                 .prepared
-                .refuse_unknown_name(self.statement, &mut session.gate))),
+                .refuse_unknown_statement_name(self.statement, &mut session.gate))),
         }
     }
 
@@ -223,15 +228,21 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         ruled: &mut RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        screened_write_back::refuse_write_back(&mut session.gate, ruled.decision(), self.tail)
-            .or_else(|| routing::route(session, ruled.decision(), RouteStage::Start, cx))
-            .unwrap_or_else(|| {
-                check_count_limit(
-                    &mut session.gate,
-                    session.protocol.prepared.portals.len(),
-                    "portals",
-                )
-            })
+        screened_write_back::refuse_redacted_write_back(
+            &mut session.gate,
+            ruled.decision(),
+            self.tail,
+        )
+        .or_else(|| {
+            routing::route_statement_to_login(session, ruled.decision(), RouteStage::Start, cx)
+        })
+        .unwrap_or_else(|| {
+            check_statement_or_portal_limit(
+                &mut session.gate,
+                session.protocol.prepared.portals.len(),
+                "portals",
+            )
+        })
     }
 
     fn admit(
@@ -240,7 +251,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         ruled: &RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
-        let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
+        let bind =
+            BindParameters { tail: self.tail, types: ruled.prepared.known_parameter_types() };
         session.admit_bind(ruled.decision(), bind, cx)
     }
 
@@ -253,8 +265,8 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, enforcer, protocol, lease, .. } = session;
-        let is_binary = frame::has_binary(self.tail);
-        let types = is_binary.then(|| Arc::clone(renewed.prepared.known_types()));
+        let is_binary = frame::has_binary_bind_values(self.tail);
+        let types = is_binary.then(|| Arc::clone(renewed.prepared.known_parameter_types()));
         let decision = protocol.store_revalidated(self.statement, renewed, lease, cx);
         // The server plans the statement now, which may run functions.
         lease.pin_if_stateful(&decision.facts);
@@ -334,8 +346,12 @@ impl<G: Gate> StatementDecider<'_, G> {
         }))
     }
 
-    /// Calls `StatementDecider::prepare_to_decide` for the statement prepared under `name`.
-    fn prepare_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
+    /// Calls `StatementDecider::refresh_names_and_catalog` for the statement prepared under `name`.
+    fn refresh_names_before_bind(
+        &mut self,
+        name: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> DecisionReadiness {
         let decision = self
             .session
             .protocol
@@ -343,7 +359,7 @@ impl<G: Gate> StatementDecider<'_, G> {
             .statements
             .get(name)
             .map(|prepared| Arc::clone(&prepared.decision));
-        self.prepare_to_decide(decision.as_ref().map(|decision| &*decision.text), cx)
+        self.refresh_names_and_catalog(decision.as_ref().map(|decision| &*decision.text), cx)
     }
 
     /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
@@ -355,13 +371,13 @@ impl<G: Gate> StatementDecider<'_, G> {
     ) -> Option<Result<(), Arc<PostgresDecision>>> {
         let Session { gate, protocol, lease, .. } = self.session;
         let Some(prepared) = protocol.prepared.statements.get(name).cloned() else {
-            return Some(Err(protocol.prepared.refuse_unknown_name(name, gate)));
+            return Some(Err(protocol.prepared.refuse_unknown_statement_name(name, gate)));
         };
         if lease.backend_has_statement(name, &prepared) {
             return Some(Ok(()));
         }
         // E1: decide the statement again before sending it, however long ago it was prepared.
-        if self.prepare_to_bind(name, cx) == DecisionReadiness::Wait
+        if self.refresh_names_before_bind(name, cx) == DecisionReadiness::Wait
             || !self.session.refresh_config(cx)
         {
             return None;
@@ -378,14 +394,14 @@ impl<G: Gate> StatementDecider<'_, G> {
 }
 
 impl<G: Gate> RequestHandler<'_, G> {
-    pub(crate) fn refuse_series(
+    pub(crate) fn refuse_extended_query(
         &mut self,
         decision: &Arc<PostgresDecision>,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         if let AdmissionOutcome::Refuse(run) = self.session.admit(decision, protocol, None, cx) {
-            self.session.protocol.replies.send_refused_series(run, cx);
+            self.session.protocol.replies.send_failing_parse(run, cx);
         }
         MessageOutcome::Taken
     }
@@ -416,7 +432,11 @@ impl PreparedNames {
         ))
     }
 
-    fn refuse_unknown_name(&self, name: &[u8], gate: &mut impl Gate) -> Arc<PostgresDecision> {
+    fn refuse_unknown_statement_name(
+        &self,
+        name: &[u8],
+        gate: &mut impl Gate,
+    ) -> Arc<PostgresDecision> {
         if self.by_sql.contains_key(name) {
             return gate.refuse(
                 sqlstate::UNKNOWN_STATEMENT,
@@ -438,8 +458,8 @@ impl PreparedNames {
 impl ReplyTracker {
     /// Sends a Parse that fails in place of the refused message, so that the server raises the
     /// error and skips to Sync (E4).
-    pub(crate) fn send_refused_series(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
-        write::parse(
+    pub(crate) fn send_failing_parse(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
+        write::parse_frame(
             REFUSAL_STATEMENT_NAME,
             write::FAILING_SUBSTITUTE_SQL,
             &[],
@@ -468,7 +488,7 @@ impl ProtocolState {
             false => UndoRecord::Nothing,
         };
         if needs_prepare {
-            lease.prepare_again(name, &prepared, undo, self, cx);
+            lease.reprepare_on_backend(name, &prepared, undo, self, cx);
         }
         bind_decision.unwrap_or(prepared.decision)
     }
@@ -476,7 +496,7 @@ impl ProtocolState {
 
 /// Refuses another prepared statement or portal if `count` has reached the limit.
 #[inline]
-fn check_count_limit(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
+fn check_statement_or_portal_limit(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
     if count < PREPARED_MAX {
         return LimitCheck::Kept;
     }

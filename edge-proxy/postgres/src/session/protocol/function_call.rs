@@ -27,11 +27,11 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
     type Permit = Permit;
 
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.protocol.replies.poll_drained(cx)
+        session.protocol.replies.check_all_answered_or_flush(cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.decider().prepare_to_decide(None, cx) == DecisionReadiness::Yes
+        session.decider().refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
             && session.refresh_config(cx)
     }
 
@@ -50,7 +50,8 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         // A call that would need metering was already refused.
-        routing::route(session, decision, RouteStage::Start, cx).unwrap_or(LimitCheck::Kept)
+        routing::route_statement_to_login(session, decision, RouteStage::Start, cx)
+            .unwrap_or(LimitCheck::Kept)
     }
 
     fn admit(
@@ -92,24 +93,33 @@ impl<G: Gate> StatementDecider<'_, G> {
             let what = "the OID in the fast-path function call is unknown";
             return Some(refuse_with_select_hint(&mut self.session.gate, what));
         };
-        let decision = self.decide_decoded(text.as_bytes(), cx)?;
+        let decision = self.decide_decoded_sql(text.as_bytes(), cx)?;
         let Session { gate, enforcer, protocol, freshness, .. } = self.session;
         // Deciding loads the latest catalog, in which the function may have been renamed.
         if gate.function_call_text(call.oid, call.arguments) != Some(text) {
             return Some(refuse_with_select_hint(gate, "the function was renamed concurrently"));
         }
-        Some(protocol.replies.refuse_restricted_call(decision, gate, freshness, &enforcer.usage))
+        Some(protocol.replies.refuse_masked_or_metered_call(
+            decision,
+            gate,
+            freshness,
+            &enforcer.usage,
+        ))
     }
 }
 
 impl ReplyTracker {
-    pub(crate) fn send_refused_call(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
-        write::refused_call(cx.out.control_buffer());
+    pub(crate) fn send_failing_function_call(
+        &mut self,
+        run: RunningStatement,
+        cx: &mut StepContext<'_>,
+    ) {
+        write::failing_function_call(cx.out.control_buffer());
         self.push_query(run);
     }
 
     /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
-    fn refuse_restricted_call(
+    fn refuse_masked_or_metered_call(
         &self,
         decision: Arc<PostgresDecision>,
         gate: &mut impl Gate,

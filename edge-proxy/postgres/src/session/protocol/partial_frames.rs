@@ -37,7 +37,7 @@ impl PartialFrames {
     }
 
     /// Sets the limit on the size of a buffered message, to no less than [`CONTROL_BYTES_MAX`].
-    pub(crate) fn set_message_limit(&mut self, bytes: usize) {
+    pub(crate) fn set_message_size_limit(&mut self, bytes: usize) {
         self.message_limit = bytes.max(CONTROL_BYTES_MAX);
     }
 
@@ -45,9 +45,9 @@ impl PartialFrames {
     /// `rest` consumed.
     pub(crate) fn continue_client_frame(&mut self, rest: &[u8], cx: &mut StepContext<'_>) -> usize {
         if self.client_discard > 0 {
-            return take_up_to(&mut self.client_discard, rest.len());
+            return subtract_up_to(&mut self.client_discard, rest.len());
         }
-        let count = take_up_to(&mut self.client_forward, rest.len());
+        let count = subtract_up_to(&mut self.client_forward, rest.len());
         cx.out.control_buffer().extend_from_slice(rest.get(..count).unwrap_or_default());
         count
     }
@@ -55,7 +55,7 @@ impl PartialFrames {
 
 /// Subtracts up to `there_is` from `count` and returns the amount subtracted.
 #[inline]
-pub(crate) fn take_up_to(count: &mut usize, there_is: usize) -> usize {
+pub(crate) fn subtract_up_to(count: &mut usize, there_is: usize) -> usize {
     let taken = there_is.min(*count);
     *count -= taken;
     taken

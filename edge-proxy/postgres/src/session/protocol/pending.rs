@@ -185,7 +185,7 @@ fn ends_transaction(run: &RunningStatement) -> bool {
 impl ReplyTracker {
     /// Returns true if the connection is pooled and the statement under `name` depends on pending
     /// replies, which determine what to send.
-    pub(crate) fn is_pooled_name_pending(&self, name: &[u8], lease: &ConnectionLease) -> bool {
+    pub(crate) fn is_pooled_statement_pending(&self, name: &[u8], lease: &ConnectionLease) -> bool {
         !lease.is_dedicated() && self.is_statement_pending(name)
     }
 }
@@ -200,10 +200,10 @@ impl ProtocolState {
             _ => false,
         };
         match self.replies.pending.iter().rposition(sets) {
-            Some(at) => self.replies.awaits_end_of_portals(at, cx),
+            Some(at) => self.replies.awaits_reply_dropping_portals(at, cx),
             None => {
                 self.prepared.portals.get(name).is_some()
-                    && self.replies.awaits_end_of_portals(0, cx)
+                    && self.replies.awaits_reply_dropping_portals(0, cx)
             }
         }
     }
@@ -230,7 +230,7 @@ impl ProtocolState {
             if let Some(undo) = pending.undo_record_mut() {
                 let undo = std::mem::replace(undo, UndoRecord::Nothing);
                 if let Some(name) = undo.statement() {
-                    lease.mark_name_unknown(name);
+                    lease.mark_statement_name_unknown(name);
                 }
                 self.prepared.undo(undo, &mut self.replies.pending);
             }
@@ -250,7 +250,7 @@ impl ProtocolState {
 
     /// Drops all portals if a completed Execute ended their transaction.
     #[inline]
-    pub(crate) fn note_portals_ended(&mut self, run: &RunningStatement) {
+    pub(crate) fn drop_portals_if_tx_ended(&mut self, run: &RunningStatement) {
         let facts = &run.decision.facts;
         if facts.session.contains(&SessionEffect::TransactionEnd) && ends_transaction(run) {
             self.prepared.forget_portals(&mut self.replies.pending);

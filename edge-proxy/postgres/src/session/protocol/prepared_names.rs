@@ -23,7 +23,7 @@ pub(crate) struct PreparedStatement {
 
 impl PreparedStatement {
     /// The types of the parameters, as far as they are known.
-    pub(crate) fn known_types(&self) -> &Arc<[u8]> {
+    pub(crate) fn known_parameter_types(&self) -> &Arc<[u8]> {
         self.described_types.as_ref().unwrap_or(&self.types)
     }
 }
@@ -178,7 +178,7 @@ impl<V> NameMap<V> {
     }
 
     /// Returns the entries that have a name.
-    pub(crate) fn named(&self) -> impl Iterator<Item = (&[u8], &V)> {
+    pub(crate) fn named_entries(&self) -> impl Iterator<Item = (&[u8], &V)> {
         self.named.iter().map(|(name, value)| (&**name, value))
     }
 

@@ -67,7 +67,7 @@ impl ReplyTracker {
     /// Returns true if the server would ignore a message of this type, because its series has failed
     /// or ends in a refusal. Such a message is neither decided nor recorded.
     #[inline]
-    pub(crate) fn would_be_ignored(&self, tag: u8) -> bool {
+    pub(crate) fn would_server_skip_message(&self, tag: u8) -> bool {
         if self.skipping_to_sync {
             return !matches!(tag, b'S' | b'X');
         }
@@ -87,7 +87,7 @@ impl ReplyTracker {
     /// Returns true if every forwarded message has been answered. Otherwise flushes. A simple query
     /// starts only after this.
     #[inline]
-    pub(crate) fn poll_drained(&mut self, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn check_all_answered_or_flush(&mut self, cx: &mut StepContext<'_>) -> bool {
         if self.pending.is_empty() {
             return true;
         }
@@ -122,17 +122,17 @@ impl ReplyTracker {
 
     /// Returns true if the transaction is known to have failed.
     pub(crate) fn is_transaction_failed(&self) -> bool {
-        self.transaction == TransactionStatus::Failed && !self.is_status_pending()
+        self.transaction == TransactionStatus::Failed && !self.is_transaction_status_pending()
     }
 
     /// Returns true if a message in flight may end the transaction or make it fail.
-    fn is_status_pending(&self) -> bool {
+    fn is_transaction_status_pending(&self) -> bool {
         self.pending.iter().any(|p| matches!(p, PendingReply::Sync | PendingReply::Query(_)))
     }
 
     /// Returns true if the transaction has failed or its status is not known yet.
-    pub(crate) fn may_have_failed(&self) -> bool {
-        self.transaction == TransactionStatus::Failed || self.is_status_pending()
+    pub(crate) fn may_be_in_failed_transaction(&self) -> bool {
+        self.transaction == TransactionStatus::Failed || self.is_transaction_status_pending()
     }
 
     /// Returns true if a pending message from an earlier series redefines the name (E1).
@@ -140,22 +140,26 @@ impl ReplyTracker {
     /// The server may reject or skip that message, so only its reply settles the name. A message in
     /// the same series does not count, because a failure also skips everything after it.
     #[inline]
-    pub(crate) fn is_name_pending(&self, names: impl Fn(&UndoRecord) -> bool) -> bool {
+    pub(crate) fn is_name_redefinition_pending(&self, names: impl Fn(&UndoRecord) -> bool) -> bool {
         let sets = |pending: &PendingReply| pending.undo_record().is_some_and(&names);
         let Some(at) = self.pending.iter().rposition(sets) else { return false };
         self.pending.iter().skip(at).any(|pending| matches!(pending, PendingReply::Sync))
     }
 
-    /// Calls `is_name_pending` for the name of a prepared statement.
+    /// Calls `is_name_redefinition_pending` for the name of a prepared statement.
     #[inline]
     pub(crate) fn is_statement_pending(&self, name: &[u8]) -> bool {
-        self.is_name_pending(|undo| undo.statement() == Some(name))
+        self.is_name_redefinition_pending(|undo| undo.statement() == Some(name))
     }
 
     /// Returns true if a pending message at index `at` or later may drop portals. Makes sure that
     /// the server sends its reply.
     #[inline]
-    pub(crate) fn awaits_end_of_portals(&mut self, at: usize, cx: &mut StepContext<'_>) -> bool {
+    pub(crate) fn awaits_reply_dropping_portals(
+        &mut self,
+        at: usize,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         let last = self.pending.iter().skip(at).rfind(|pending| pending.may_end_portals());
         match last {
             None => return false,
@@ -168,7 +172,7 @@ impl ReplyTracker {
 
     /// Removes the pending Syncs when COPY FROM STDIN starts. The server ignores them, so their
     /// series stays open.
-    pub(crate) fn drop_syncs(&mut self) {
+    pub(crate) fn drop_syncs_ignored_by_copy(&mut self) {
         let before = self.pending.len();
         self.pending.retain(|pending| !matches!(pending, PendingReply::Sync));
         self.series_open |= before != self.pending.len();

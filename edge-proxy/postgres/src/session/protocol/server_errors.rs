@@ -3,13 +3,13 @@
 use writ_enforcement::DiagnosticMessage;
 
 use crate::gate::Gate;
-use crate::session::limits::indirect_data::shortened_error;
-use crate::session::masking::mask_notices::rejected_masks_error;
-use crate::session::masking::server_messages::redact_fields;
+use crate::session::limits::indirect_data::truncate_error_fields;
+use crate::session::masking::mask_notices::masked_row_rejected_error;
+use crate::session::masking::server_messages::redact_diagnostic_fields;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::CopyInState;
-use crate::session::running::finish_statement;
+use crate::session::running::record_statement_outcome;
 use crate::session::{ReplyHandler, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
@@ -34,13 +34,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
-                let positions = run.decision.error_positions(body);
+                let positions = run.decision.error_position_mapping(body);
                 self.forward_error(whole, body, refusal.as_deref(), positions, cx);
             }
             Some(front) => {
                 // The server rejected the front message, and skips the others until Sync.
                 let refusal = front.refusal().cloned();
-                let positions = self.session.protocol.error_positions(body);
+                let positions = self.session.protocol.error_position_mapping(body);
                 self.forward_error(whole, body, refusal.as_ref(), positions, cx);
                 self.session
                     .protocol
@@ -55,7 +55,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     cx,
                 ) {
                     run.note_error(code);
-                    finish_statement(
+                    record_statement_outcome(
                         &self.session.gate,
                         &run,
                         false,
@@ -83,10 +83,10 @@ impl<G: Gate> ReplyHandler<'_, G> {
         cx: &mut StepContext<'_>,
     ) {
         let before = cx.out.to_client.len();
-        let own = if refusal.is_none() { rejected_masks_error(body) } else { None };
+        let own = if refusal.is_none() { masked_row_rejected_error(body) } else { None };
         let refusal = refusal.or(own.as_ref());
         let cleared = if refusal.is_none() {
-            redact_fields(
+            redact_diagnostic_fields(
                 &self.session.gate,
                 body,
                 &self.session.protocol,
@@ -95,16 +95,18 @@ impl<G: Gate> ReplyHandler<'_, G> {
         } else {
             None
         };
-        let cleared = shortened_error(
+        let cleared = truncate_error_fields(
             self.session.enforcer.usage.meter.as_deref(),
             cleared.as_deref().unwrap_or(body),
         )
         .or(cleared);
         let login = self.session.login.limited.as_deref();
-        let cleared =
-            login.and_then(|it| it.with_hint(cleared.as_deref().unwrap_or(body))).or(cleared);
+        let cleared = login
+            .and_then(|it| it.add_privilege_hint_to_error(cleared.as_deref().unwrap_or(body)))
+            .or(cleared);
         let body = cleared.as_deref().unwrap_or(body);
-        let hides = self.session.protocol.check_quoted_row(body, &self.session.gate, cx);
+        let hides =
+            self.session.protocol.check_error_for_sensitive_row(body, &self.session.gate, cx);
         match refusal {
             Some(message) => {
                 message.write_encoded(self.session.protocol.charset, b'E', &mut cx.out.to_client)
@@ -121,14 +123,14 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
 impl ProtocolState {
     /// Returns how to translate the positions in an error about the front message.
-    fn error_positions(&self, error: &[u8]) -> ErrorPositions {
+    fn error_position_mapping(&self, error: &[u8]) -> ErrorPositions {
         match self.replies.pending.front() {
-            Some(PendingReply::Execute(run)) => run.decision.error_positions(error),
+            Some(PendingReply::Execute(run)) => run.decision.error_position_mapping(error),
             Some(PendingReply::Parse(undo, _)) => undo
                 .statement()
                 .and_then(|name| self.prepared.statements.get(name))
                 .map_or(ErrorPositions::LeftOut, |prepared| {
-                    prepared.decision.error_positions(error)
+                    prepared.decision.error_position_mapping(error)
                 }),
             _ => ErrorPositions::LeftOut,
         }
@@ -136,7 +138,12 @@ impl ProtocolState {
 
     /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
     /// forbidden columns (E3). A row that the client will see counts as read.
-    fn check_quoted_row(&self, body: &[u8], gate: &impl Gate, cx: &StepContext<'_>) -> bool {
+    fn check_error_for_sensitive_row(
+        &self,
+        body: &[u8],
+        gate: &impl Gate,
+        cx: &StepContext<'_>,
+    ) -> bool {
         let field = |name| frame::error_field(body, name).unwrap_or_default();
         let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
         if !quotes || field(b'D').is_empty() {

@@ -12,7 +12,7 @@ use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
 use crate::session::limits::metering::{
-    ends_transactions, is_exposed_to_ddl_race, why_unenforceable,
+    is_exposed_to_ddl_race, is_multi_statement_ending_tx, why_limits_unenforceable,
 };
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
@@ -40,12 +40,13 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     type Permit = Permit;
 
     fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.protocol.replies.poll_drained(cx)
+        session.protocol.replies.check_all_answered_or_flush(cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        (session.freshness.are_names_current(&session.gate)
-            || session.decider().prepare_to_decide(Some(self.0), cx) == DecisionReadiness::Yes)
+        (session.freshness.is_name_resolution_current(&session.gate)
+            || session.decider().refresh_names_and_catalog(Some(self.0), cx)
+                == DecisionReadiness::Yes)
             && session.refresh_config(cx)
     }
 
@@ -66,16 +67,19 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         ruled: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        let refusal =
-            screened_write_back::refuse_write_back(&mut session.gate, &ruled.decision, &[]);
-        if let Some(check) =
-            refusal.or_else(|| routing::route(session, &ruled.decision, RouteStage::Start, cx))
-        {
+        let refusal = screened_write_back::refuse_redacted_write_back(
+            &mut session.gate,
+            &ruled.decision,
+            &[],
+        );
+        if let Some(check) = refusal.or_else(|| {
+            routing::route_statement_to_login(session, &ruled.decision, RouteStage::Start, cx)
+        }) {
             return check;
         }
         let policy = &ruled.decision.policy;
         let denied = matches!(policy.verdict, Verdict::Deny(_));
-        if !denied && commits_ddl_before_check(&session.gate, &ruled.decision) {
+        if !denied && commits_ddl_before_race_check(&session.gate, &ruled.decision) {
             return LimitCheck::Refused(session.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string commits DDL and also returns rows, so the masks of those rows cannot be checked",
@@ -94,7 +98,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         match ruled
             .metered
             .then(|| {
-                session.protocol.replies.refuse_unmeterable(
+                session.protocol.replies.refuse_if_limits_unenforceable(
                     &ruled.decision,
                     &mut session.gate,
                     &session.lease,
@@ -104,7 +108,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         {
             Some(refused) => LimitCheck::Refused(refused),
             None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
-                session.decider().recheck_irreversible(&ruled.decision, cx)
+                session.decider().recheck_self_committing_sql(&ruled.decision, cx)
             }
             None => LimitCheck::Kept,
         }
@@ -146,7 +150,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
                     cx,
                 );
             }
-            approved_rows::count_rows_before(
+            approved_rows::send_initial_row_count_probe(
                 &mut session.protocol,
                 &mut session.freshness,
                 &mut session.enforcer.usage,
@@ -155,7 +159,10 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
         session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
         session.lease.note_unnamed_dropped(&mut session.protocol.prepared);
-        write::query(session.protocol.encoded_sql(&decision), cx.out.statement_buffer(permit));
+        write::query_frame(
+            session.protocol.encoded_sql(&decision),
+            cx.out.statement_buffer(permit),
+        );
         session.track_session_effects(&decision, cx);
         session.protocol.replies.push_query(run);
     }
@@ -164,9 +171,9 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
 /// Returns true if a query string would commit its own redefinitions before its rows are checked. They could not be
 /// told from another session's, so the committed change would get an error (E10).
 #[inline]
-fn commits_ddl_before_check(gate: &impl Gate, decision: &PostgresDecision) -> bool {
+fn commits_ddl_before_race_check(gate: &impl Gate, decision: &PostgresDecision) -> bool {
     let facts = &decision.facts;
-    ends_transactions(facts)
+    is_multi_statement_ending_tx(facts)
         && facts.kinds.contains(&StatementKind::Transaction)
         && !facts.session.contains(&writ_model::facts::SessionEffect::Undo)
         && facts.has_permanent_ddl()
@@ -178,23 +185,23 @@ fn commits_ddl_before_check(gate: &impl Gate, decision: &PostgresDecision) -> bo
 
 impl ReplyTracker {
     /// Refuses a query whose limits cannot be enforced in this form.
-    fn refuse_unmeterable(
+    fn refuse_if_limits_unenforceable(
         &self,
         decision: &PostgresDecision,
         gate: &mut impl Gate,
         lease: &ConnectionLease,
     ) -> Option<Arc<PostgresDecision>> {
-        let (what, next) = self.why_unmeterable(decision, lease)?;
+        let (what, next) = self.why_query_limits_unenforceable(decision, lease)?;
         Some(gate.refuse(sqlstate::REFUSED, what, next))
     }
 
-    fn why_unmeterable(
+    fn why_query_limits_unenforceable(
         &self,
         decision: &PostgresDecision,
         lease: &ConnectionLease,
     ) -> Option<(&'static str, &'static str)> {
         let facts = &decision.facts;
-        if let Some(why) = why_unenforceable(facts, &decision.policy.limits) {
+        if let Some(why) = why_limits_unenforceable(facts, &decision.policy.limits) {
             return Some(why);
         }
         if self.series_open && self.needs_implicit_tx(facts) {
@@ -213,14 +220,14 @@ impl ReplyTracker {
 }
 
 impl ProtocolState {
-    pub(crate) fn send_refused_query(
+    pub(crate) fn send_failing_query(
         &mut self,
         run: RunningStatement,
         lease: &mut ConnectionLease,
         cx: &mut StepContext<'_>,
     ) {
         lease.note_unnamed_dropped(&mut self.prepared);
-        write::query(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
+        write::query_frame(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
         self.replies.push_query(run);
     }
 }

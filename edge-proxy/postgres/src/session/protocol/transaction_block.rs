@@ -17,13 +17,13 @@ pub(crate) struct BlockChanges {
 }
 
 /// Returns true if the query may commit or roll back.
-pub(crate) fn may_end_block(facts: &StatementFacts) -> bool {
+pub(crate) fn may_end_transaction_block(facts: &StatementFacts) -> bool {
     facts.session.contains(&SessionEffect::TransactionEnd) || !facts.opaque.is_empty()
 }
 
 impl BlockChanges {
-    pub(crate) fn note_forwarded(&mut self, facts: &StatementFacts) {
-        if may_end_block(facts) {
+    pub(crate) fn note_statement_forwarded(&mut self, facts: &StatementFacts) {
+        if may_end_transaction_block(facts) {
             *self = Self { may_have_ended: true, is_open_in_series: false };
         } else if facts.kinds.iter().eq([&StatementKind::Transaction]) {
             // This is BEGIN, SAVEPOINT or RELEASE. The last two fail outside a block.
@@ -34,7 +34,7 @@ impl BlockChanges {
 
 impl ReplyTracker {
     /// Returns true if a statement that is forwarded now either runs inside a block or does not run.
-    pub(crate) fn is_inside_block(&self) -> bool {
+    pub(crate) fn is_inside_transaction_block(&self) -> bool {
         (self.transaction == TransactionStatus::Open && !self.block.may_have_ended)
             || (self.series_open && self.block.is_open_in_series)
     }
@@ -45,7 +45,8 @@ impl ReplyTracker {
         self.transaction = status;
         if self.block.may_have_ended {
             let mut running = self.pending.iter().filter_map(PendingReply::running_statement);
-            self.block.may_have_ended = running.any(|run| may_end_block(&run.decision.facts));
+            self.block.may_have_ended =
+                running.any(|run| may_end_transaction_block(&run.decision.facts));
         }
     }
 }

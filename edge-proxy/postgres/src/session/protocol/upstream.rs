@@ -6,19 +6,19 @@ use std::sync::Arc;
 use writ_enforcement::EndReason;
 use writ_model::Timestamp;
 
-use super::partial_frames::take_up_to;
+use super::partial_frames::subtract_up_to;
 use super::pending::PendingReply;
 use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::Gate;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::Probe;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{FrameAction, PostgresUsage, meter_copy_in};
-use crate::session::masking::rollback_oracle::charge_suspended_portal;
+use crate::session::limits::metering::{FrameAction, PostgresUsage, fail_copy_in_if_over_limit};
+use crate::session::masking::rollback_oracle::charge_suspended_portal_guesses;
 use crate::session::masking::server_messages::{forward_notice, redact_setting, send_frame_parts};
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::running::finish_statement;
+use crate::session::running::record_statement_outcome;
 use crate::session::{REPLY_BYTES_MAX, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
 
@@ -27,21 +27,21 @@ const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
 
 impl<G: Gate> Session<G> {
     /// Processes bytes from the server and returns the number consumed. Call it again with the
-    /// remaining bytes when more arrive. Call [`Session::on_client`] afterwards, because a client
+    /// remaining bytes when more arrive. Call [`Session::on_client_bytes`] afterwards, because a client
     /// message may have been waiting for these replies.
-    pub fn on_upstream(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
+    pub fn on_upstream_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
         // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
         if self.protocol.frames.upstream_forward > 0
-            && self.freshness.ddl_race.resolves_names_late()
+            && self.freshness.ddl_race.resolves_names_at_run_time()
             && let Some((rest, next @ [_, ..])) =
                 input.split_at_checked(self.protocol.frames.upstream_forward)
         {
-            let used = self.on_upstream(rest, cx);
-            return if used < rest.len() { used } else { used + self.on_upstream(next, cx) };
+            let used = self.on_upstream_bytes(rest, cx);
+            return if used < rest.len() { used } else { used + self.on_upstream_bytes(next, cx) };
         }
         if !input.is_empty()
             && self.protocol.frames.upstream_forward == 0
-            && self.reply_handler().must_withhold(input, cx)
+            && self.reply_handler().must_withhold_result(input, cx)
         {
             return 0;
         }
@@ -49,7 +49,7 @@ impl<G: Gate> Session<G> {
         if self.enforcer.usage.must_charge_eagerly() {
             self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
-        match self.freshness.ddl_race.is_discarding() {
+        match self.freshness.ddl_race.is_discarding_replies() {
             true => self.reply_handler().discard_replies(input, cx),
             false => self.reply_handler().forward_replies(input, cx),
         }
@@ -74,28 +74,31 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let fault = loop {
             let Session { enforcer, protocol, freshness, masking, end_reason, .. } = self.session;
             let rest = input.get(used..).unwrap_or_default();
-            if end_reason.is_some() || rest.is_empty() || !freshness.ddl_race.is_forwarding() {
+            if end_reason.is_some()
+                || rest.is_empty()
+                || !freshness.ddl_race.is_forwarding_replies()
+            {
                 break None;
             }
             if protocol.frames.upstream_forward > 0 {
-                used += take_up_to(&mut protocol.frames.upstream_forward, rest.len());
+                used += subtract_up_to(&mut protocol.frames.upstream_forward, rest.len());
                 continue;
             }
             if protocol.frames.upstream_discard > 0 {
                 // Everything before the dropped frame has been forwarded.
-                used += take_up_to(&mut protocol.frames.upstream_discard, rest.len());
+                used += subtract_up_to(&mut protocol.frames.upstream_discard, rest.len());
                 from = used;
                 continue;
             }
-            let header = match protocol.replies.next_header(rest, freshness) {
+            let header = match protocol.replies.parse_next_frame_header(rest, freshness) {
                 Ok(Some(header)) => header,
                 other => break other.err(),
             };
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
-                forward_range(&mut enforcer.usage, input, from, used, cx);
+                forward_byte_range_to_client(&mut enforcer.usage, input, from, used, cx);
                 from = used;
-                if !self.can_screen(header, rest, cx) {
+                if !self.is_frame_ready_for_screening(header, rest, cx) {
                     break None;
                 }
             }
@@ -104,7 +107,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
             let (usage, replies) = (&mut enforcer.usage, &mut protocol.replies);
             if is_dropped {
-                forward_range(usage, input, from, used, cx);
+                forward_byte_range_to_client(usage, input, from, used, cx);
                 protocol.frames.upstream_discard = header.total_len;
                 continue;
             }
@@ -117,51 +120,68 @@ impl<G: Gate> ReplyHandler<'_, G> {
             if let Some(screen) = screen {
                 masking.screening.screen_and_forward(&screen, whole, gate, replies, usage, cx);
                 from = used + header.total_len;
-            } else if freshness.check_row_description(header, rest, gate, cx) {
+            } else if freshness.check_for_masked_columns(header, rest, gate, cx) {
                 break None;
             } else if !replies.is_pass_through(header.tag) {
-                forward_range(usage, input, from, used, cx);
+                forward_byte_range_to_client(usage, input, from, used, cx);
                 self.dispatch_reply(header.tag, whole, cx);
                 from = used + header.total_len;
-            } else if let Err(fault) = replies.match_pass_through(header, usage) {
+            } else if let Err(fault) = replies.match_pass_through_to_request(header, usage) {
                 break Some(fault);
             }
             used += header.total_len;
         };
-        forward_range(&mut self.session.enforcer.usage, input, from, used, cx);
-        self.finish_batch(fault, cx);
+        forward_byte_range_to_client(&mut self.session.enforcer.usage, input, from, used, cx);
+        self.report_fault_and_charge_usage(fault, cx);
         used
     }
 
     /// Returns true if the whole frame has arrived, and it does not have to wait for a catalog check.
-    fn can_screen(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> bool {
+    fn is_frame_ready_for_screening(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         self.has_complete_frame(header, rest, cx)
-            && !self.session.freshness.check_row_description(header, rest, &self.session.gate, cx)
+            && !self.session.freshness.check_for_masked_columns(
+                header,
+                rest,
+                &self.session.gate,
+                cx,
+            )
     }
 
     /// Consumes a result that is being discarded after a DDL race (see [`crate::session::freshness::ddl_race`]).
     fn discard_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        let mut used = take_up_to(&mut self.session.protocol.frames.upstream_discard, input.len());
-        while self.session.end_reason.is_none() && self.session.freshness.ddl_race.is_discarding() {
+        let mut used =
+            subtract_up_to(&mut self.session.protocol.frames.upstream_discard, input.len());
+        while self.session.end_reason.is_none()
+            && self.session.freshness.ddl_race.is_discarding_replies()
+        {
             let rest = input.get(used..).unwrap_or_default();
-            let header =
-                match self.session.protocol.replies.next_header(rest, &self.session.freshness) {
-                    Ok(Some(header)) => header,
-                    Ok(None) => break,
-                    Err(what) => {
-                        self.end_on_unexpected_reply(what, cx);
-                        break;
-                    }
-                };
+            let header = match self
+                .session
+                .protocol
+                .replies
+                .parse_next_frame_header(rest, &self.session.freshness)
+            {
+                Ok(Some(header)) => header,
+                Ok(None) => break,
+                Err(what) => {
+                    self.end_on_unexpected_reply(what, cx);
+                    break;
+                }
+            };
             let Session { protocol, freshness, .. } = self.session;
             if freshness.is_streamed_message(header.tag) {
                 protocol.frames.upstream_discard = header.total_len;
-                used += take_up_to(&mut protocol.frames.upstream_discard, rest.len());
+                used += subtract_up_to(&mut protocol.frames.upstream_discard, rest.len());
                 continue;
             }
             let Some(whole) = rest.get(..header.total_len) else { break };
             used += header.total_len;
-            if self.is_always_forwarded(header.tag, cx) {
+            if self.is_forwarded_while_discarding(header.tag, cx) {
                 self.dispatch_reply(header.tag, whole, cx);
                 continue;
             }
@@ -172,7 +192,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     .session
                     .protocol
                     .replies
-                    .match_pass_through(header, &mut self.session.enforcer.usage)
+                    .match_pass_through_to_request(header, &mut self.session.enforcer.usage)
                     .unwrap_or_else(|what| self.end_on_unexpected_reply(what, cx)),
                 false => self.dispatch_reply(header.tag, whole, cx),
             }
@@ -185,7 +205,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
     }
 
     /// Finishes a batch of input by reporting any protocol violation and charging usage.
-    fn finish_batch(&mut self, fault: Option<&str>, cx: &mut StepContext<'_>) {
+    fn report_fault_and_charge_usage(&mut self, fault: Option<&str>, cx: &mut StepContext<'_>) {
         if let Some(what) = fault {
             self.end_on_unexpected_reply(what, cx);
         }
@@ -203,7 +223,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             (b'N' | b'E', Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
-                approved_rows::on_notice_or_error(self.session, tag, whole, cx)
+                approved_rows::on_row_count_notice_or_error(self.session, tag, whole, cx)
             }
             (b'N', _) => forward_notice(
                 gate,
@@ -229,7 +249,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 send_to_client(&mut enforcer.usage, PARSE_COMPLETE, cx);
             }
             (b'T' | b'n', Some(PendingReply::Description)) => {
-                masking.screening.on_own_describe_reply(tag, body, &mut protocol.replies)
+                masking.screening.on_internal_describe_reply(tag, body, &mut protocol.replies)
             }
             (
                 b'E',
@@ -258,7 +278,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         match name {
             b"client_encoding" => protocol.set_client_encoding(&String::from_utf8_lossy(value)),
             b"standard_conforming_strings" | b"session_authorization" | b"search_path" => {
-                freshness.stale.invalidate_names();
+                freshness.stale.invalidate_name_resolution();
             }
             _ => {}
         }
@@ -281,7 +301,13 @@ impl<G: Gate> ReplyHandler<'_, G> {
     ) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self.session;
         if enforcer.usage.meter.is_some()
-            && approved_rows::defer_completion(protocol, whole, freshness, &mut enforcer.usage, cx)
+            && approved_rows::defer_command_complete(
+                protocol,
+                whole,
+                freshness,
+                &mut enforcer.usage,
+                cx,
+            )
         {
             return;
         }
@@ -291,30 +317,30 @@ impl<G: Gate> ReplyHandler<'_, G> {
             if tag == b'C' { frame::take_cstr(&mut rest).unwrap_or_default() } else { b"" };
         match tag {
             b'C' => masking.guesses.on_command_complete(command, gate, &protocol.replies, cx),
-            b's' => charge_suspended_portal(gate, &protocol.replies, cx),
+            b's' => charge_suspended_portal_guesses(gate, &protocol.replies, cx),
             _ => {}
         }
         if self.session.enforcer.usage.meter.is_some()
-            && self.meter_completion(whole, command, cx) == FrameAction::Drop
+            && self.meter_command_complete(whole, command, cx) == FrameAction::Drop
         {
             if let Some(PendingReply::Query(run)) =
                 self.session.protocol.replies.pending.front_mut()
             {
-                run.note_command_tag(command, frame::tag_row_count(command));
+                run.note_command_tag(command, frame::command_tag_row_count(command));
             }
             return;
         }
         send_to_client(&mut self.session.enforcer.usage, whole, cx);
         match self.session.protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
-                run.note_command_tag(command, frame::tag_row_count(command))
+                run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
                 let Session { gate, enforcer, protocol, masking, login, .. } = self.session;
                 if let Some(mut run) =
                     protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
-                    run.note_command_tag(command, frame::tag_row_count(command));
+                    run.note_command_tag(command, frame::command_tag_row_count(command));
                     if tag == b's' {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
@@ -322,9 +348,9 @@ impl<G: Gate> ReplyHandler<'_, G> {
                     masking
                         .screening
                         .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
-                    protocol.note_portals_ended(&run);
-                    protocol.replies.series.note_completed(&run.decision.facts);
-                    finish_statement(
+                    protocol.drop_portals_if_tx_ended(&run);
+                    protocol.replies.series.note_statement_completed(&run.decision.facts);
+                    record_statement_outcome(
                         gate,
                         &run,
                         false,
@@ -342,7 +368,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
 
     fn on_copy_in_response(&mut self, whole: &[u8], cx: &mut StepContext<'_>) {
         let Session { enforcer, protocol, .. } = self.session;
-        if meter_copy_in(&enforcer.usage, cx) == FrameAction::Drop {
+        if fail_copy_in_if_over_limit(&enforcer.usage, cx) == FrameAction::Drop {
             return;
         }
         if !matches!(
@@ -353,7 +379,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             return;
         }
         // A Sync that the server will ignore did not end the series.
-        protocol.replies.drop_syncs();
+        protocol.replies.drop_syncs_ignored_by_copy();
         protocol.replies.copy_in = CopyInState::Running;
         send_to_client(&mut enforcer.usage, whole, cx);
     }
@@ -386,7 +412,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         }
         // The transaction's DDL is now either committed or gone.
         self.session.freshness.ddl_race.on_transaction_status(false, cx);
-        self.session.masking.screening.drop_cursors(&mut self.session.enforcer.usage);
+        self.session.masking.screening.drop_non_holdable_cursors(&mut self.session.enforcer.usage);
         self.session.freshness.stale.names_in_transaction = false;
         if self.session.freshness.stale.catalog_in_transaction {
             self.session.freshness.stale.catalog_in_transaction = false;
@@ -400,7 +426,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self.session;
         if enforcer.usage.meter.is_some()
             && (approved_rows::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
-                || protocol.replies.meter_ready(
+                || protocol.replies.meter_ready_for_query(
                     body,
                     &mut masking.guesses,
                     &mut enforcer.usage,
@@ -420,7 +446,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                             .screening
                             .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
                     }
-                    finish_statement(
+                    record_statement_outcome(
                         gate,
                         &run,
                         false,
@@ -461,7 +487,7 @@ impl ReplyTracker {
     /// Parses the next message's header, or returns `None` if it is incomplete. The error describes
     /// a protocol violation.
     #[inline]
-    fn next_header(
+    fn parse_next_frame_header(
         &self,
         rest: &[u8],
         freshness: &FreshnessTracker,
@@ -496,7 +522,7 @@ impl ReplyTracker {
     /// Matches a pass-through message to the pending queue. The error describes an unexpected
     /// reply.
     #[inline]
-    fn match_pass_through(
+    fn match_pass_through_to_request(
         &mut self,
         header: FrameHeader,
         usage: &mut PostgresUsage,
@@ -545,7 +571,7 @@ impl ProtocolState {
         if let Some(PendingReply::Describe(Some(described))) = self.replies.pending.front()
             && let Some(prepared) = self.prepared.statements.get_mut(&described.name)
             && Arc::ptr_eq(&prepared.types, &described.types)
-            && **prepared.known_types() != *types
+            && **prepared.known_parameter_types() != *types
         {
             prepared.described_types = Some(types.into());
         }
@@ -554,7 +580,7 @@ impl ProtocolState {
 }
 
 #[inline]
-fn forward_range(
+fn forward_byte_range_to_client(
     usage: &mut PostgresUsage,
     input: &[u8],
     from: usize,

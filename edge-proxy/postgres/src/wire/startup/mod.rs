@@ -255,7 +255,7 @@ fn parse_cancel_request(body: &[u8]) -> StartupAction {
 
 fn parse_startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
     if asked.major != ProtocolVersion::NEWEST.major {
-        return StartupAction::Refuse(unsupported_version(asked));
+        return StartupAction::Refuse(unsupported_version_error(asked));
     }
     match parse_parameters(asked, body) {
         Ok(startup) if startup.get("user").is_none_or(str::is_empty) => {
@@ -274,7 +274,7 @@ fn parse_startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
     }
 }
 
-fn unsupported_version(asked: ProtocolVersion) -> DiagnosticMessage {
+fn unsupported_version_error(asked: ProtocolVersion) -> DiagnosticMessage {
     let (oldest, newest) = (ProtocolVersion::OLDEST, ProtocolVersion::NEWEST);
     DiagnosticMessage::fatal(
         sqlstate::NOT_SUPPORTED,

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use writ_edge_postgres::catalog::{
-    CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, NAME_RESOLUTION_QUERY, parse_catalog, parse_names,
+    CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, NAME_RESOLUTION_QUERY, parse_catalog,
+    parse_name_resolution_row,
 };
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
@@ -239,7 +240,7 @@ impl Session {
             return Err(io::Error::other("two rows"));
         };
         let columns: Vec<Option<&[u8]>> = names.iter().map(|c| Some(c.as_bytes())).collect();
-        let mut row = parse_names(&columns).map_err(io::Error::other)?;
+        let mut row = parse_name_resolution_row(&columns).map_err(io::Error::other)?;
         row.temp_relations.sort();
         row.temp_with_code.sort();
         self.names = NameContext {

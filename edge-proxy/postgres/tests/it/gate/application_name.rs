@@ -14,7 +14,7 @@ fn label(session: &str) -> LabelText {
 
 fn labelled_gate(session: &str) -> PolicyGate {
     let mut gate = gate_with("user:ada", ALL);
-    gate.set_label(Some(label(session)));
+    gate.set_application_name_label(Some(label(session)));
     gate
 }
 
@@ -86,7 +86,7 @@ fn sessions_sharing_a_decision_cache_keep_their_own_labels() {
     let mut both = ["s-1", "s-2"].map(|session| {
         let mut gate =
             writ_edge_testkit::gates::gate_on(state.clone(), "user:ada", NOW).expect("may connect");
-        gate.set_label(Some(label(session)));
+        gate.set_application_name_label(Some(label(session)));
         gate
     });
     let text = "SET application_name = 'x'";
@@ -108,6 +108,6 @@ fn session_label_does_not_affect_other_statements() {
     assert_eq!(forwarded_sql(&mut gate_of_ada, plain), plain);
     let masked = "SELECT ssn FROM customers";
     let mut dana = gate("user:dana");
-    dana.set_label(Some(label("s-1")));
+    dana.set_application_name_label(Some(label("s-1")));
     assert_eq!(dana.decide(masked.as_bytes(), NOW).verdict_name(), "mask");
 }

@@ -69,7 +69,7 @@ impl Shop {
         change(&mut next);
         let Next { config, policies, database, catalog, known } = next;
         let state = DatabaseState::new(Arc::new(config), policies, database, catalog, known);
-        *current = Arc::new(state.with_predecessor(&current, NOW));
+        *current = Arc::new(state.with_cache_from_predecessor(&current, NOW));
     }
 }
 

@@ -147,7 +147,11 @@ fn cache_scopes_of_past_time_periods_are_evicted() {
     for seconds in 0..100 {
         gate.refresh(Timestamp(NOW.0 + seconds * 5_000_000)).expect("still there");
         gate.decide(b"SELECT * FROM orders", NOW);
-        assert!(gate.state().scope_count() <= 1, "{} scopes", gate.state().scope_count());
+        assert!(
+            gate.state().cached_scope_count() <= 1,
+            "{} scopes",
+            gate.state().cached_scope_count()
+        );
     }
 }
 

@@ -119,7 +119,7 @@ fn secret_literals_are_redacted_even_with_a_cached_analysis() {
 #[test]
 fn cancel_and_terminate_backend_calls_are_handled_by_the_edge() {
     let mut dana = gate("user:dana");
-    dana.set_own_sessions(Box::new(|process_id| process_id == 7_000_000));
+    dana.set_session_ownership_check(Box::new(|process_id| process_id == 7_000_000));
     assert!(
         dana.decide(b"SELECT pg_cancel_backend(7000001)", NOW)
             .sql_to_send()

@@ -115,7 +115,7 @@ fn masked_object_cannot_take_a_recently_used_name() {
             Arc::new(now.clone()),
             known,
         );
-        let state = Arc::new(now.with_predecessor(&before, at));
+        let state = Arc::new(now.with_cache_from_predecessor(&before, at));
         gate_on(state, "user:dana", NOW).expect("may connect")
     };
     let text = "ALTER TABLE customers RENAME TO orders";
@@ -172,7 +172,7 @@ fn refusal_to_reuse_a_freed_name_expires_despite_the_cache() {
         Arc::new(now),
         KnownColumns::clone(&before.known_columns),
     );
-    let state = Arc::new(state.with_predecessor(&before, NOW));
+    let state = Arc::new(state.with_cache_from_predecessor(&before, NOW));
     let mut dana = gate_on(state, "user:dana", NOW).expect("may connect");
     let text = b"ALTER TABLE customers RENAME TO orders";
     for _ in 0..3 {

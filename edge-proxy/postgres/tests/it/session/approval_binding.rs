@@ -82,7 +82,7 @@ fn changed_basis_cancels_the_approval_and_requests_a_new_one() {
 fn approved_statement_runs_after_its_relations_are_locked() {
     let mut rig = locked_session();
     advance_epoch(&mut rig, BEFORE);
-    rig.with(|session, _| session.on_reload_done()).mark_durable();
+    rig.with(|session, _| session.on_catalog_reloaded()).mark_durable();
     assert_eq!(rig.to_server(), query("hold delete"));
     rig.server(&[complete("DELETE 1"), ready(b'I')].concat());
     assert_eq!(tags(&rig.to_client()), "CZ", "the client sees nothing of ours");
@@ -92,13 +92,13 @@ fn approved_statement_runs_after_its_relations_are_locked() {
 #[test]
 fn approved_statement_is_refused_if_its_basis_fails_the_recheck() {
     let unread = |rig: &mut Rig| {
-        rig.with(|session, _| session.on_reload_failed());
+        rig.with(|session, _| session.on_catalog_reload_failed());
     };
     let replaced = |rig: &mut Rig| {
         rig.with(|session, _| {
             let gate = session.gate_mut();
             (gate.epoch, gate.basis) = (2, Some(CHANGED));
-            session.on_reload_done();
+            session.on_catalog_reloaded();
         });
     };
     let cases: [&dyn Fn(&mut Rig); 2] = [&unread, &replaced];
@@ -145,7 +145,7 @@ fn approved_portal_refreshes_the_catalog_before_execute() {
     let _ = (rig.effects(), rig.to_server());
     rig.server(&[PARSED, BOUND].concat());
     assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
-    rig.with(|session, _| session.on_reload_done()).mark_durable();
+    rig.with(|session, _| session.on_catalog_reloaded()).mark_durable();
     assert_eq!(tags(&rig.to_server()), "ES");
 }
 

@@ -33,7 +33,7 @@ fn finish_refresh(rig: &mut Rig, changed: bool) {
     assert_eq!(rig.to_client(), b"", "not before it is known");
     rig.with(|session, _| {
         session.gate_mut().epoch += u64::from(changed);
-        session.on_reload_done();
+        session.on_catalog_reloaded();
     });
     rig.server_part(b"");
 }
@@ -138,7 +138,7 @@ fn outdated_catalog_is_refreshed_before_deciding() {
     assert_eq!((rig.to_server().len(), rig.effects()), (0, vec![Effect::RefreshDatabase]));
     rig.with(|session, _| {
         session.gate_mut().watched.definitions = CatalogFreshness::Known;
-        session.on_reload_done();
+        session.on_catalog_reloaded();
     });
     assert_eq!(tags(&rig.to_server()), "Q");
 }
@@ -269,7 +269,7 @@ fn late_binding_statement_is_rechecked_after_every_pause() {
             rig.server_part(&row);
             if rig.effects() == [Effect::RefreshDatabase] {
                 looked += 1;
-                rig.with(|session, _| session.on_reload_done());
+                rig.with(|session, _| session.on_catalog_reloaded());
                 rig.server_part(b"");
             }
         }
@@ -299,7 +299,7 @@ fn transaction_with_its_own_ddl_still_detects_concurrent_ddl() {
                 session.gate_mut().watched.footing =
                     Some(DependencyDigests { definitions, ..DependencyDigests::default() });
             }
-            session.on_reload_done();
+            session.on_catalog_reloaded();
         });
         rig.server_part(b"");
         assert_eq!(rig.effects().contains(&Effect::CancelUpstream), changed);
@@ -405,7 +405,7 @@ fn completed_ddl_is_not_failed_by_its_own_catalog_change() {
             let definitions = [([1; 16], [2; 16])].into();
             session.gate_mut().watched.footing =
                 Some(DependencyDigests { definitions, ..DependencyDigests::default() });
-            session.on_reload_done();
+            session.on_catalog_reloaded();
         });
         rig.server_part(b"");
         let seen = rig.to_client();

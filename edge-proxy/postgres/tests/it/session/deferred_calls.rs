@@ -84,8 +84,8 @@ impl Developer {
         let mut idle = 0;
         while !bytes.is_empty() && idle < 8 {
             let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
-            let used = self.session.on_client(bytes, &mut cx);
-            let to_server = cx.out.to_upstream().split();
+            let used = self.session.on_client_bytes(bytes, &mut cx);
+            let to_server = cx.out.upstream_bytes_mut().split();
             bytes = &bytes[used..];
             idle = if used > 0 { 0 } else { idle + 1 };
             let has = |part: &[u8]| to_server.windows(part.len()).any(|at| at == part);
@@ -106,14 +106,14 @@ impl Developer {
                 sent.extend_from_slice(&to_server);
             }
             self.session.on_durable(u64::MAX);
-            self.session.on_reload_done();
+            self.session.on_catalog_reloaded();
         }
         sent
     }
 
     fn send_from_server(&mut self, bytes: &[u8]) {
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
-        self.session.on_upstream(bytes, &mut cx);
+        self.session.on_upstream_bytes(bytes, &mut cx);
     }
 
     /// Runs a query in a transaction. Returns the error that the client sees if the query is

@@ -518,7 +518,7 @@ fn splitting_a_limited_answer_at_every_byte_changes_nothing() {
             held.extend(piece);
             let bytes = held.clone();
             let mut used = 0;
-            rig.with(|s, cx| used = s.on_upstream(&bytes, cx));
+            rig.with(|s, cx| used = s.on_upstream_bytes(&bytes, cx));
             held.drain(..used);
         }
         assert!(held.is_empty());

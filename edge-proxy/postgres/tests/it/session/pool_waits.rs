@@ -30,7 +30,11 @@ fn a_cancel_ends_the_wait_for_a_connection() {
     // It goes on, at the end of the line.
     rig.client(&query("select 2"));
     assert_eq!(rig.effects(), [Effect::Acquire]);
-    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(
+        BackendStatements::default(),
+        &SessionNames::default(),
+        "UTF8",
+    );
     rig.with(|_, _| {});
     assert_eq!(rig.to_server(), query("select 2"), "nothing of what was cancelled");
     // Control: nothing waits any more, and what runs is the server's to cancel.
@@ -50,7 +54,11 @@ fn batch_cancelled_while_waiting_is_discarded_up_to_sync() {
     assert_eq!(rig.journal.lines, ["intent s-1 withheld", "outcome s-1 57014 0"]);
     // Nothing of it was prepared.
     rig.client(&[bind("", "s"), sync()].concat());
-    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(
+        BackendStatements::default(),
+        &SessionNames::default(),
+        "UTF8",
+    );
     rig.with(|_, _| {});
     assert_eq!(tags(&rig.to_server()), "PS", "refused");
 }
@@ -83,7 +91,7 @@ fn cancelled_wait_answers_and_records_according_to_message_type() {
 fn held_statement_can_be_cancelled_without_a_connection() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("hold delete"));
-    rig.session.detach().expect("given to others while it waits");
+    rig.session.detach_pooled_connection().expect("given to others while it waits");
     rig.effects();
     cancel(&mut rig);
     assert!(matches!(rig.effects()[..], [Effect::CancelApproval { .. }]));
@@ -91,9 +99,13 @@ fn held_statement_can_be_cancelled_without_a_connection() {
     assert_eq!(rig.journal.lines, ["intent s-1 withheld", "outcome s-1 57014 0"]);
     // Approved, and waiting for a connection.
     rig.client(&query("hold delete"));
-    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(
+        BackendStatements::default(),
+        &SessionNames::default(),
+        "UTF8",
+    );
     rig.with(|_, _| {});
-    rig.session.detach().expect("given to others while it waits");
+    rig.session.detach_pooled_connection().expect("given to others while it waits");
     let id: writ_model::ApprovalId = "a-2".parse().expect("id");
     let pending = ApprovalUpdate::Pending { id, expires: DurationMs(1_000) };
     rig.with(|session, cx| session.on_approval(2, pending, cx));

@@ -17,7 +17,7 @@ fn backend_with(name: &str, text: &str) -> BackendStatements {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse(name, text), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
-    rig.session.detach().expect("nothing is left in it")
+    rig.session.detach_pooled_connection().expect("nothing is left in it")
 }
 
 #[test]
@@ -30,14 +30,18 @@ fn session_requests_one_connection_and_forwards_nothing_until_attached() {
     assert_eq!(rig.effects(), []);
     assert_eq!((rig.to_server(), rig.journal.lines.len()), (vec![], 0));
     rig.with(|session, _| {
-        session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
+        session.attach_pooled_connection(
+            BackendStatements::default(),
+            &SessionNames::default(),
+            "UTF8",
+        )
     });
     assert_eq!(rig.to_server(), query("select 1"));
     assert!(!rig.session.can_detach());
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
     assert_eq!(rig.to_server(), query("select 2"));
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
-    assert!(rig.session.detach().is_some());
+    assert!(rig.session.detach_pooled_connection().is_some());
     rig.client(&query("select 3"));
     assert_eq!(rig.effects(), [Effect::Acquire]);
 }
@@ -57,17 +61,17 @@ fn connection_is_kept_during_a_transaction_batch_or_pending_reply() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("begin"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
-    assert!(rig.session.detach().is_none(), "a transaction");
+    assert!(rig.session.detach_pooled_connection().is_none(), "a transaction");
     rig.client(&query("commit"));
     rig.server(&complete("COMMIT"));
-    assert!(rig.session.detach().is_none(), "an answer is due");
+    assert!(rig.session.detach_pooled_connection().is_none(), "an answer is due");
     rig.server(&ready(b'I'));
     assert!(rig.session.can_detach());
     rig.client(&parse("", "select 1"));
-    assert!(rig.session.detach().is_none(), "a series");
+    assert!(rig.session.detach_pooled_connection().is_none(), "a series");
     rig.client(&sync());
     rig.server(&[PARSED, &ready(b'I')].concat());
-    assert!(rig.session.detach().is_some());
+    assert!(rig.session.detach_pooled_connection().is_some());
 }
 
 #[test]
@@ -77,13 +81,13 @@ fn set_and_sql_prepare_pin_the_connection() {
         rig.client(&query(text));
         rig.server(&[complete(tag), ready(b'I')].concat());
         assert!(rig.session.pin_reason().is_some(), "{text}");
-        assert!(rig.session.detach().is_none(), "{text}");
+        assert!(rig.session.detach_pooled_connection().is_none(), "{text}");
     }
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("select 1"));
     let status = frame(b'S', b"search_path\0other\0");
     rig.server(&[status, complete("SELECT 1"), ready(b'I')].concat());
-    assert!(rig.session.detach().is_none(), "the server says that names changed");
+    assert!(rig.session.detach_pooled_connection().is_none(), "the server says that names changed");
 }
 
 #[test]
@@ -91,7 +95,7 @@ fn held_statement_releases_its_connection_until_approved() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("hold delete"));
     assert!(matches!(rig.effects()[..], [Effect::RequestApproval(_)]));
-    assert!(rig.session.detach().is_some(), "given to others while it waits");
+    assert!(rig.session.detach_pooled_connection().is_some(), "given to others while it waits");
     let id: writ_model::ApprovalId = "a-1".parse().expect("id");
     let pending = ApprovalUpdate::Pending { id, expires: DurationMs(1_000) };
     rig.with(|session, cx| session.on_approval(1, pending, cx));
@@ -99,7 +103,11 @@ fn held_statement_releases_its_connection_until_approved() {
     rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Granted, cx));
     assert_eq!(rig.effects(), [Effect::Acquire], "before the grant is used");
     rig.with(|session, _| {
-        session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
+        session.attach_pooled_connection(
+            BackendStatements::default(),
+            &SessionNames::default(),
+            "UTF8",
+        )
     });
     assert!(matches!(rig.effects()[..], [Effect::UseGrant { .. }]));
     assert!(!rig.session.can_detach());
@@ -113,10 +121,14 @@ fn a_statement_is_prepared_again_in_a_connection_that_lacks_it() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
-    rig.session.detach().expect("at rest");
+    rig.session.detach_pooled_connection().expect("at rest");
     rig.to_server();
     rig.to_client();
-    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(
+        BackendStatements::default(),
+        &SessionNames::default(),
+        "UTF8",
+    );
     let run = [bind("", "s"), execute(""), sync()].concat();
     rig.client(&run);
     assert_eq!(rig.to_server(), [close("s"), parse("s", "select 1"), run.clone()].concat());
@@ -170,9 +182,13 @@ fn sql_execute_never_runs_another_sessions_statement_of_the_same_name() {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
-    rig.session.detach().expect("at rest");
+    rig.session.detach_pooled_connection().expect("at rest");
     rig.to_server();
-    rig.session.attach(backend_with("s", "select 2"), &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(
+        backend_with("s", "select 2"),
+        &SessionNames::default(),
+        "UTF8",
+    );
     rig.client(&query("execute s"));
     assert_eq!(rig.to_server(), query("writ_refused"));
 }
@@ -214,7 +230,7 @@ fn statement_is_prepared_again_if_its_close_followed_an_error() {
 fn session_adopts_the_name_context_of_the_attached_connection() {
     let mut rig = Rig::pooled();
     let other = SessionNames { search_path: vec!["other".into()], ..SessionNames::default() };
-    rig.session.attach(BackendStatements::default(), &other, "UTF8");
+    rig.session.attach_pooled_connection(BackendStatements::default(), &other, "UTF8");
     assert_eq!(*rig.session.gate_mut().names, other);
 }
 
@@ -224,14 +240,17 @@ fn connection_is_not_reused_if_its_client_disconnects_mid_statement() {
         let mut rig = attached(BackendStatements::default());
         rig.client(&sent);
         rig.with(|session, cx| session.on_client_closed(cx));
-        assert!(rig.session.detach().is_none(), "its answers would be the next one's");
+        assert!(
+            rig.session.detach_pooled_connection().is_none(),
+            "its answers would be the next one's"
+        );
     }
     // Control: one that said goodbye when all was answered.
     let mut rig = attached(BackendStatements::default());
     rig.client(&query("select 1"));
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
     rig.client(&frame(b'X', b""));
-    assert!(rig.session.detach().is_some());
+    assert!(rig.session.detach_pooled_connection().is_some());
 }
 
 #[test]
@@ -287,15 +306,19 @@ fn a_query_drops_the_unnamed_statement() {
         assert_eq!(field(&told, b'C').as_deref(), Some("26000"), "{text}");
         let words = field(&told, b'M');
         assert_eq!(words.as_deref(), Some("unnamed prepared statement does not exist"), "{text}");
-        let backend = rig.session.detach().expect("nothing is left in it");
+        let backend = rig.session.detach_pooled_connection().expect("nothing is left in it");
         // Nor does the connection have it for anyone else.
         let mut other = Rig::pooled();
-        other.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+        other.session.attach_pooled_connection(
+            BackendStatements::default(),
+            &SessionNames::default(),
+            "UTF8",
+        );
         other.client(&[parse("", "select 1"), sync()].concat());
         other.server(&[PARSED, &ready(b'I')].concat());
-        other.session.detach().expect("nothing is left in it");
+        other.session.detach_pooled_connection().expect("nothing is left in it");
         other.to_server();
-        other.session.attach(backend, &SessionNames::default(), "UTF8");
+        other.session.attach_pooled_connection(backend, &SessionNames::default(), "UTF8");
         other.client(&[bind("", ""), sync()].concat());
         assert_eq!(tags(&other.to_server()), "CPBS", "{text}");
     }
@@ -308,10 +331,10 @@ fn batch_pipelined_after_a_query_keeps_the_connection_until_sync() {
     rig.client(&[query("select 1"), update].concat());
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
     rig.server(&[PARSED, BOUND, &complete("UPDATE 1")].concat());
-    assert!(rig.session.detach().is_none(), "what it changed is not committed");
+    assert!(rig.session.detach_pooled_connection().is_none(), "what it changed is not committed");
     rig.client(&sync());
     rig.server(&ready(b'I'));
-    assert!(rig.session.detach().is_some(), "control");
+    assert!(rig.session.detach_pooled_connection().is_some(), "control");
 }
 
 #[test]
@@ -322,8 +345,12 @@ fn duplicate_parse_is_rejected_by_the_server_on_any_connection() {
         rig.client(&[parse("s", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
         if elsewhere {
-            rig.session.detach().expect("at rest");
-            rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+            rig.session.detach_pooled_connection().expect("at rest");
+            rig.session.attach_pooled_connection(
+                BackendStatements::default(),
+                &SessionNames::default(),
+                "UTF8",
+            );
         }
         rig.to_server();
         rig.to_client();
@@ -367,8 +394,12 @@ fn duplicate_parse_in_a_failed_transaction_keeps_the_original_statement() {
         rig.client(&[parse("s", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
         if elsewhere {
-            rig.session.detach().expect("at rest");
-            rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+            rig.session.detach_pooled_connection().expect("at rest");
+            rig.session.attach_pooled_connection(
+                BackendStatements::default(),
+                &SessionNames::default(),
+                "UTF8",
+            );
         }
         rig.client(&query("begin"));
         rig.server(&[complete("BEGIN"), ready(b'T')].concat());
@@ -410,11 +441,15 @@ fn describe_prepares_a_statement_again_only_if_it_is_still_allowed() {
         let mut rig = attached(BackendStatements::default());
         rig.client(&[parse("s", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
-        rig.session.detach().expect("at rest");
+        rig.session.detach_pooled_connection().expect("at rest");
         rig.to_server();
         let gate = rig.session.gate_mut();
         (gate.epoch, gate.refuses_all) = (2, refuses);
-        rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+        rig.session.attach_pooled_connection(
+            BackendStatements::default(),
+            &SessionNames::default(),
+            "UTF8",
+        );
         rig.client(&[describe("s"), sync()].concat());
         assert_eq!(tags(&rig.to_server()), sent, "E1, refused: {refuses}");
     }
@@ -426,10 +461,14 @@ fn duplicate_prepare_session() -> Rig {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("p", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
-    rig.session.detach().expect("at rest");
+    rig.session.detach_pooled_connection().expect("at rest");
     rig.to_server();
     rig.to_client();
-    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(
+        BackendStatements::default(),
+        &SessionNames::default(),
+        "UTF8",
+    );
     rig.client(&query("prepare p select"));
     rig
 }
@@ -456,7 +495,7 @@ fn query_is_answered_even_if_an_injected_message_fails() {
     );
     rig.server(&ready(b'I'));
     assert_eq!(tags(&rig.to_client()), "EZ");
-    assert!(!rig.session.is_running());
+    assert!(!rig.session.has_pending_replies());
 }
 
 #[test]
@@ -467,7 +506,11 @@ fn oversized_message_acquires_a_connection_before_it_is_refused() {
     rig.client(&header);
     assert_eq!((rig.effects(), rig.to_server()), (vec![Effect::Acquire], vec![]));
     rig.with(|session, _| {
-        session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8")
+        session.attach_pooled_connection(
+            BackendStatements::default(),
+            &SessionNames::default(),
+            "UTF8",
+        )
     });
     assert_eq!(rig.to_server(), query("writ_refused"));
 }
@@ -476,14 +519,14 @@ fn oversized_message_acquires_a_connection_before_it_is_refused() {
 fn connection_with_too_many_prepared_statements_is_retired() {
     let mut backend = BackendStatements::default();
     let mut names = 0;
-    while !backend.has_too_many() {
+    while !backend.has_too_many_statements() {
         let mut rig = attached(backend);
         for _ in 0..100 {
             names += 1;
             rig.client(&[parse(&format!("s{names}"), "select 1"), sync()].concat());
             rig.server(&[PARSED, &ready(b'I')].concat());
         }
-        backend = rig.session.detach().expect("at rest");
+        backend = rig.session.detach_pooled_connection().expect("at rest");
         assert!(names <= BACKEND_STATEMENTS_MAX + 100, "{names} names");
     }
     assert!(names > BACKEND_STATEMENTS_MAX, "control: not before");
@@ -494,10 +537,10 @@ fn prepared_elsewhere(backend: BackendStatements) -> Rig {
     let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
-    rig.session.detach().expect("at rest");
+    rig.session.detach_pooled_connection().expect("at rest");
     rig.to_server();
     rig.to_client();
-    rig.session.attach(backend, &SessionNames::default(), "UTF8");
+    rig.session.attach_pooled_connection(backend, &SessionNames::default(), "UTF8");
     rig
 }
 
@@ -513,7 +556,7 @@ fn deallocate_works_for_a_statement_prepared_on_another_connection() {
         assert_eq!(tags(&rig.to_server()), "PS", "it is gone, wherever it was");
         rig.server(&[error("42601"), ready(b'I')].concat());
         assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("26000"));
-        assert!(rig.session.detach().is_some(), "nothing of it is left");
+        assert!(rig.session.detach_pooled_connection().is_some(), "nothing of it is left");
     }
     // Control: of a name that the session has not, the server finds nothing, whatever another session left there.
     let mut rig = attached(backend_with("s", "select 1"));
@@ -530,7 +573,7 @@ fn deallocate_all_drops_statements_prepared_on_other_connections() {
     rig.client(&[bind("", "s"), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PS", "it is gone, wherever it was");
     rig.server(&[error("42601"), ready(b'I')].concat());
-    let backend = rig.session.detach().expect("nothing of it is left");
+    let backend = rig.session.detach_pooled_connection().expect("nothing of it is left");
     let mut other = prepared_elsewhere(backend);
     other.client(&[parse("t", "select 2"), sync()].concat());
     assert_eq!(tags(&other.to_server()), "CPS", "E1: what is there now is not known");

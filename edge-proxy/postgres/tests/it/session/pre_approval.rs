@@ -143,7 +143,7 @@ fn pre_approved_statements_must_run_in_order() {
     rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
     rig.client(&query("DROP TABLE a"));
     assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
-    rig.with(|session, _| session.on_reload_done());
+    rig.with(|session, _| session.on_catalog_reloaded());
     let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
     assert_eq!(take_submission(&mut rig).purpose, here);
     // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
@@ -154,7 +154,7 @@ fn pre_approved_statements_must_run_in_order() {
         let change = Arc::new(ApprovedChange { usable_until, ..ApprovedChange::clone(&change) });
         rig.with(|session, _| session.gate_mut().approved = vec![change]);
         rig.client(&query("DROP TABLE a"));
-        rig.with(|session, _| session.on_reload_done());
+        rig.with(|session, _| session.on_catalog_reloaded());
         take_submission(&mut rig).purpose
     };
     assert_eq!(heard_late(change.usable_until), here);
@@ -273,7 +273,7 @@ fn pre_approval_tolerates_only_schema_changes_by_its_own_statements() {
             };
         });
         rig.client(&query("DROP TABLE a"));
-        rig.with(|session, _| session.on_reload_done());
+        rig.with(|session, _| session.on_catalog_reloaded());
         take_submission(&mut rig).purpose
     };
     assert_eq!(after("a", &[]), ApprovalPurpose::Waits, "somebody else's");

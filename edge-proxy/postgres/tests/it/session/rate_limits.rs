@@ -131,7 +131,7 @@ fn a_refused_execute_fails_its_pipeline_up_to_sync() {
 fn message_over_the_memory_budget_is_refused_without_buffering() {
     let large = query(&format!("select {}", "x".repeat(2 * CONTROL_BYTES_MAX)));
     let mut rig = Rig::new();
-    rig.session.set_message_limit(0);
+    rig.session.set_message_size_limit(0);
     for piece in large.chunks(1 << 16) {
         rig.client(piece);
     }
@@ -146,7 +146,7 @@ fn message_over_the_memory_budget_is_refused_without_buffering() {
     rig.client(&large);
     assert_eq!(rig.to_server(), large);
     complete_query(&mut rig);
-    rig.session.set_message_limit(usize::MAX);
+    rig.session.set_message_size_limit(usize::MAX);
     for piece in large.chunks(1 << 16) {
         rig.client(piece);
     }

@@ -83,24 +83,24 @@ impl Real {
         let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|at| at == part);
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         // It waits for its record, and for what names mean.
-        while self.session.on_client(&query(text), &mut cx) == 0
+        while self.session.on_client_bytes(&query(text), &mut cx) == 0
             && self.session.end_reason().is_none()
         {
-            if has(&cx.out.to_upstream().split(), b"writ_probe") {
+            if has(&cx.out.upstream_bytes_mut().split(), b"writ_probe") {
                 let names = [
                     writ_edge_testkit::rig::probe_reply(&self.names.each_ref().map(Vec::as_slice)),
                     ready(b'I'),
                 ];
-                self.session.on_upstream(&names.concat(), &mut cx);
+                self.session.on_upstream_bytes(&names.concat(), &mut cx);
             }
             self.session.on_durable(u64::MAX);
-            self.session.on_reload_done();
+            self.session.on_catalog_reloaded();
         }
-        let refused = has(&cx.out.to_upstream().split(), b"writ_refused");
+        let refused = has(&cx.out.upstream_bytes_mut().split(), b"writ_refused");
         let answer =
             if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
         cx.out.to_client.clear();
-        self.session.on_upstream(&[answer, ready(b'I')].concat(), &mut cx);
+        self.session.on_upstream_bytes(&[answer, ready(b'I')].concat(), &mut cx);
         field(&cx.out.to_client.split(), b'M')
     }
 
@@ -108,7 +108,7 @@ impl Real {
     /// administrator belongs only to `group`.
     fn loses_access(&mut self, text: &str, group: &str) -> bool {
         let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
-        while self.session.on_client(&query(text), &mut cx) == 0 {
+        while self.session.on_client_bytes(&query(text), &mut cx) == 0 {
             self.session.on_durable(u64::MAX);
         }
         self.set_group(group);

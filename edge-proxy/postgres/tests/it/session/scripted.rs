@@ -382,20 +382,20 @@ fn before_an_unknown_name_is_refused_the_catalog_is_read_again() {
     assert!(asks(&mut rig));
     assert_eq!(rig.to_server(), b"", "E1: it waits");
     rig.with(|s, _| s.gate_mut().epoch = EPOCH_OF_THE_UNKNOWN);
-    rig.with(|s, _| s.on_reload_done());
+    rig.with(|s, _| s.on_catalog_reloaded());
     assert_eq!(rig.to_server(), query("unknown 1"), "someone had made it");
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
 
     rig.with(|s, _| s.gate_mut().epoch = 1);
     rig.client(&query("unknown 2"));
     assert!(asks(&mut rig));
-    rig.with(|s, _| s.on_reload_done());
+    rig.with(|s, _| s.on_catalog_reloaded());
     assert_eq!(rig.to_server(), query("writ_refused"), "nobody had");
     rig.server(&[error("42601"), ready(b'I')].concat());
     rig.client(&query("unknown 2"));
     assert!(asks(&mut rig), "another message, another look");
     // However long the answer takes: once for a message.
-    rig.with(|s, _| s.on_reload_done());
+    rig.with(|s, _| s.on_catalog_reloaded());
     assert!(!asks(&mut rig));
     assert_eq!(rig.to_server(), query("writ_refused"));
 }
@@ -501,7 +501,7 @@ fn play(script: &[u8], replies: &[&Vec<u8>], size: usize) -> (Vec<u8>, Vec<u8>, 
             held.extend(piece);
             let bytes = held.clone();
             let mut used = 0;
-            rig.with(|s, cx| used = s.on_upstream(&bytes, cx));
+            rig.with(|s, cx| used = s.on_upstream_bytes(&bytes, cx));
             held.drain(..used);
         }
         assert!(held.is_empty());

@@ -247,7 +247,7 @@ fn check_idle_invariants(mode: Mode, world: &World) {
             "stuck: {:?}",
             format_frames(world.unread_server_bytes())
         );
-        assert!(!world.session.is_running(), "something is still waited for");
+        assert!(!world.session.has_pending_replies(), "something is still waited for");
         assert!(!world.session.is_held() && world.session.awaited_record_seq().is_none());
     }
 }

@@ -151,7 +151,7 @@ impl World {
             StepContext { now: Timestamp(1), journal: &mut self.journal, out: &mut self.out };
         let result = f(&mut self.session, &mut cx);
         let to_client = self.out.to_client.split();
-        let to_server = self.out.to_upstream().split();
+        let to_server = self.out.upstream_bytes_mut().split();
         assert!(to_server.is_empty() || self.is_connected(), "bytes without a connection");
         assert!(!ended || (to_client.is_empty() && to_server.is_empty()), "said after the end");
         self.seen.extend_from_slice(&to_client);
@@ -203,7 +203,7 @@ impl World {
         loop {
             let input = std::mem::take(&mut self.upstream_inbox);
             let upstream = match self.is_connected() {
-                true => self.step(|s, cx| s.on_upstream(&input, cx)),
+                true => self.step(|s, cx| s.on_upstream_bytes(&input, cx)),
                 false => 0,
             };
             self.upstream_inbox = BytesMut::from(&input[upstream..]);
@@ -211,7 +211,7 @@ impl World {
                 self.release_connection();
             }
             let input = std::mem::take(&mut self.client_inbox);
-            let client = self.step(|s, cx| s.on_client(&input, cx));
+            let client = self.step(|s, cx| s.on_client_bytes(&input, cx));
             self.client_inbox = BytesMut::from(&input[client..]);
             if upstream == 0 && client == 0 {
                 break;
@@ -323,7 +323,7 @@ impl World {
             }
             4 if self.todo.refreshes > 0 => {
                 self.todo.refreshes -= 1;
-                self.with(|s, _| s.on_reload_done());
+                self.with(|s, _| s.on_catalog_reloaded());
             }
             5 if self.todo.cancels > 0 => {
                 self.todo.cancels -= 1;

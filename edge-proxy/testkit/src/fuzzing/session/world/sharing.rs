@@ -124,7 +124,7 @@ impl World {
         (lease.waits, lease.connected, lease.seen) = (false, true, self.seen.len());
         (self.server, self.server_gone) = (server, false);
         self.server.reset_offset(self.sent.len());
-        self.with(|s, _| s.attach(backend, &SessionNames::default(), "UTF8"));
+        self.with(|s, _| s.attach_pooled_connection(backend, &SessionNames::default(), "UTF8"));
     }
 
     /// Returns the connection to the pool if the session detaches, or closes it if the session has
@@ -138,7 +138,7 @@ impl World {
         }
         self.check_executed();
         let quiet = self.upstream_inbox.is_empty() && !self.server.closed;
-        let given = if quiet { self.session.detach() } else { None };
+        let given = if quiet { self.session.detach_pooled_connection() } else { None };
         if given.is_none() && self.session.end_reason().is_none() {
             return;
         }
