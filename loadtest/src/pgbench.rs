@@ -82,8 +82,9 @@ pub(crate) fn run(
     if !output.status.success() {
         bail!("pgbench failed: {}{}", text, String::from_utf8_lossy(&output.stderr));
     }
-    let transactions = number_after(&text, "number of transactions actually processed: ")?;
-    let per_second = number_after(&text, "tps = ")?;
+    let transactions =
+        parse_number_after_label(&text, "number of transactions actually processed: ")?;
+    let per_second = parse_number_after_label(&text, "tps = ")?;
     let cpu_micros =
         before.zip(after).map(|(before, after)| (after - before) as f64 / transactions);
     let (p50_micros, p99_micros) =
@@ -91,7 +92,7 @@ pub(crate) fn run(
     Ok(RunResult { per_second, cpu_micros, p50_micros, p99_micros })
 }
 
-fn number_after(text: &str, label: &str) -> Result<f64> {
+fn parse_number_after_label(text: &str, label: &str) -> Result<f64> {
     let (_, rest) =
         text.split_once(label).with_context(|| format!("pgbench did not print `{label}`"))?;
     let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());

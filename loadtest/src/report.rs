@@ -52,7 +52,7 @@ impl BenchmarkReport {
         self.runs.push((case.to_owned(), target.name.clone(), run));
     }
 
-    fn cases(&self) -> Vec<&str> {
+    fn case_names(&self) -> Vec<&str> {
         let mut cases: Vec<&str> = Vec::new();
         for (case, _, _) in &self.runs {
             if cases.last() != Some(&case.as_str()) {
@@ -100,7 +100,7 @@ impl BenchmarkReport {
         let number =
             |figure: Option<f64>| figure.map_or("–".to_owned(), |figure| format!("{figure:.0}"));
         let first = targets.first().map_or("", |target| target.name.as_str());
-        for case in self.cases() {
+        for case in self.case_names() {
             for target in targets {
                 let name = target.name.as_str();
                 let Some(speed) = self.metric_summary(case, name, |r| Some(r.per_second)) else {

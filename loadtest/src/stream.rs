@@ -58,7 +58,7 @@ pub(crate) fn run(
     rows: u64,
 ) -> Result<RunResult> {
     let input = match kind {
-        StreamingMode::CopyIn => copy_text(rows),
+        StreamingMode::CopyIn => generate_copy_rows(rows),
         StreamingMode::Select | StreamingMode::CopyOut => String::new(),
     };
     let before = target.pid.map(cpu::process_time_micros).transpose()?;
@@ -93,7 +93,7 @@ pub(crate) fn run(
 }
 
 /// Returns the rows that `Select` reads, in COPY text format.
-fn copy_text(rows: u64) -> String {
+fn generate_copy_rows(rows: u64) -> String {
     let pad = "x".repeat(60);
     let row = |i| format!("{i}\trow {i}\t{}\t{pad}\n", i * 7);
     (1..=rows).map(row).collect()

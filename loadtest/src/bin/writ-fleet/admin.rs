@@ -31,7 +31,7 @@ impl FleetAdminClient {
         Ok(Self { url, ca, client, token })
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
+    fn authorized_request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.metadata_mut().insert("authorization", self.token.clone());
         request
@@ -39,7 +39,7 @@ impl FleetAdminClient {
 
     /// Submits a command and returns the resulting epoch.
     async fn submit(&mut self, command: Command) -> Result<u64> {
-        let request = self.request(v1::Command { command: Some(command) });
+        let request = self.authorized_request(v1::Command { command: Some(command) });
         Ok(self.client.submit(request).await?.into_inner().epoch)
     }
 
@@ -49,28 +49,32 @@ impl FleetAdminClient {
         self.submit(Command::AddPrincipal(v1::AddPrincipal { principal })).await
     }
 
-    pub(crate) async fn disable(&mut self, id: String) -> Result<u64> {
+    pub(crate) async fn disable_principal(&mut self, id: String) -> Result<u64> {
         self.submit(Command::DisablePrincipal(v1::DisablePrincipal { id })).await
     }
 
     /// Issues a token with which a service logs in at the edges.
     pub(crate) async fn issue_edge_token(&mut self, principal: String) -> Result<String> {
         let audience = "edge/prod".to_owned();
-        let request = self.request(v1::IssueTokenRequest { principal, valid_ms: 0, audience });
+        let request =
+            self.authorized_request(v1::IssueTokenRequest { principal, valid_ms: 0, audience });
         Ok(self.client.issue_token(request).await?.into_inner().token)
     }
 
-    pub(crate) async fn join_token(&mut self) -> Result<String> {
+    pub(crate) async fn issue_edge_join_token(&mut self) -> Result<String> {
         let (kind, environment) = (v1::NodeKind::Edge.into(), "prod".to_owned());
-        let request =
-            self.request(v1::IssueJoinTokenRequest { kind, environment, ..Default::default() });
+        let request = self.authorized_request(v1::IssueJoinTokenRequest {
+            kind,
+            environment,
+            ..Default::default()
+        });
         Ok(self.client.issue_join_token(request).await?.into_inner().join_token)
     }
 
     /// Returns the number of edges that the control plane reports as disconnected or behind the
     /// newest epoch.
     pub(crate) async fn count_lagging_edges(&mut self) -> Result<usize> {
-        let request = self.request(v1::Empty {});
+        let request = self.authorized_request(v1::Empty {});
         let v1::ListEdgesReply { edges, epoch } =
             self.client.list_edges(request).await?.into_inner();
         let edges = edges.iter().filter(|node| node.kind() == v1::NodeKind::Edge);

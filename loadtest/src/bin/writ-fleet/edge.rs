@@ -78,7 +78,7 @@ impl SimulatedEdge {
             host_names: vec!["localhost".to_owned()],
             control_plane: admin.url.clone(),
             ca_file: admin.ca.clone(),
-            join_token: Some(admin.join_token().await?),
+            join_token: Some(admin.issue_edge_join_token().await?),
             data_dir: root.join(edge_name(number)),
         };
         let dialer =

@@ -90,7 +90,7 @@ fn resident_bytes(pid: u32) -> Result<f64> {
     Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? * 1024.0)
 }
 
-fn print_row(what: &str, mut times: Vec<Duration>) {
+fn print_latency_percentiles(what: &str, mut times: Vec<Duration>) {
     times.sort_unstable();
     let at = |percent: usize| times[(times.len() * percent).div_ceil(100) - 1].as_millis();
     println!("| {what} | {} | {} ms | {} ms | {} ms |", times.len(), at(50), at(99), at(100));
@@ -135,7 +135,7 @@ async fn measure_revocation(
         tokio::time::sleep(DELAY_BEFORE_DISABLE).await;
         let goal = counts.acknowledged.load(Ordering::Relaxed) + args.simulated as u64;
         let begun = Instant::now();
-        admin.disable(service).await?;
+        admin.disable_principal(service).await?;
         wait_for_all_edges(admin, &counts.acknowledged, goal).await?;
         changes.push(begun.elapsed());
         for ended in try_join_all(sessions).await? {
@@ -146,8 +146,8 @@ async fn measure_revocation(
     println!(
         "\n| from the command on | samples | median | 99 % | longest |\n|---|---|---|---|---|"
     );
-    print_row("all edges have acknowledged the change", changes);
-    print_row("a session of who was disabled is over for good", revocations);
+    print_latency_percentiles("all edges have acknowledged the change", changes);
+    print_latency_percentiles("a session of who was disabled is over for good", revocations);
     Ok(())
 }
 
