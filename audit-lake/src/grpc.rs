@@ -22,7 +22,7 @@ use writ_lake_store::ingest::{IngestHandle, IngestPort, PendingCommit, peer};
 use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_node::handshake_limit::HandshakeLimiter;
-use writ_node::peer::{PeerError, PeerIdentity, PeerRole, key_digest};
+use writ_node::peer::{PeerError, PeerIdentity, PeerRole, public_key_digest};
 use writ_node::preface_timeout::{PREFACE_WAIT_MAX, PrefaceTimeout};
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 use writ_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
@@ -65,7 +65,10 @@ pub(crate) fn peer_identity<T>(request: &Request<T>) -> Result<(PeerIdentity, [u
         Status::unauthenticated("no client certificate; connect with the one from enrolment")
     })?;
     let unknown = |error: PeerError| Status::permission_denied(error.to_string());
-    Ok((PeerIdentity::from_certificate(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
+    Ok((
+        PeerIdentity::from_certificate(leaf).map_err(unknown)?,
+        public_key_digest(leaf).map_err(unknown)?,
+    ))
 }
 
 /// An authenticated client that ships records.

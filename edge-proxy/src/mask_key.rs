@@ -115,7 +115,7 @@ fn create_key_file(path: &Path, random: &(dyn Fn(&mut [u8]) + Send + Sync)) -> i
         text.as_bytes(),
         FileAccess::Private,
     )?
-    .create_new(path)?;
+    .persist_if_absent(path)?;
     Ok(text.into_bytes())
 }
 

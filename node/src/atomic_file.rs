@@ -22,7 +22,7 @@ pub enum FileAccess {
 
 /// Replaces the file at `path` with `bytes`, or creates it. The file is durable when this returns.
 pub fn write(path: &Path, bytes: &[u8], access: FileAccess) -> io::Result<()> {
-    PendingFile::with_contents(directory_of(path), bytes, access)?.replace(path)
+    PendingFile::with_contents(directory_of(path), bytes, access)?.persist_replacing(path)
 }
 
 /// Renames a file or directory whose contents are already durable, and makes the new name durable.
@@ -84,14 +84,14 @@ impl PendingFile {
     }
 
     /// Makes the file durable as `path`, and replaces any file of that name.
-    pub fn replace(self, path: &Path) -> io::Result<()> {
+    pub fn persist_replacing(self, path: &Path) -> io::Result<()> {
         self.0.as_file().sync_all()?;
         self.0.persist(path)?;
         sync_directory_of(path)
     }
 
     /// Makes the file durable as `path`. Fails with `AlreadyExists` if that name is taken.
-    pub fn create_new(self, path: &Path) -> io::Result<()> {
+    pub fn persist_if_absent(self, path: &Path) -> io::Result<()> {
         self.0.as_file().sync_all()?;
         self.0.persist_noclobber(path)?;
         sync_directory_of(path)
@@ -139,7 +139,7 @@ mod tests {
         let path = directory.path().join("commit");
         let create = |bytes| {
             PendingFile::with_contents(directory.path(), bytes, FileAccess::Shared)?
-                .create_new(&path)
+                .persist_if_absent(&path)
         };
         create(b"first").expect("created");
         assert_eq!(create(b"other").expect_err("it exists").kind(), io::ErrorKind::AlreadyExists);

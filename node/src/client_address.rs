@@ -14,7 +14,7 @@ tokio::task_local! {
 
 /// Returns the client of the HTTP request that this task is answering, if any.
 #[must_use]
-pub fn current_http_client() -> Option<IpAddr> {
+pub fn current_http_client_ip() -> Option<IpAddr> {
     HTTP_CLIENT.try_with(|it| *it).ok()
 }
 
@@ -41,7 +41,7 @@ impl ProxyNetworks {
     }
 
     /// Reads `X-Forwarded-For` from the right, for as long as a proxy wrote it. The client can forge the rest.
-    fn forwarded_client(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
+    fn forwarded_client_address(&self, peer: SocketAddr, headers: &HeaderMap) -> SocketAddr {
         let entries = headers
             .get_all("x-forwarded-for")
             .iter()
@@ -66,7 +66,7 @@ pub(crate) async fn resolve_client_address(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let client = proxies.forwarded_client(peer, request.headers());
+    let client = proxies.forwarded_client_address(peer, request.headers());
     request.extensions_mut().insert(ConnectInfo(client));
     HTTP_CLIENT.scope(client.ip(), next.run(request)).await
 }
@@ -89,7 +89,9 @@ mod tests {
                 .map(|it| ("x-forwarded-for".parse().expect("name"), it.parse().expect("value")))
                 .collect();
             assert_eq!(
-                proxies.forwarded_client(peer.parse().expect("address"), &headers).to_string(),
+                proxies
+                    .forwarded_client_address(peer.parse().expect("address"), &headers)
+                    .to_string(),
                 expected
             );
         }

@@ -161,7 +161,7 @@ pub fn start_follower(
     let store = ConfigStore::new(environment, &identity.config_key_id, &identity.config_key);
     let last_known_good = node.data_dir.join("last-known-good.pb");
     let contact_file = LastContactFile::new(node.data_dir.join("heard.pb"));
-    let renew_at = identity.renew_at();
+    let renew_at = identity.renewal_due_at();
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
     let (last_heard, last_heard_seen) = watch::channel(LastContact::never());
@@ -184,7 +184,7 @@ pub fn start_follower(
         replies: answers,
         renew_at,
     };
-    follower.start_from_disk()?;
+    follower.restore_saved_state()?;
     let task = tokio::spawn(async move { follower.run().await });
     Ok(FollowerHandle {
         config: config_seen,
@@ -198,10 +198,10 @@ pub fn start_follower(
 }
 
 impl ConfigFollower {
-    fn start_from_disk(&mut self) -> Result<(), NodeError> {
+    fn restore_saved_state(&mut self) -> Result<(), NodeError> {
         match NodeRemoval::load(&self.node.data_dir)? {
-            Some(removal) if self.is_removal_current(removal) => {
-                self.announce_removal(removal);
+            Some(removal) if self.is_removal_still_in_effect(removal) => {
+                self.stop_serving_after_removal(removal);
                 return Ok(());
             }
             Some(_) => NodeRemoval::delete_saved(&self.node.data_dir)?,
@@ -211,8 +211,9 @@ impl ConfigFollower {
         let loaded = v1::Snapshot::decode(bytes.as_slice())
             .map_err(|e| StoreError::Decode(e.to_string()).to_string())
             .and_then(|snapshot| {
-                let issued_at = issued_at(&snapshot);
-                self.verify_and_apply(|store| store.accept_snapshot(snapshot)).map(|()| issued_at)
+                let issued_at = snapshot_issue_time(&snapshot);
+                self.verify_and_apply_config(|store| store.accept_snapshot(snapshot))
+                    .map(|()| issued_at)
             });
         match loaded {
             Ok(issued_at) => {
@@ -232,7 +233,7 @@ impl ConfigFollower {
 
     /// Returns true if the removal is newer than this node's certificate, so the node was not
     /// readmitted since.
-    fn is_removal_current(&self, removal: NodeRemoval) -> bool {
+    fn is_removal_still_in_effect(&self, removal: NodeRemoval) -> bool {
         removal.event > self.identity.borrow().event
     }
 
@@ -246,7 +247,7 @@ impl ConfigFollower {
     /// Takes the node out of service. The removal is persisted before it is announced, so that it
     /// survives a restart.
     fn apply_removal(&self, removal: NodeRemoval) {
-        if !self.is_removal_current(removal) {
+        if !self.is_removal_still_in_effect(removal) {
             let event = removal.event;
             tracing::warn!(
                 event,
@@ -260,10 +261,10 @@ impl ConfigFollower {
                 tracing::error!(%error, "could not persist this node's removal; a restart may forget it");
             }
         }
-        self.announce_removal(removal);
+        self.stop_serving_after_removal(removal);
     }
 
-    fn announce_removal(&self, removal: NodeRemoval) {
+    fn stop_serving_after_removal(&self, removal: NodeRemoval) {
         let (name, event, next_step) =
             (&self.node.name, removal.event, removal.readmit_instructions(&self.node));
         tracing::error!(%name, event, "this node has stopped serving clients: {removal}; {next_step}");
@@ -295,7 +296,7 @@ impl ConfigFollower {
 
     /// Runs one connection until it ends. Returns `Ok` if it ended normally.
     async fn run_connection(&mut self) -> Result<(), String> {
-        self.renew_if_due().await;
+        self.renew_certificate_if_due().await;
         if self.is_removed() {
             return Ok(());
         }
@@ -306,7 +307,7 @@ impl ConfigFollower {
         let hello = v1::EdgeHello {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: self.store.epoch().0,
-            held: self.store.signed().cloned(),
+            held: self.store.signed_epoch().cloned(),
             says_all: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
             key_version: self.identity.borrow().key_version,
         };
@@ -344,7 +345,7 @@ impl ConfigFollower {
                     let heartbeat = v1::EdgeHeartbeat { now_micros, ..(self.ports.heartbeat)() };
                     send_to_control(&send, ToControl::Heartbeat(heartbeat)).await?;
                     self.persist_and_ack(&send).await?;
-                    if self.renew_if_due().await || self.is_removed() {
+                    if self.renew_certificate_if_due().await || self.is_removed() {
                         return Ok(()); // connects again with the new certificate
                     }
                 }
@@ -357,12 +358,15 @@ impl ConfigFollower {
         message: Option<FromControl>,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
-        self.check_signing_key(message.as_ref())?;
+        self.fail_if_signing_key_changed(message.as_ref())?;
         let mut is_newest = false;
         let answer = match message {
             Some(FromControl::Snapshot(snapshot)) => {
                 let offered = snapshot.signed.as_ref().map_or(0, offered_epoch);
-                Some((offered, self.verify_and_apply(|store| store.accept_snapshot(snapshot))))
+                Some((
+                    offered,
+                    self.verify_and_apply_config(|store| store.accept_snapshot(snapshot)),
+                ))
             }
             Some(FromControl::Delta(delta)) => {
                 let offered = delta.signed.as_ref().map_or(0, offered_epoch);
@@ -411,7 +415,7 @@ impl ConfigFollower {
     }
 
     /// Ends the connection if a configuration has a new signing key. The renewal before the next connection brings that key.
-    fn check_signing_key(&mut self, message: Option<&FromControl>) -> Result<(), String> {
+    fn fail_if_signing_key_changed(&mut self, message: Option<&FromControl>) -> Result<(), String> {
         let signed = match message {
             Some(FromControl::Snapshot(snapshot)) => &snapshot.signed,
             Some(FromControl::Delta(delta)) => &delta.signed,
@@ -477,13 +481,13 @@ impl ConfigFollower {
             self.renew_at = Timestamp::default();
         }
         let is_newest = epoch == self.store.epoch().0;
-        self.send_newer_config(epoch, send).await?;
+        self.send_config_to_stale_control(epoch, send).await?;
         Ok(is_newest)
     }
 
     /// Sends this node's configuration to a control plane that has an older epoch. That control
     /// plane was restored from a backup, and the restore must not give anyone more permissions.
-    async fn send_newer_config(
+    async fn send_config_to_stale_control(
         &mut self,
         epoch: u64,
         send: &mpsc::Sender<v1::EdgeToControl>,
@@ -504,12 +508,12 @@ impl ConfigFollower {
         if self.store.accept_new_signature(&delta) {
             return Ok(());
         }
-        self.verify_and_apply(|store| store.accept_delta(delta))
+        self.verify_and_apply_config(|store| store.accept_delta(delta))
     }
 
     /// Verifies an update on a copy of the store and applies it. The store is replaced only if both
     /// succeed.
-    fn verify_and_apply(
+    fn verify_and_apply_config(
         &mut self,
         accept: impl FnOnce(&mut ConfigStore) -> Result<EdgeConfig, StoreError>,
     ) -> Result<(), String> {
@@ -539,7 +543,7 @@ impl ConfigFollower {
     }
 
     /// Renews the certificate if that is due. Returns true if there is a new certificate.
-    async fn renew_if_due(&mut self) -> bool {
+    async fn renew_certificate_if_due(&mut self) -> bool {
         let now = (self.ports.clock)();
         if now < self.renew_at {
             return false;
@@ -548,7 +552,7 @@ impl ConfigFollower {
         match renew_certificate(&self.node, &identity, now).await {
             Ok(fresh) => {
                 // A clock that is weeks ahead must not cause a renewal on every heartbeat.
-                self.renew_at = fresh.renew_at().max(now.plus(RENEWAL_RETRY_DELAY));
+                self.renew_at = fresh.renewal_due_at().max(now.plus(RENEWAL_RETRY_DELAY));
                 self.store.set_trusted_key(&fresh.config_key_id, &fresh.config_key);
                 self.identity.send_replace(Arc::new(fresh));
                 return true;
@@ -569,7 +573,7 @@ fn offered_epoch(signed: &v1::SignedEpoch) -> u64 {
     v1::EpochStatement::decode(signed.statement.as_slice()).map_or(0, |s| s.epoch)
 }
 
-fn issued_at(snapshot: &v1::Snapshot) -> Timestamp {
+fn snapshot_issue_time(snapshot: &v1::Snapshot) -> Timestamp {
     let statement = snapshot
         .signed
         .as_ref()

@@ -105,12 +105,12 @@ pub fn sign_resources(
         names_lakes: true,
         ..v1::EpochStatement::default()
     };
-    sign_statement(&statement, key_id, key)
+    sign_epoch_statement(&statement, key_id, key)
 }
 
 /// Signs an epoch statement.
 #[must_use]
-pub fn sign_statement(
+pub fn sign_epoch_statement(
     statement: &v1::EpochStatement,
     key_id: &str,
     key: &Ed25519KeyPair,
@@ -121,7 +121,7 @@ pub fn sign_statement(
 }
 
 /// Verifies `signed` with a 32-byte Ed25519 public key, and decodes its statement.
-fn verify_statement(
+fn verify_epoch_statement(
     signed: &v1::SignedEpoch,
     key_id: &str,
     key: &[u8],
@@ -158,7 +158,7 @@ pub fn verify_epoch(
     key: &[u8],
 ) -> Result<VerifiedEpoch, StoreError> {
     let v1::EpochStatement { epoch, root, event, event_hash, issued_at_micros, .. } =
-        verify_statement(signed, key_id, key)?;
+        verify_epoch_statement(signed, key_id, key)?;
     let hash = |bytes: Vec<u8>| {
         bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
     };
@@ -233,7 +233,7 @@ impl ConfigStore {
 
     /// Returns the signed statement of the current epoch, or `None` if the store is empty.
     #[must_use]
-    pub fn signed(&self) -> Option<&v1::SignedEpoch> {
+    pub fn signed_epoch(&self) -> Option<&v1::SignedEpoch> {
         self.signed.as_ref()
     }
 
@@ -313,7 +313,7 @@ impl ConfigStore {
         {
             return Err(StoreError::Root(statement.epoch));
         }
-        let mut config = to_config(Epoch(statement.epoch), &resources)?;
+        let mut config = config_from_resources(Epoch(statement.epoch), &resources)?;
         config.names_lakes = statement.names_lakes;
         self.epoch = Epoch(statement.epoch);
         self.resources = Arc::new(resources);
@@ -325,7 +325,7 @@ impl ConfigStore {
         &self,
         signed: &v1::SignedEpoch,
     ) -> Result<v1::EpochStatement, StoreError> {
-        let statement = verify_statement(signed, &self.key_id, &self.key)?;
+        let statement = verify_epoch_statement(signed, &self.key_id, &self.key)?;
         if statement.environment != self.environment {
             return Err(StoreError::Environment {
                 found: statement.environment,
@@ -336,7 +336,7 @@ impl ConfigStore {
     }
 }
 
-fn to_config(epoch: Epoch, resources: &ResourceMap) -> Result<EdgeConfig, StoreError> {
+fn config_from_resources(epoch: Epoch, resources: &ResourceMap) -> Result<EdgeConfig, StoreError> {
     let mut config = EdgeConfig { epoch, ..EdgeConfig::default() };
     for (key, resource) in resources {
         let resource = v1::Resource::decode(resource.bytes.as_slice())
@@ -493,13 +493,13 @@ mod tests {
     #[test]
     fn a_signed_epoch_verifies_without_its_resources_and_not_when_altered() {
         let mut store = store();
-        assert!(store.signed().is_none());
+        assert!(store.signed_epoch().is_none());
         store.accept_snapshot(snapshot(26, &["a"])).expect("accepted");
         let key = key();
         let proven = |signed: &v1::SignedEpoch| {
             self::verify_epoch(signed, "k1", key.public_key().as_ref()).ok()
         };
-        let held = store.signed().expect("held");
+        let held = store.signed_epoch().expect("held");
         let statement = v1::EpochStatement::decode(held.statement.as_slice()).expect("a statement");
         let (root, signed_at) =
             (root_hash(&resources(&["a"])), Timestamp(statement.issued_at_micros));
@@ -521,11 +521,11 @@ mod tests {
             ..v1::Delta::default()
         };
         assert!(store.accept_new_signature(&delta(5, 7, &["a"])));
-        assert_eq!(store.signed(), delta(5, 7, &["a"]).signed.as_ref());
+        assert_eq!(store.signed_epoch(), delta(5, 7, &["a"]).signed.as_ref());
         for other in [delta(6, 8, &["a"]), delta(5, 8, &["b"]), v1::Delta::default()] {
             assert!(!store.accept_new_signature(&other), "{other:?}");
         }
-        assert_eq!(store.signed(), delta(5, 7, &["a"]).signed.as_ref());
+        assert_eq!(store.signed_epoch(), delta(5, 7, &["a"]).signed.as_ref());
     }
 
     #[test]

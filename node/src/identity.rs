@@ -84,7 +84,7 @@ pub(super) fn save_endpoints(config: &NodeConfig, identity: &NodeIdentity, urls:
 
 /// Returns the digest of the configured join token, or an empty vector if there is none. It is used
 /// to detect a new token.
-fn token_digest(config: &NodeConfig) -> Vec<u8> {
+fn join_token_digest(config: &NodeConfig) -> Vec<u8> {
     let token = config.join_token.as_ref();
     token.map(|token| Sha256::digest(token.as_bytes()).to_vec()).unwrap_or_default()
 }
@@ -138,7 +138,7 @@ impl NodeIdentity {
     ) -> Result<Self, NodeError> {
         let mut bytes = certificate.encode_length_delimited_to_vec();
         bytes.extend(key_pem.encode_length_delimited_to_vec());
-        bytes.extend(token_digest(config).encode_length_delimited_to_vec());
+        bytes.extend(join_token_digest(config).encode_length_delimited_to_vec());
         files::write(&identity_path(config), &bytes)?;
         Ok(Self::new(certificate, key_pem))
     }
@@ -186,7 +186,7 @@ impl NodeIdentity {
 
     /// Returns the time at which a third of the certificate's lifetime is left. An unreadable
     /// certificate is due at once.
-    pub(super) fn renew_at(&self) -> Timestamp {
+    pub(super) fn renewal_due_at(&self) -> Timestamp {
         let pem = x509_parser::pem::parse_x509_pem(self.certificate_pem.as_bytes()).ok();
         let issued = pem.and_then(|(_, pem)| Some(pem.parse_x509().ok()?.validity().not_before));
         let Some(issued) = issued else { return Timestamp::default() };
@@ -232,7 +232,7 @@ pub(super) fn format_error_chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-fn signing_request(config: &NodeConfig, key: &KeyPair) -> Result<String, NodeError> {
+fn build_csr_pem(config: &NodeConfig, key: &KeyPair) -> Result<String, NodeError> {
     let request = CertificateParams::new(config.host_names.clone())
         .and_then(|params| params.serialize_request(key))
         .and_then(|request| request.pem());
@@ -262,7 +262,7 @@ pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeErr
     };
     let learned = files::read(&endpoints_path(config))?.unwrap_or_default();
     identity.endpoints.set_learned_urls(serde_json::from_slice(&learned).unwrap_or_default());
-    if config.join_token.is_none() || token_digest(config) == token_then {
+    if config.join_token.is_none() || join_token_digest(config) == token_then {
         return Ok(identity);
     }
     let key = parse_key_pair(&identity)?;
@@ -295,7 +295,7 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
     )?;
     let request = v1::EnrollRequest {
         join_token,
-        csr_pem: signing_request(config, key)?,
+        csr_pem: build_csr_pem(config, key)?,
         kind: config.kind.into(),
         name: config.name.clone(),
         environment: config.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -315,7 +315,7 @@ pub(super) async fn renew_certificate(
     identity: &NodeIdentity,
     now: Timestamp,
 ) -> Result<NodeIdentity, NodeError> {
-    let csr_pem = signing_request(config, &parse_key_pair(identity)?)?;
+    let csr_pem = build_csr_pem(config, &parse_key_pair(identity)?)?;
     // TLS rejects an expired certificate. After expiry, the signature on the request is the only
     // authentication.
     let own = (now < identity.expires_at).then(|| identity.tls_identity());

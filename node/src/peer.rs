@@ -108,7 +108,7 @@ impl PeerIdentity {
 }
 
 /// Returns the SHA-256 of a certificate's public key. A node's name is bound to this digest.
-pub fn key_digest(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PeerError> {
+pub fn public_key_digest(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PeerError> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| PeerError::Unreadable)?;
     Ok(Sha256::digest(&parsed.public_key().subject_public_key.data).into())
 }
@@ -175,7 +175,7 @@ impl ExpectedPeer {
             return Err(PeerRejection::Role { found: peer.to_string(), wanted });
         }
         let Some(enrolled) = &self.enrolled else { return Ok(()) };
-        match key_digest(certificate) {
+        match public_key_digest(certificate) {
             Ok(key) if enrolled(&peer, &key) => Ok(()),
             _ => Err(PeerRejection::NotEnrolled(peer)),
         }
@@ -349,7 +349,7 @@ mod tests {
     fn certificates_of_removed_or_replaced_nodes_are_rejected() {
         let ca = Ca::new();
         let [first, second] = ["a", "b"].map(|_| ca.sign("cp.example", &["writ://lake/l"]));
-        let own = key_digest(&first).expect("a key");
+        let own = public_key_digest(&first).expect("a key");
         let enrolled: EnrollmentCheck = Arc::new(move |peer, key| peer.name == "l" && *key == own);
         let lake = ExpectedPeer::require_enrolled(PeerRole::Lake, enrolled);
         ca.verify_peer(lake.clone(), &first).expect("control");

@@ -124,7 +124,7 @@ impl TokenClaims {
             exp: expires_at.seconds(),
             jti: token_id,
             by: by.map(|by| by.principal.id.clone()),
-            generation: combined_generation(actor, by),
+            generation: combined_token_generation(actor, by),
             authentication: None,
             delegation: None,
         }
@@ -152,7 +152,7 @@ impl TokenClaims {
         let actor = resolve_delegated_actor(principals, &self.sub, person)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.
-        if self.generation != combined_generation(&actor, by.as_ref())
+        if self.generation != combined_token_generation(&actor, by.as_ref())
             || principals.is_revoked(&self.jti)
         {
             return Err(TokenError::Ended);
@@ -161,7 +161,7 @@ impl TokenClaims {
     }
 }
 
-fn combined_generation(actor: &Actor, by: Option<&Actor>) -> u64 {
+fn combined_token_generation(actor: &Actor, by: Option<&Actor>) -> u64 {
     actor.token_generation().saturating_add(by.map_or(0, Actor::token_generation))
 }
 

@@ -165,7 +165,7 @@ impl<S> EvictableConnection<S> {
     }
 
     /// Polls an output operation. A client that does not read must not hold the connection open.
-    fn poll_output<T>(
+    fn poll_output_with_deadline<T>(
         &mut self,
         cx: &mut Context<'_>,
         operation: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
@@ -198,7 +198,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(self.poll_output(cx, |stream, cx| stream.poll_write(cx, bytes)));
+        let written =
+            ready!(self.poll_output_with_deadline(cx, |stream, cx| stream.poll_write(cx, bytes)));
         self.deadline.extend_after_response();
         Poll::Ready(written)
     }
@@ -208,8 +209,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written =
-            ready!(self.poll_output(cx, |stream, cx| stream.poll_write_vectored(cx, parts)));
+        let written = ready!(
+            self.poll_output_with_deadline(cx, |stream, cx| stream.poll_write_vectored(cx, parts))
+        );
         self.deadline.extend_after_response();
         Poll::Ready(written)
     }
@@ -219,11 +221,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_output(cx, S::poll_flush)
+        self.poll_output_with_deadline(cx, S::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_output(cx, S::poll_shutdown)
+        self.poll_output_with_deadline(cx, S::poll_shutdown)
     }
 }
 

@@ -43,7 +43,7 @@ impl UsageKey {
     /// Returns the quota that this count uses. Rolled-back changes, which are counted without
     /// configuration, have a quota separate from budgets.
     fn quota_key(&self) -> (bool, &str) {
-        (self.counter == UsageCounter::Bits, node_of(&self.process))
+        (self.counter == UsageCounter::Bits, node_name_of_process(&self.process))
     }
 
     fn is_expired(&self, now: i64) -> bool {
@@ -70,7 +70,7 @@ pub fn process_name(node: &str, session: &str) -> String {
 }
 
 /// Returns the node that a process belongs to.
-fn node_of(process: &str) -> &str {
+fn node_name_of_process(process: &str) -> &str {
     process.rsplit_once('/').map_or(process, |(node, _)| node)
 }
 
@@ -98,7 +98,7 @@ pub fn count_to_wire(
 }
 
 /// Converts a count from protobuf. Returns `None` if it is invalid or zero.
-fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
+fn count_from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
     let v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes } = count;
     let budget = |span| {
         let rule: RuleId = rule.parse().ok()?;
@@ -136,7 +136,7 @@ impl UsageTable {
     /// Merges only the counts in `report` that belong to `node`. Returns true if anything changed.
     pub fn merge_from_node(&mut self, node: &str, report: v1::UsageReport, now: Timestamp) -> bool {
         let v1::UsageReport { mut counts } = report;
-        counts.retain(|count| node_of(&count.process) == node);
+        counts.retain(|count| node_name_of_process(&count.process) == node);
         self.merge(&v1::UsageReport { counts }, now)
     }
 
@@ -145,7 +145,7 @@ impl UsageTable {
         let now = unix_minute(now);
         self.drop_expired(now);
         let before = self.last_change;
-        for (count, usage) in report.counts.iter().filter_map(from_wire) {
+        for (count, usage) in report.counts.iter().filter_map(count_from_wire) {
             if !count.is_expired(now) && count.minute <= now + MINUTES_AHEAD_MAX {
                 self.merge_count(count, usage);
             }
@@ -210,7 +210,9 @@ impl UsageTable {
     ) -> Option<(v1::UsageReport, u64)> {
         let new = self.changes.range(after.saturating_add(1)..);
         let wanted = new.filter(|(_, count)| {
-            process.is_none_or(|process| node_of(process) == node_of(&count.process))
+            process.is_none_or(|process| {
+                node_name_of_process(process) == node_name_of_process(&count.process)
+            })
         });
         let mut last = after;
         let counts = wanted.take(COUNTS_PER_REPORT_MAX).filter_map(|(change, count)| {
@@ -225,7 +227,7 @@ impl UsageTable {
 
     /// Returns the sequence number of the latest change.
     #[must_use]
-    pub fn last_change(&self) -> u64 {
+    pub fn last_change_seq(&self) -> u64 {
         self.last_change
     }
 
@@ -245,7 +247,7 @@ impl UsageTable {
 
     /// Returns the summed usage of all processes except `process`.
     #[must_use]
-    pub fn usage_excluding(
+    pub fn usage_of_other_processes(
         &self,
         process: &str,
     ) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> {
@@ -294,7 +296,7 @@ mod tests {
     }
 
     fn totals_excluding(table: &UsageTable, process: &str) -> Vec<(String, u64)> {
-        let all = table.usage_excluding(process).into_iter();
+        let all = table.usage_of_other_processes(process).into_iter();
         let sum = |counts: BTreeMap<UsageCounter, UsageBuckets>| {
             counts.values().flat_map(BTreeMap::values).map(|usage| usage.bits + usage.rows).sum()
         };

@@ -37,7 +37,7 @@ impl CallingNode {
                 "the certificate does not belong to an edge or a lake",
             ));
         };
-        let key = EventHash(peer::key_digest(certificate).map_err(invalid_argument)?);
+        let key = EventHash(peer::public_key_digest(certificate).map_err(invalid_argument)?);
         match state.nodes.get(&name) {
             // C6: an unexpired certificate is not enough once the name has been bound to another key.
             Some(node) if node.kind == kind && node.is_bound_to_key(&key) => {

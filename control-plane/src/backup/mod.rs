@@ -250,7 +250,7 @@ impl BackupWriter {
         self.write_part(&BackupPart { end: all, ..BackupPart::default() })?;
         let Self { path, sealer, recovery_key, .. } = self;
         let file = sealer.into_file().into_inner().map_err(io::Error::from);
-        match file.and_then(|file| file.replace(&path)) {
+        match file.and_then(|file| file.persist_replacing(&path)) {
             Ok(()) => Ok(recovery_key),
             Err(error) => Err(BackupError::Backup { path, source: error.into() }),
         }

@@ -167,7 +167,7 @@ impl FleetTracker {
     ) -> Option<v1::UsageReport> {
         let mut all = self.usage.lock();
         let table = all.entry(environment.clone()).or_default();
-        let before = table.last_change();
+        let before = table.last_change_seq();
         table.merge_from_node(edge.as_str(), report, now);
         let (mut changes, _) = table.changes_since(before, None)?;
         changes.counts.retain(|count| DelegationId::is_tag_read_counter(&count.rule));

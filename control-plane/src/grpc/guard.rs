@@ -84,7 +84,7 @@ impl CallGuard {
             request.extensions().get::<OriginalClient>().is_some_and(|it| it.relayed);
         if let Some(client) = peer
             .map(|it| it.ip())
-            .or_else(writ_node::client_address::current_http_client)
+            .or_else(writ_node::client_address::current_http_client_ip)
             .filter(|_| !is_forwarded)
         {
             self.login_limit.check_rate_limit(operation, client, std::time::Instant::now())?;

@@ -110,7 +110,7 @@ impl SigningRequest {
         request.map(Self).map_err(|e| CaError::Request(e.to_string()))
     }
 
-    /// Returns the SHA-256 of the public key. It equals [`writ_node::peer::key_digest`] of the
+    /// Returns the SHA-256 of the public key. It equals [`writ_node::peer::public_key_digest`] of the
     /// issued certificate.
     #[must_use]
     pub fn key_digest(&self) -> EventHash {
@@ -332,7 +332,7 @@ mod tests {
         let signed =
             ca().issue_certificate(&csr, &subject, &["localhost".to_owned()], NOW).expect("signed");
         let der = CertificateDer::from_pem_slice(signed.as_bytes()).expect("pem");
-        assert_eq!(writ_node::peer::key_digest(&der), Ok(csr.key_digest().0));
+        assert_eq!(writ_node::peer::public_key_digest(&der), Ok(csr.key_digest().0));
         assert_eq!(CertificateSubject::from_certificate(&der), Some(subject));
         let (_, parsed) = X509Certificate::from_der(&der).expect("x509");
         assert!(!parsed.is_ca());

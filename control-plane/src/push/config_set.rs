@@ -10,7 +10,7 @@ use writ_control_core::identity::password::ServicePasswords;
 use writ_control_core::{ControlState, EventHash};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
-use writ_node::config_store::{VerifiedEpoch, root_hash_from_digests, sign_statement};
+use writ_node::config_store::{VerifiedEpoch, root_hash_from_digests, sign_epoch_statement};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;
@@ -217,7 +217,7 @@ impl ConfigSet {
             event: self.state.last.0,
             event_hash: self.state.last_hash.0.to_vec(),
         };
-        sign_statement(&statement, &signer.id, &signer.pair)
+        sign_epoch_statement(&statement, &signer.id, &signer.pair)
     }
 
     fn encode_snapshot_or_delta(

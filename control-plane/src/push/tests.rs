@@ -198,7 +198,7 @@ async fn config_signature_is_cached_briefly_and_then_renewed() {
             &mut store,
             &set.encoded_update_since(None, &world.keys, at).await.expect("encoded"),
         );
-        store.signed().expect("held").clone()
+        store.signed_epoch().expect("held").clone()
     };
     let first = issued(NOW).await;
     assert_eq!(first, issued(NOW.plus(DurationMs(10_000))).await);

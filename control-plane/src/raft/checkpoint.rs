@@ -82,7 +82,7 @@ impl StateCheckpoint {
         serde_json::to_writer(&mut file, &header)?;
         file.write_all(b"\n")?;
         file.write_all(&text)?;
-        file.replace(&self.path)
+        file.persist_replacing(&self.path)
     }
 
     /// Returns true if a checkpoint is due after event `last`. The caller must then write it.

@@ -163,7 +163,7 @@ async fn claim_epoch(world: &World, edge: &Edge, epoch: u64) {
         root: vec![0; 32],
         ..Default::default()
     };
-    let held = Some(writ_node::config_store::sign_statement(
+    let held = Some(writ_node::config_store::sign_epoch_statement(
         &statement,
         &edge.identity.config_key_id,
         &key,

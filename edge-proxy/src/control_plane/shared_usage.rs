@@ -71,7 +71,7 @@ impl SharedUsage {
         let now = (self.clock)();
         let mut known = self.sync_state.lock();
         if known.table.merge(report, now) {
-            self.ledger.set_remote_usage(known.table.usage_excluding(&self.process), now);
+            self.ledger.set_remote_usage(known.table.usage_of_other_processes(&self.process), now);
         }
     }
 

@@ -118,7 +118,7 @@ pub(super) fn store_download(lake: &Path, name: &str, bytes: &[u8]) -> Result<()
     let path = lake.join(name);
     std::fs::create_dir_all(atomic_file::directory_of(&path))
         .and_then(|()| PendingFile::with_contents(lake, bytes, FileAccess::Shared))
-        .and_then(|file| file.replace(&path))
+        .and_then(|file| file.persist_replacing(&path))
         .map_err(file_error(&path))
 }
 

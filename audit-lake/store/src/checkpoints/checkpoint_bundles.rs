@@ -393,7 +393,7 @@ impl BundleWriter {
         let last = last.map_or(first, |last| last.number);
         let path = self.directory.join(bundle_file_name(first, last));
         let file = file.into_inner().map_err(io::Error::from);
-        file.and_then(|file| file.replace(&path)).map_err(file_error(&path))?;
+        file.and_then(|file| file.persist_replacing(&path)).map_err(file_error(&path))?;
         self.written.push(path);
         Ok(())
     }

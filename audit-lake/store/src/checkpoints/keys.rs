@@ -67,7 +67,7 @@ fn create(path: &Path) -> Result<SigningKey, StoreError> {
         text.as_bytes(),
         FileAccess::Private,
     )
-    .and_then(|file| file.create_new(path))
+    .and_then(|file| file.persist_if_absent(path))
     .map_err(file_error(path))?;
     SigningKey::from_seed(&seed).map_err(|error| key_error(path, error.to_string()))
 }

@@ -559,7 +559,7 @@ fn write_commit_file(table: &Path, version: u64, text: &str) -> Result<(), Store
     let directory = table.join(log::DIRECTORY);
     let path = directory.join(log::commit_name(version));
     PendingFile::with_contents(&directory, text.as_bytes(), FileAccess::Shared)
-        .and_then(|file| file.create_new(&path))
+        .and_then(|file| file.persist_if_absent(&path))
         .map_err(file_error(&path))
 }
 

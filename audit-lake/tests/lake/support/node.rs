@@ -67,7 +67,8 @@ impl Authority {
     /// Binds `name` to the key of a certificate, for an environment.
     pub fn enrol(&mut self, name: &str, certified: &Certified, environment: &str) {
         let certificate = CertificateDer::from_pem_slice(certified.certificate.as_bytes());
-        let key = writ_node::peer::key_digest(&certificate.expect("pem")).expect("a key").to_vec();
+        let key =
+            writ_node::peer::public_key_digest(&certificate.expect("pem")).expect("a key").to_vec();
         let (name, environment) = (name.to_owned(), environment.to_owned());
         self.nodes.push(v1::EnrolledNode { name, key, environment, departed: Vec::new() });
     }
