@@ -167,7 +167,7 @@ impl v1::ApprovalRequest {
 
     /// Returns the impact report with the database's owner, as programs receive it.
     #[must_use]
-    pub fn impact_document(&self) -> Option<serde_json::Value> {
+    pub fn impact_report_json(&self) -> Option<serde_json::Value> {
         let mut document = serde_json::to_value(self.impact()?).ok()?;
         document.as_object_mut()?.insert("owner".to_owned(), self.database_owner.as_str().into());
         Some(document)
@@ -208,7 +208,7 @@ impl v1::ApprovalRequest {
     /// Returns a query for the lake that lists who used the written tables in the last 30 days. Its
     /// columns are `actor_user`, `statements` and `last_used`.
     #[must_use]
-    pub fn recent_users_query(&self) -> Option<String> {
+    pub fn recent_table_users_query(&self) -> Option<String> {
         let literal = |text: &str| format!("'{}'", text.replace('\'', "''"));
         let writes = self.impact()?.writes;
         let tables =

@@ -34,7 +34,7 @@ pub enum ConvertError {
     #[error("{0} is missing")]
     Missing(&'static str),
     /// A number or enum value that this version does not know.
-    #[error("{field} {}", describe_unknown_value(*.value))]
+    #[error("{field} {}", describe_invalid_enum_value(*.value))]
     Unknown {
         /// The field's name.
         field: &'static str,
@@ -52,7 +52,7 @@ pub enum ConvertError {
 }
 
 /// An absent field arrives as 0.
-fn describe_unknown_value(value: i64) -> String {
+fn describe_invalid_enum_value(value: i64) -> String {
     match value {
         0 => "is required".to_owned(),
         _ => format!("has the unknown value {value}; the sender may be newer than this process"),

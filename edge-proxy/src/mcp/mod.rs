@@ -146,7 +146,7 @@ impl EdgeGateway {
         let is_unconfirmed = request.confirm && approval.confirmed_at_micros == 0;
         HeldRequest {
             approvers: writ_model::ApprovalStep::describe_all(&request.steps()),
-            impact: request.impact_document(),
+            impact: request.impact_report_json(),
             id: approval.id,
             statement: request.idempotency_key,
             confirmer: is_unconfirmed.then_some(approval.confirmer),

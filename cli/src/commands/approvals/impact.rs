@@ -29,7 +29,7 @@ pub(super) async fn fetch_recent_table_users(
     lake: Option<String>,
     request: &v1::ApprovalRequest,
 ) -> Option<RecentUsers> {
-    let query = request.recent_users_query()?;
+    let query = request.recent_table_users_query()?;
     let unknown = |why: &str| RecentUsers { users: Vec::new(), note: format!("unknown: {why}") };
     let ask = async {
         let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
@@ -51,7 +51,7 @@ pub(super) async fn fetch_recent_table_users(
 
 /// Returns the value of `impact` in the JSON output.
 pub(super) fn impact_json(request: &v1::ApprovalRequest, recent: &Option<RecentUsers>) -> Value {
-    let Some(mut document) = request.impact_document() else { return Value::Null };
+    let Some(mut document) = request.impact_report_json() else { return Value::Null };
     let user = |(principal, statements, last): &(String, u64, String)| json!({ "principal": principal, "statements": statements, "last_used": format!("{last}Z") });
     document["recent_users"] = recent.iter().flat_map(|it| &it.users).map(user).collect();
     document["recent_users_note"] = json!(recent.as_ref().map_or("", |it| &it.note));

@@ -176,7 +176,8 @@ pub(super) async fn render_recent_table_users(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<Markup> {
-    let Some(query) = approval.request.as_ref().and_then(v1::ApprovalRequest::recent_users_query)
+    let Some(query) =
+        approval.request.as_ref().and_then(v1::ApprovalRequest::recent_table_users_query)
     else {
         return Some(html! {});
     };
