@@ -19,7 +19,7 @@ pub(crate) struct Checkout {
 
 impl Checkout {
     /// Returns the developer's checkout.
-    pub(crate) fn in_place() -> Self {
+    pub(crate) fn developer_working_tree() -> Self {
         Self { directory: shell::repo_root(), lock: None }
     }
 
@@ -31,7 +31,7 @@ impl Checkout {
         let lock = File::create(home.join("lock")).map_err(file_error(&home))?;
         lock.try_lock().map_err(|_| "another CI run is using this target directory".to_owned())?;
         let directory = home.join("checkout");
-        synchronize(&shell::repo_root(), &directory)?;
+        sync_working_tree_copy(&shell::repo_root(), &directory)?;
         Ok(Self { directory, lock: Some(lock) })
     }
 
@@ -49,7 +49,7 @@ impl Checkout {
 
 /// Makes `copy` equal to `source`, without the files that Git ignores. A file whose contents differ
 /// gets the current time, and every other file keeps its time.
-fn synchronize(source: &Path, copy: &Path) -> Outcome {
+fn sync_working_tree_copy(source: &Path, copy: &Path) -> Outcome {
     let mut rsync = shell::command("rsync", source);
     rsync.args([
         "--recursive",
@@ -82,7 +82,7 @@ mod tests {
                 fs::write(directory.join(name), text).expect("written");
             }
             age(directory.join("edited")).expect("aged");
-            synchronize(&directory, &copy).expect("copied");
+            sync_working_tree_copy(&directory, &copy).expect("copied");
         };
         clone("first", &[("same", "1"), ("edited", "1"), ("removed", "1")]);
         age(copy.join("same")).and(age(copy.join("edited"))).expect("aged");

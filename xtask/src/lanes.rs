@@ -91,14 +91,14 @@ fn affected_by<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeSet<Lane> {
 }
 
 /// Returns the file that names the last commit that passed CI with this target directory.
-fn last_green_file() -> PathBuf {
+fn last_green_commit_path() -> PathBuf {
     target_directory().join("last-green-commit")
 }
 
 /// Returns the lanes affected by changes since the last green commit, including uncommitted ones.
 /// Returns every lane if that commit is unknown.
 pub(crate) fn affected_since_last_green() -> BTreeSet<Lane> {
-    let changed = std::fs::read_to_string(last_green_file()).ok().and_then(|commit| {
+    let changed = std::fs::read_to_string(last_green_commit_path()).ok().and_then(|commit| {
         let untracked = "git ls-files --others --exclude-standard";
         capture_stdout(&format!(
             "git diff --name-only --no-renames '{}' -- && {untracked}",
@@ -109,13 +109,13 @@ pub(crate) fn affected_since_last_green() -> BTreeSet<Lane> {
 }
 
 /// Returns the commit that is checked out, or `None` if there are uncommitted changes.
-pub(crate) fn clean_head() -> Option<String> {
+pub(crate) fn head_commit_if_clean() -> Option<String> {
     capture_stdout("test -z \"$(git status --porcelain)\" && git rev-parse HEAD")
 }
 
 /// Records that `commit` has passed CI.
-pub(crate) fn record_green(commit: &str) -> Outcome {
-    let file = last_green_file();
+pub(crate) fn record_green_commit(commit: &str) -> Outcome {
+    let file = last_green_commit_path();
     std::fs::write(&file, commit).map_err(file_error(&file))
 }
 

@@ -59,7 +59,7 @@ fn lint() -> Outcome {
 
 fn run_named_lanes(names: &[&str]) -> Outcome {
     let lanes = names.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
-    runner::run(&Checkout::in_place(), &plan::lane_stages(&lanes))
+    runner::run(&Checkout::developer_working_tree(), &plan::lane_stages(&lanes))
 }
 
 fn run_ci() -> Outcome {
@@ -67,9 +67,9 @@ fn run_ci() -> Outcome {
     let names: Vec<&str> = lanes.iter().map(|lane| lane.name()).collect();
     println!("xtask: lanes: {}", if names.is_empty() { "none".into() } else { names.join(", ") });
     // Read the commit now, because the developer may go on working while the copy is tested.
-    let commit = lanes::clean_head();
+    let commit = lanes::head_commit_if_clean();
     runner::run(&Checkout::copy_for_ci()?, &plan::ci_stages(&lanes))?;
-    commit.map_or(Ok(()), |commit| lanes::record_green(&commit))
+    commit.map_or(Ok(()), |commit| lanes::record_green_commit(&commit))
 }
 
 fn run_long_suites(suites: &[&str]) -> Outcome {

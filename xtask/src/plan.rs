@@ -67,7 +67,7 @@ fn prerequisite_stage(steps: Vec<Step>) -> Stage {
     Stage { queues: vec![steps], is_prerequisite: true }
 }
 
-fn check_stage(mut queues: Vec<Vec<Step>>) -> Stage {
+fn parallel_stage(mut queues: Vec<Vec<Step>>) -> Stage {
     queues.retain(|queue| !queue.is_empty());
     Stage { queues, is_prerequisite: false }
 }
@@ -94,7 +94,7 @@ pub(crate) fn ci_stages(lanes: &BTreeSet<Lane>) -> Vec<Stage> {
     ];
     let markers: Vec<&str> = lanes.iter().map(|lane| lane.name()).chain(["quick"]).collect();
     let alone = Step::new("unit tests that run alone", "tests/unit -E 'test(::alone_)'");
-    let alone = check_stage(vec![vec![alone]]);
+    let alone = parallel_stage(vec![vec![alone]]);
     [build].into_iter().chain(e2e_test_stages(lanes, &markers, units)).chain([alone]).collect()
 }
 
@@ -116,8 +116,8 @@ fn e2e_test_stages(lanes: &BTreeSet<Lane>, markers: &[&str], mut others: Vec<Ste
         others.push(Step::new("fault injection", "loadtest/faults 7"));
     }
     [
-        check_stage(vec![vec![end_to_end], others]),
-        check_stage(vec![vec![Step::new("tests that run alone", alone)]]),
+        parallel_stage(vec![vec![end_to_end], others]),
+        parallel_stage(vec![vec![Step::new("tests that run alone", alone)]]),
     ]
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn long_suites_stage(names: &[&str]) -> Result<Stage, String> {
         LONG_SUITES.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name));
     let build = Step::new("build", "deploy/build --locked --all-targets");
     let steps = [build].into_iter().chain(suites.map(|(name, script)| Step::new(name, script)));
-    Ok(check_stage(vec![steps.collect()]))
+    Ok(parallel_stage(vec![steps.collect()]))
 }
 
 #[cfg(test)]

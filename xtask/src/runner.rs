@@ -64,7 +64,7 @@ impl StepRunner<'_> {
             for queue in &stage.queues {
                 let running = running.clone();
                 scope.spawn(move || {
-                    queue.iter().for_each(|step| self.run_with_log(step));
+                    queue.iter().for_each(|step| self.run_step_with_buffered_output(step));
                     drop(running);
                 });
             }
@@ -79,7 +79,7 @@ impl StepRunner<'_> {
     }
 
     /// Runs a step beside others, and prints its output in one piece when it ends.
-    fn run_with_log(&self, step: &Step) {
+    fn run_step_with_buffered_output(&self, step: &Step) {
         let path = self.report_path(step, "running");
         self.run_step(step, File::create(&path).ok());
         let log = fs::read(&path).unwrap_or_default();
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn queues_run_at_the_same_time_and_a_failure_does_not_stop_the_others() {
         let reports = tempfile::tempdir().expect("a directory");
-        let (checkout, reports) = (Checkout::in_place(), reports.path().to_owned());
+        let (checkout, reports) = (Checkout::developer_working_tree(), reports.path().to_owned());
         // Opening a pipe blocks until its other end is opened.
         let pipe = reports.join("pipe").display().to_string();
         shell::run(&format!("mkfifo '{pipe}'")).expect("a pipe");
