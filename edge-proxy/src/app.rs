@@ -24,7 +24,7 @@ use writ_proto::v1;
 
 use crate::accept::acceptor::ClientAcceptor;
 use crate::accept::authentication::Authenticator;
-use crate::accept::listener::run_accept_loop;
+use crate::accept::listener::ClientListener;
 use crate::control_plane::approvals::ApprovalClient;
 use crate::control_plane::commands::run_command_loop;
 use crate::control_plane::shared_usage::SharedUsage;
@@ -206,6 +206,8 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let listener =
         inherit_or_bind_listener(&mut offered, &mut holdings, ListenerRole::Clients, config.listen)
             .await?;
+    let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
+    let listener = ClientListener::new(listener).map_err(|e| listen_error(config.listen, e))?;
     let metrics_listener = match config.metrics_listen {
         Some(address) => Some(
             inherit_or_bind_listener(&mut offered, &mut holdings, ListenerRole::Metrics, address)
@@ -228,7 +230,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
     let control = PendingControlSocket::new(&config.data_dir)
         .map_err(|e| control_socket_error(&config.data_dir, e))?;
-    let port = listener.local_addr().map_err(|e| listen_error(config.listen, e))?.port();
+    let port = address.port();
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
     let mask_key =
@@ -345,7 +347,6 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
     let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
     let (stop, stopped) = watch::channel(false);
     let stop_shipping = CancellationToken::new();
-    let address = listener.local_addr().map_err(|e| listen_error(config.listen, e))?;
     let mut tasks = JoinSet::new();
     tasks.spawn(
         acceptor.login.services.approvals.clone().run_background_tasks(Arc::clone(&databases)),
@@ -417,7 +418,7 @@ pub async fn start(config: EdgeProcessConfig, ports: EdgePorts) -> Result<Runnin
         let edge = (config.name.to_string(), &*config.data_dir);
         tasks.spawn(listener.serve(edge, (&acceptor, &workers), stopped.clone()));
     }
-    tasks.spawn(run_accept_loop(listener, Arc::clone(&acceptor), Arc::clone(&workers), stopped));
+    tasks.spawn(listener.run(Arc::clone(&acceptor), Arc::clone(&workers), stopped));
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {
         server: Arc::new(TakeoverServer::new(

@@ -11,11 +11,10 @@ use writ_model::{
     Actor, AuthenticationFacts, Decision, DelegatedContext, Delegation, Denial, DurationMs, Limits,
     PrincipalId, SessionChannel, StatementFacts, Timestamp, Usage,
 };
-use writ_policy::session::{
-    PolicyContext, SessionRules, authorize_connection, builtin_denial, mapped_role,
-};
+use writ_policy::session::{PolicyContext, SessionRules, builtin_denial, mapped_role};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 
+use crate::connect_cache::ConnectCache;
 use crate::usage::accounts::UsageAccounts;
 use crate::usage::ledger::UsageLedger;
 
@@ -72,11 +71,7 @@ impl ConnectingClient {
             reason: error.to_string(),
             next_step: "ask an administrator".into(),
         })?;
-        let limits = authorize_connection(
-            inputs.policies,
-            &inputs.subject(&actor),
-            &self.context(now, usage),
-        )?;
+        let limits = inputs.authorize_connection_cached(self, &actor, &self.context(now, usage))?;
         Ok((actor, limits))
     }
 }
@@ -90,6 +85,8 @@ pub struct PolicyInputs<'a> {
     pub policies: &'a Policies,
     /// The database.
     pub database: &'a Database,
+    /// The connections that were allowed under exactly these inputs.
+    pub connect_cache: &'a ConnectCache,
 }
 
 impl<'a> PolicyInputs<'a> {
@@ -118,11 +115,13 @@ impl<'a> PolicyInputs<'a> {
         action: StaleConfigAction,
         facts: &StatementFacts,
     ) -> Option<Decision> {
+        let reason =
+            "this edge has not heard from its control plane for longer than the environment allows";
+        let next_step = "ask an operator to restore the control plane, then retry";
         (action == StaleConfigAction::Refuse || facts.needs_strict_audit()).then(|| {
-let reason = "this edge has not heard from its control plane for longer than the environment allows";
-let next_step = "ask an operator to restore the control plane, then retry".to_owned();
-builtin_denial(STALE_CONFIGURATION_RULE, Denial { reason: reason.to_owned(), next_step }, self.config.epoch)
-})
+            let denial = Denial { reason: reason.to_owned(), next_step: next_step.to_owned() };
+            builtin_denial(STALE_CONFIGURATION_RULE, denial, self.config.epoch)
+        })
     }
 }
 

@@ -8,6 +8,7 @@
 mod admission;
 mod approval;
 mod authorization;
+mod connect_cache;
 mod decision;
 mod diagnostic;
 mod end_reason;
@@ -34,6 +35,7 @@ pub use approval::{
     ChangeSubmission,
 };
 pub use authorization::{Authorization, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE};
+pub use connect_cache::ConnectCache;
 pub use decision::{
     DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
 };

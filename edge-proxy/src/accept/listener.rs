@@ -1,49 +1,85 @@
 //! The loop that accepts PostgreSQL clients and spreads them over the worker threads.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::accept::acceptor::ClientAcceptor;
 use crate::supervision::workers::SessionWorkers;
 
-/// Accepts clients until `stopped` becomes true.
-pub(crate) async fn run_accept_loop(
-    listener: TcpListener,
-    acceptor: Arc<ClientAcceptor>,
-    workers: Arc<SessionWorkers>,
-    mut stopped: watch::Receiver<bool>,
-) {
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = stopped.wait_for(|stopped| *stopped) => return,
-        };
-        match accepted {
-            Ok((stream, address)) => match stream.into_std() {
-                Ok(stream) => {
-                    let acceptor = Arc::clone(&acceptor);
-                    workers.spawn(async move {
-                        // Register the socket with the event loop of the session's own thread.
+/// As in PostgreSQL, keepalive stops the network from dropping idle connections, and releases the locks of dead clients.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
+
+/// The socket on which clients connect.
+pub(crate) struct ClientListener(TcpListener);
+
+impl ClientListener {
+    /// Sets the options that accepted connections inherit.
+    pub(crate) fn new(listener: TcpListener) -> io::Result<Self> {
+        let socket = SockRef::from(&listener);
+        socket.set_tcp_nodelay(true)?;
+        socket.set_tcp_keepalive(&KEEPALIVE)?;
+        Ok(Self(listener))
+    }
+
+    async fn accept(&self) -> io::Result<(std::net::TcpStream, std::net::SocketAddr)> {
+        let (stream, address) = self.0.accept().await?;
+        // The session's own thread registers the socket with its event loop.
+        Ok((stream.into_std()?, address))
+    }
+
+    /// Accepts clients until `stopped` becomes true.
+    ///
+    /// The future is boxed so that sessions are compiled in this crate, which `deploy/build-release` optimizes with a profile.
+    pub(crate) fn run(
+        self,
+        acceptor: Arc<ClientAcceptor>,
+        workers: Arc<SessionWorkers>,
+        mut stopped: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let accepted = tokio::select! {
+                    accepted = self.accept() => accepted,
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                };
+                let acceptor = Arc::clone(&acceptor);
+                match accepted {
+                    Ok((stream, address)) => workers.spawn(async move {
                         match TcpStream::from_std(stream) {
                             Ok(stream) => acceptor.serve_connection(stream, address).await,
-                            Err(error) => {
-                                tracing::warn!(%error, "could not register a connection with its worker thread")
-                            }
+                            Err(error) => tracing::warn!(%error, "could not register a connection"),
                         }
-                    });
+                    }),
+                    Err(error) => {
+                        // Out of file descriptors: wait for sessions to end rather than spin.
+                        tracing::warn!(%error, "a connection could not be accepted");
+                        tokio::time::sleep(Duration::from_millis(50)).await;
+                    }
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "could not pass a connection to a worker thread")
-                }
-            },
-            Err(error) => {
-                // Out of file descriptors: wait for sessions to end rather than spin.
-                tracing::warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(Duration::from_millis(50)).await;
             }
-        }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn accepted_connection_has_nodelay_and_keepalive() -> io::Result<()> {
+        let listener = ClientListener::new(TcpListener::bind("127.0.0.1:0").await?)?;
+        let _client = TcpStream::connect(listener.0.local_addr()?).await?;
+        let (stream, _) = listener.accept().await?;
+        let socket = SockRef::from(&stream);
+        assert!(socket.tcp_nodelay()? && socket.keepalive()?);
+        assert_eq!(socket.tcp_keepalive_time()?, Duration::from_secs(60));
+        Ok(())
     }
 }

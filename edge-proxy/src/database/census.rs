@@ -10,7 +10,7 @@ use writ_model::Timestamp;
 use writ_model::config::{Database, LoginKind};
 
 use super::{DatabaseReadError, run_query};
-use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, opened_name};
+use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, server_database_key};
 
 /// The longest delay between a server accepting a session and counting it in its statistics.
 const STATISTICS_LAG_MAX: Duration = Duration::from_secs(11);
@@ -86,7 +86,7 @@ impl ServerCensus {
     ) -> Result<(), DatabaseReadError> {
         let place = census_target(
             &self.database,
-            &opened_name(&upstream.cancel_key.server, &self.database.dbname),
+            &server_database_key(&upstream.cancel_key.server, &self.database.dbname),
         );
         let count = self.credentials.connection_counts.counter_for(&place.server);
         self.opened_history.push_back((now, count.opened_lower_bound()));
@@ -183,7 +183,7 @@ pub(crate) fn record_census_end(
     credentials: &CredentialSources,
 ) {
     for server in database.servers().unwrap_or_default() {
-        let place = census_target(database, &opened_name(&server, &database.dbname));
+        let place = census_target(database, &server_database_key(&server, &database.dbname));
         let count = credentials.connection_counts.counter_for(&place.server);
         (ports.records)(RecordBody::ServerSessions(ServerSessions {
             place,

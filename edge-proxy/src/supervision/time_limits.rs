@@ -86,7 +86,8 @@ impl SessionSupervisor {
             return Some((DiagnosticMessage::fatal(code, message, hint), reason));
         }
         let events = self.events.clone();
-        timer.alarm = Some(AbortOnDropHandle::new(self.services.background.spawn(async move {
+        // On the session's own thread, so that setting and dropping the alarm wake no other.
+        timer.alarm = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(end.since(now).0 + 1)).await;
             // Sending fails only if the session has ended.
             let _ = events.send(SessionEvent::TimeLimit);

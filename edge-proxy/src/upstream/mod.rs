@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 pub use connection_counts::ConnectionCounters;
-pub(crate) use connection_counts::server_database_key as opened_name;
+pub(crate) use connection_counts::server_database_key;
 #[cfg(test)]
 pub(crate) use credential::UNRESTRICTED_SOURCES;
 use credential::UsedCredentials;
@@ -232,7 +232,7 @@ async fn open_and_log_in(
         let count = target
             .credentials
             .connection_counts
-            .counter_for(&opened_name(server, &target.database.dbname));
+            .counter_for(&server_database_key(server, &target.database.dbname));
         count.begin_login();
         let login = log_in(target, server, startup, stream, used).await;
         count.end_login(&login);

@@ -10,8 +10,8 @@ use engine::ToySession;
 use writ_audit::{IntentRef, OutcomeRef, SessionProfile};
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_enforcement::{
-    AdmissionEvent, ApprovalUpdate, Authorization, ConnectingClient, Enforcer, Journal,
-    JournalFull, PolicyInputs,
+    AdmissionEvent, ApprovalUpdate, Authorization, ConnectCache, ConnectingClient, Enforcer,
+    Journal, JournalFull, PolicyInputs,
 };
 use writ_model::config::{Database, EdgeConfig, PolicyFile};
 use writ_model::delegation::DelegationAmounts;
@@ -53,6 +53,7 @@ struct Edge {
     policies: Policies,
     database: Database,
     ledger: Arc<UsageLedger>,
+    connect_cache: ConnectCache,
 }
 
 impl Edge {
@@ -69,6 +70,7 @@ impl Edge {
             policies: Policies::compile(&files).expect("valid"),
             database: shop(),
             ledger: Arc::default(),
+            connect_cache: ConnectCache::default(),
         }
     }
 
@@ -114,6 +116,7 @@ impl Edge {
             config: &self.config,
             policies: &self.policies,
             database: &self.database,
+            connect_cache: &self.connect_cache,
         };
         let authorization = Authorization::connect(inputs, client, Arc::clone(&self.ledger), NOW)
             .expect("may connect");

@@ -34,16 +34,24 @@ impl StatementEvaluator {
         let is_restricted = database.restricted.is_some() && self.authorization.is_read_only();
         if !(is_restricted || database.writer.is_some())
             || self.authorization.deployment().is_some()
-            || self.sees_sensitive_values()
         {
-            LoginKind::Main
-        } else if is_restricted {
-            LoginKind::Restricted
-        } else if self.may_run_ddl_without_approval() {
-            LoginKind::Main
-        } else {
-            LoginKind::Writer
+            return LoginKind::Main;
         }
+        let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
+        let scope = self.state.get_or_create_scope(key, &self.authorization, self.now);
+        *scope.chosen_login.get_or_init(|| {
+            // If the masks cannot be evaluated, every column counts as hidden.
+            let reveals = |masks| !masks_all_sensitive(masks, self.state.sensitive_columns());
+            if scope.masks.as_deref().is_ok_and(reveals) {
+                LoginKind::Main
+            } else if is_restricted {
+                LoginKind::Restricted
+            } else if self.may_run_ddl_without_approval() {
+                LoginKind::Main
+            } else {
+                LoginKind::Writer
+            }
+        })
     }
 
     /// Keeps the writer role's name while the session is on the main login, so that an approval means the same on both.
@@ -52,16 +60,6 @@ impl StatementEvaluator {
             self.connection.is_on_main_login = names.role != self.names.role;
             names.role.clone_from(&self.names.role);
         }
-    }
-
-    /// If the masks cannot be evaluated, every column counts as hidden.
-    fn sees_sensitive_values(&self) -> bool {
-        let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
-        let scope = self.state.get_or_create_scope(key, &self.authorization, self.now);
-        scope
-            .masks
-            .as_deref()
-            .is_ok_and(|masks| !masks_all_sensitive(masks, self.state.sensitive_columns()))
     }
 
     /// Asks policy about creating, altering and dropping a table in each schema.

@@ -3,9 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -39,11 +37,6 @@ use crate::telemetry::{LoginTrace, LoginTraceStep};
 use crate::upstream::pool::ServerGreeting;
 
 mod backend;
-
-/// Idle time before the first TCP keepalive probe.
-const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
-/// Interval between TCP keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Handles new client connections, from the TLS handshake to the end of the session.
 pub struct ClientAcceptor {
@@ -79,12 +72,6 @@ impl ClientAcceptor {
     /// Serves one connection until it closes.
     pub async fn serve_connection(self: Arc<Self>, mut tcp: TcpStream, address: SocketAddr) {
         let mut login = LoginTrace::begin(self.login.services.journal.telemetry(), address);
-        let _ = tcp.set_nodelay(true);
-        // Use keepalive as PostgreSQL does. It stops the network from dropping idle connections,
-        // and releases the locks of dead clients.
-        let keepalive =
-            TcpKeepalive::new().with_time(KEEPALIVE_IDLE_TIME).with_interval(KEEPALIVE_INTERVAL);
-        let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let Ok(opens) = Arc::clone(&self.login.handshake_permits).try_acquire_owned() else {
             return self.note_non_postgres_client(
                 address,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use writ_decision::hardening::LimitedRoles;
 use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
-use writ_enforcement::{Authorization, ConnectingClient, PolicyInputs};
+use writ_enforcement::{Authorization, ConnectCache, ConnectingClient, PolicyInputs};
 use writ_model::config::{Database, EdgeConfig, Environment, LoginKind};
 use writ_model::{BasisDigest, Catalog, ColumnMasks, Denial, StatementFacts, Timestamp};
 use writ_policy::{ColumnSensitivity, Policies};
@@ -50,6 +50,7 @@ pub struct DatabaseState {
     recent_renames: RecentRenames,
     sensitive: SensitiveColumns,
     scope_cache: Arc<ScopeCache>,
+    connect_cache: ConnectCache,
 }
 
 /// The decision cache, shared by all states with the same decision inputs.
@@ -83,6 +84,7 @@ impl DatabaseState {
             recent_renames: RecentRenames::default(),
             sensitive,
             scope_cache: Arc::default(),
+            connect_cache: ConnectCache::default(),
         }
     }
 
@@ -164,7 +166,8 @@ impl DatabaseState {
 
     #[inline]
     pub(super) fn policy_inputs(&self) -> PolicyInputs<'_> {
-        PolicyInputs { config: &self.config, policies: &self.policies, database: &self.database }
+        let Self { config, policies, database, connect_cache, .. } = self;
+        PolicyInputs { config, policies, database, connect_cache }
     }
 
     /// Returns the shared catalog with its classifications.
@@ -256,7 +259,7 @@ pub(super) struct ScopeKey {
     pub(super) read_only: bool,
     /// The login that the session connected with.
     pub(super) login: LoginKind,
-    /// The cache period, for rules that depend on time. See `DECISION_AGE`.
+    /// The cache period, for rules that depend on time. See `DECISION_CACHE_TTL_US`.
     pub(super) period: i64,
 }
 
@@ -270,6 +273,8 @@ pub(super) struct DecisionScope {
     pub(super) masked_tags: OnceLock<BTreeSet<usize>>,
     /// The values to redact from messages sent by code in the database.
     pub(super) redaction_rules: OnceLock<Option<Arc<RedactionRules>>>,
+    /// The login for new sessions. Only the scope of the main login without names has it.
+    pub(super) chosen_login: OnceLock<LoginKind>,
     decisions: Mutex<DecisionCache>,
 }
 
@@ -401,7 +406,8 @@ fn estimated_bytes(decision: &PostgresDecision) -> usize {
 impl DecisionScope {
     fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
         let decisions = Mutex::new(DecisionCache::new(of_all));
-        Self { masks, masked_tags: OnceLock::new(), redaction_rules: OnceLock::new(), decisions }
+        let (masked_tags, redaction_rules, chosen_login) = Default::default();
+        Self { masks, masked_tags, redaction_rules, chosen_login, decisions }
     }
 
     pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {

@@ -189,3 +189,24 @@ fn disabled_user_and_its_agent_are_refused_despite_cached_decisions() {
     });
     assert!(dana.refresh(NOW).is_err() && agent.refresh(NOW).is_err());
 }
+
+#[test]
+fn allowed_connection_is_decided_again_for_another_client_or_second() {
+    let rule = r#"@id("site.closed") forbid (principal, action == Action::"Connect", resource)
+        when { context.now > 1800000000 || context.application == "other" };"#;
+    let state = state_with(&[PolicyFile { name: "site.cedar".into(), text: rule.into() }]);
+    let may_connect = |application: &str, now| {
+        let client = ConnectingClient {
+            principal: "user:dana".parse().expect("id"),
+            address: None,
+            application_name: application.into(),
+            authentication: None,
+            delegated: None,
+        };
+        let source = Arc::new(Fixed(Arc::clone(&state), now));
+        PolicyGate::connect(source, client, SessionNames::default(), now).is_ok()
+    };
+    assert!(may_connect("psql", NOW) && may_connect("psql", NOW));
+    assert!(!may_connect("other", NOW));
+    assert!(!may_connect("psql", NOW.plus(DurationMs(1_000))));
+}

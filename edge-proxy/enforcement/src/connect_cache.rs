@@ -1,0 +1,55 @@
+//! Caches the decisions that allowed a client to connect. Evaluating policy is the largest cost of a login.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use writ_model::{Actor, Denial, Limits, Usage};
+use writ_policy::RequestContext;
+use writ_policy::session::authorize_connection;
+
+use crate::authorization::{ConnectingClient, PolicyInputs};
+
+/// The number of clients at which the cache is emptied.
+const CLIENTS_MAX: usize = 1_024;
+
+/// The last allowed connection of each client. It is valid for only one value of [`PolicyInputs`] (E5).
+#[derive(Debug, Default)]
+pub struct ConnectCache(Mutex<HashMap<ConnectingClient, AllowedConnection>>);
+
+#[derive(Debug)]
+struct AllowedConnection {
+    actor: Actor,
+    /// The time in seconds and the usage, each only if a rule reads it.
+    circumstances: (Option<i64>, Option<Usage>),
+    limits: Limits,
+}
+
+impl PolicyInputs<'_> {
+    /// Like [`authorize_connection`]. `context` must be that of `client`.
+    pub(crate) fn authorize_connection_cached(
+        self,
+        client: &ConnectingClient,
+        actor: &Actor,
+        context: &RequestContext,
+    ) -> Result<Limits, Denial> {
+        let lock = || self.connect_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let circumstances = (
+            self.policies.depends_on_time().then(|| context.now.seconds()),
+            self.policies.needs_usage_counters().then_some(context.usage),
+        );
+        if let Some(cached) = lock().get(client)
+            && (&cached.actor, cached.circumstances) == (actor, circumstances)
+        {
+            return Ok(cached.limits.clone());
+        }
+        let limits = authorize_connection(self.policies, &self.subject(actor), context)?;
+        let mut cache = lock();
+        if cache.len() >= CLIENTS_MAX {
+            cache.clear();
+        }
+        let allowed =
+            AllowedConnection { actor: actor.clone(), circumstances, limits: limits.clone() };
+        cache.insert(client.clone(), allowed);
+        Ok(limits)
+    }
+}
