@@ -6,13 +6,16 @@
 #   when_done COMMAND            runs COMMAND on exit, before the environment is stopped
 #
 # Environment variables:
-#   EDGE                    the edge binary (default: a release build of this tree)
-#   LAKE                    the lake binary (default: a debug build, which is several times slower)
+#   WRIT                    the binary for all services, such as that of deploy/build-release. Nothing is built then
+#   EDGE                    the edge binary (default: WRIT, or a plain release build of this tree)
+#   LAKE                    the lake binary (default: WRIT, or a debug build, which is several times slower)
 #   LOADTEST_SPOOL=memory   keeps the audit spool in memory, which removes the cost of fsync from the result
 #   LOADTEST_LAKE=stopped   suspends the lake, which runs on another machine in production. The spool holds a few minutes of records
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 target="${CARGO_TARGET_DIR:-$here/target}"
-writ="$target/debug/writ"
+writ=${WRIT:-$target/debug/writ}
+EDGE=${EDGE:-${WRIT:-}} LAKE=${LAKE:-${WRIT:-}}
+bin=/usr/lib/postgresql/15/bin
 dir= memory=
 at_end=()
 
@@ -55,7 +58,7 @@ release_without_lake() {
 
 environment() { # NAME PORT_BASE
   "$here/deploy/install-deps" >&2
-  (cd "$here" && cargo build --workspace --quiet)
+  [ -n "${WRIT:-}" ] || (cd "$here" && cargo build --workspace --quiet)
   if [ -z "${EDGE:-}" ]; then
     release_without_lake
     EDGE="$target/release/writ"
@@ -108,6 +111,20 @@ pooled() { # NAME DBNAME
   printf '%s' "$password" >"$dir/secrets/loadtest.password"
   WRIT_TOKEN=$WRIT_TOKEN_ADMIN "$writ" databases add "$1" --environment prod --owner dba --host "$host" --port "$port" \
     --dbname "$2" --username "$user" --password-file "$dir/secrets/loadtest.password" --tls disable --pooling transaction --connections-max 20 >&2
+}
+
+# Creates pgbench's tables, and `loadtest_people`, whose `email` is masked.
+create_tables() { # SCALE
+  "$bin/pgbench" -i -s "$1" -q "$WRIT_DIRECT_URL" >&2
+  psql "$WRIT_DIRECT_URL" -X -q -c "CREATE TABLE loadtest_people AS SELECT aid, 'ann' || aid || '@example.org' AS email, abalance
+    FROM pgbench_accounts" -c 'ALTER TABLE loadtest_people ADD PRIMARY KEY (aid)' -c 'VACUUM ANALYZE loadtest_people' >&2
+}
+
+# Waits until the edge has classified those tables.
+until_classified() { # URL
+  is_masked() { [ "$(psql "$1" -XAt -c 'SELECT email FROM loadtest_people WHERE aid = 1')" = '***@***.***' ]; }
+  until_it_answers 'the edge' psql "$1" -X -q -c 'SELECT abalance FROM pgbench_accounts WHERE aid = 1'
+  until_it_answers 'the masked table' is_masked "$1"
 }
 
 # Retries a command until it succeeds. Exits after about 30 seconds.
