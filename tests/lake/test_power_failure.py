@@ -31,7 +31,11 @@ CREATE TABLE resets (n int, m bigint DEFAULT setval('counter', 5));
 CREATE FOREIGN TABLE far (n int) SERVER here OPTIONS (table_name 'near'); CREATE VIEW far_view AS TABLE far;
 CREATE TABLE parts (n int) PARTITION BY LIST (n);
 CREATE FOREIGN TABLE far_part PARTITION OF parts DEFAULT SERVER here OPTIONS (table_name 'near');
-CREATE TABLE copied_near (n int); CREATE TABLE copied_far (n int);
+CREATE FUNCTION reset(int) RETURNS boolean LANGUAGE sql AS $$SELECT setval('public.counter', 5) > 0$$;
+CREATE DOMAIN resetting AS int CHECK (reset(VALUE)); CREATE TABLE checked (n resetting); CREATE TABLE copied_checked (n int);
+CREATE FUNCTION copy_checked() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.checked VALUES (1); RETURN NEW; END';
+CREATE TRIGGER copy AFTER INSERT ON copied_checked FOR EACH ROW EXECUTE FUNCTION copy_checked();
+CREATE EXTENSION "uuid-ossp"; CREATE TABLE copied_near (n int, id uuid DEFAULT uuid_generate_v4()); CREATE TABLE copied_far (n int);
 CREATE FUNCTION copy_near() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.near VALUES (NEW.n); RETURN NEW; END';
 CREATE FUNCTION copy_far() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.far VALUES (NEW.n); RETURN NEW; END';
 CREATE TRIGGER copy AFTER INSERT ON copied_near FOR EACH ROW EXECUTE FUNCTION copy_near();
@@ -171,13 +175,13 @@ def ways_that_lost_records(dev, clients):
 
 
 def test_transaction_of_ordinary_writes_syncs_once_at_commit(dev, disk):
-    body = [WRITE.format(n=0), "SAVEPOINT s", "UPDATE orders SET status = status WHERE id = 1", "RELEASE s", "SELECT 1",
+    body = [WRITE.format(n=0), "SAVEPOINT s", "UPDATE orders SET status = status WHERE id = 1", "ROLLBACK TO s", "SELECT 1",
             "SET LOCAL lock_timeout = '5s'", "INSERT INTO copied_near VALUES (1)", "COPY near FROM STDIN"]
     assert disk.syncs_of(connect(dev), "BEGIN", *body, "COMMIT") == [0, *[0] * len(body), 1]
 
 
 @pytest.mark.parametrize("write", [
-    *(f"INSERT INTO {table} VALUES (1)" for table in ("far", "far_view", "parts", "copied_far", "resets", "watched")),
+    *(f"INSERT INTO {table} VALUES (1)" for table in ("far", "far_view", "parts", "copied_far", "copied_checked", "resets", "watched")),
     "INSERT INTO near VALUES (setval('counter', 7))", "CREATE TEMP TABLE scratch (n int)", "DO 'BEGIN END'",
 ])
 def test_write_that_is_not_ordinary_syncs_before_it_runs(dev, disk, write):

@@ -65,7 +65,7 @@ pub(crate) fn shutdown_error(reason: String) -> DiagnosticMessage {
 pub(crate) fn audit_sync_failed_error() -> DiagnosticMessage {
     DiagnosticMessage::fatal(
         sqlstate::UNAVAILABLE,
-        "the edge could not write the audit record to disk, so the transaction is rolled back",
+        "the edge could not write the audit record to disk, so the statement was not run and any open transaction is rolled back",
         "connect to another edge, or ask an operator to check this edge's disk and restart it",
     )
 }

@@ -112,7 +112,7 @@ pub fn dry_run_scope(
             .is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
     let check = || {
         let ImpactContext { catalog, names, masks, .. } = context;
-        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
+        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, true);
         check.scope.reads.extend(facts.writes.iter().cloned());
         let targets =
             facts.writes.iter().flat_map(|it| relation_and_descendants(context.catalog, it.oid));
@@ -135,7 +135,7 @@ pub fn is_undone_by_rollback(
     let others = [Kind::CopyIn, Kind::Prepare, Kind::Set, Kind::Transaction];
     let check = || {
         let masks = &ColumnMasks::default();
-        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, true);
+        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
         let is_undone = check.check_statement(facts, None).is_ok();
         Ok((!check.is_too_deep).then_some(is_undone))
     };
@@ -158,7 +158,7 @@ struct CodeContext<'c> {
 
 struct RollbackCheck<'c> {
     context: CodeContext<'c>,
-    allows_nextval: bool,
+    is_dry_run: bool,
     scope: DryRunScope,
     /// The pairs of function and table that were checked. 0 stands for none.
     seen: BTreeSet<(u32, u32)>,
@@ -176,9 +176,9 @@ fn masked_data_refusal_message(what: &str) -> String {
 }
 
 impl<'c> RollbackCheck<'c> {
-    fn new(context: CodeContext<'c>, allows_nextval: bool) -> Self {
+    fn new(context: CodeContext<'c>, is_dry_run: bool) -> Self {
         let (scope, seen, writes) = Default::default();
-        Self { context, allows_nextval, scope, seen, writes, is_too_deep: false }
+        Self { context, is_dry_run, scope, seen, writes, is_too_deep: false }
     }
 
     /// Checks everything that the statement, or a function body, reads, writes and calls. `row` is the
@@ -300,6 +300,22 @@ impl<'c> RollbackCheck<'c> {
         Ok(())
     }
 
+    fn is_compiled_call_undone(&self, function: &Function) -> bool {
+        let is_pure_extension = || {
+            let body = self.context.catalog.function_body(function.oid);
+            body.is_some_and(|body| crate::compiled_functions::is_pure_computation(function, body))
+        };
+        match function.name.as_str() {
+            "pg_notify" | "current_setting" | "uuidv4" | "uuidv7" => true,
+            "nextval" => !self.is_dry_run,
+            // In a dry run, an extension's trigger could use masked values.
+            _ => {
+                builtin_functions::only_computes_or_reads(function)
+                    || (!self.is_dry_run && is_pure_extension())
+            }
+        }
+    }
+
     fn check_function(
         &mut self,
         function: &Function,
@@ -313,11 +329,11 @@ impl<'c> RollbackCheck<'c> {
         let is_compiled =
             function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
         if is_compiled {
-            let is_undone = ["pg_notify", "current_setting"].contains(&&*function.name)
-                || builtin_functions::only_computes_or_reads(function)
-                    && (self.allows_nextval || function.name != "nextval");
             let name = function_display_name(function).replace("pg_catalog.", "");
-            return is_undone.then_some(()).ok_or(format!("a rollback may not undo {name}()"));
+            return self
+                .is_compiled_call_undone(function)
+                .then_some(())
+                .ok_or(format!("a rollback may not undo {name}()"));
         }
         let unknown =
             || format!("Writ cannot analyze the function {}", function_display_name(function));

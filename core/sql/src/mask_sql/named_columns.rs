@@ -108,15 +108,11 @@ impl Visitor for NamedColumns {
             op: _,
             all: _,
         } = select;
-        for list in [
-            distinct_clause,
-            target_list,
-            from_clause,
-            group_clause,
-            window_clause,
-            values_lists,
-            sort_clause,
-        ] {
+        // The rewrite may add dependent columns to GROUP BY.
+        self.has_unnamed_use |= !group_clause.is_empty();
+        for list in
+            [distinct_clause, target_list, from_clause, window_clause, values_lists, sort_clause]
+        {
             list.children(self);
         }
         for expression in [where_clause, having_clause, limit_offset, limit_count] {

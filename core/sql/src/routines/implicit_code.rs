@@ -281,7 +281,7 @@ impl ImplicitCodeAnalyzer<'_, '_> {
 
     /// Records the casts and domain checks that can run, given the types that the query string
     /// uses.
-    fn record_casts_and_domain_checks(&mut self) {
+    pub(super) fn record_casts_and_domain_checks(&mut self) {
         let Analyzer { resolver, script, collector, code, .. } = self.walk;
         let catalog = resolver.catalog;
         let behind = catalog.implicit_code();
@@ -464,7 +464,7 @@ impl CodeTracker {
 }
 
 impl NameResolver<'_> {
-    fn has_casts_or_domains(&self) -> bool {
+    pub(crate) fn has_casts_or_domains(&self) -> bool {
         let behind = self.catalog.implicit_code();
         !behind.casts.is_empty() || !behind.domains.is_empty()
     }

@@ -6,7 +6,7 @@ use writ_model::OpaqueReason;
 use writ_model::catalog::FIRST_USER_OID;
 
 use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver};
-use crate::statements::query::ADVISORY_LOCKS_MAX;
+use crate::statements::small_limit::ADVISORY_LOCKS_MAX;
 
 /// The first PostgreSQL version in which all of these constructs are syntax.
 const FULL_SYNTAX_VERSION_MIN: u32 = 170_000;

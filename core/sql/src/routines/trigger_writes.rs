@@ -161,6 +161,9 @@ pub(crate) fn analyze_body(
     let mut walk = Analyzer::new(catalog.into(), &names, None);
     // Variables are unknown names here. That does not affect which relations are written.
     let is_known = pieces.iter().all(|piece| walk.analyze_fragment(piece));
+    if walk.resolver.has_casts_or_domains() {
+        walk.implicit().record_casts_and_domain_checks();
+    }
     is_known.then(|| walk.into_facts())
 }
 

@@ -153,6 +153,7 @@ fn subquery_has_a_column_only_if_the_query_can_refer_to_it() {
         "TABLE customers",
         "SELECT public.customers.* FROM customers",
         "SELECT c FROM customers c",
+        "SELECT c.id, count(o.*) FROM customers c, orders o GROUP BY c.id",
         "SELECT (customers).id FROM customers",
         "SELECT a FROM customers c (a)",
         "SELECT 1 FROM customers NATURAL JOIN orders",

@@ -21,7 +21,7 @@ use crate::session::approval::{deployment, dry_run, template};
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::routing;
 use crate::session::masking::rollback_oracle::charge_guesses_before_forwarding;
-use crate::session::protocol::transaction_block::may_end_transaction_block;
+use crate::session::protocol::transaction_block::may_commit_transaction_block;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
@@ -248,7 +248,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     fn may_commit(&self, decision: &PostgresDecision) -> bool {
         let protocol = &self.session.protocol;
         // A statement that was admitted at Bind could commit later, without another admission.
-        may_end_transaction_block(&decision.facts)
+        may_commit_transaction_block(&decision.facts)
             || !protocol.replies.is_inside_transaction_block()
             || protocol.has_recorded_binds()
     }

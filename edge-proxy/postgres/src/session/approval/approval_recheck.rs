@@ -247,7 +247,7 @@ impl FreshnessTracker {
         replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
         replies.pending.push_back(PendingReply::OwnSync);
         write::empty_frame(b'S', cx.out.control_buffer());
-        (replies.series_open, replies.flushed) = (false, true);
+        replies.end_series();
     }
 
     /// Returns true if the server is taking locks for a statement, and so may be blocked by other

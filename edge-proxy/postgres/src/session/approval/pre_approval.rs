@@ -286,7 +286,7 @@ impl ChangeTracker {
 const DRIVER_SETTINGS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
 impl<G: Gate> Session<G> {
-    /// Records a startup setting that changes the meaning of statements (`can_change_meaning`).
+    /// Records a startup setting that changes the meaning of statements (`can_change_sql_meaning`).
     pub fn note_startup_setting(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
         self.changes.settings.note_startup_parameter(name, &text, DRIVER_SETTINGS.contains(&name));

@@ -128,15 +128,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
             (_, b'I') => {}
             _ => {
                 let Session { gate, enforcer, protocol, login, .. } = self.session;
-                record_statement_outcome(
-                    gate,
-                    &run,
-                    true,
-                    &mut protocol.prepared,
-                    login,
-                    enforcer,
-                    cx,
-                );
+                let prepared = &mut protocol.prepared;
+                record_statement_outcome(gate, &run, true, prepared, login, enforcer, cx);
                 self.end_on_unexpected_reply(
                     "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK",
                     cx,
@@ -166,7 +159,7 @@ impl ProtocolState {
         write::query_frame(b"BEGIN", cx.out.control_buffer());
         set_implicit_tx(usage, ImplicitTransaction::Begin(permit));
         self.replies.pending.push_back(PendingReply::Wrap(run));
-        (self.replies.series_open, self.replies.flushed) = (false, true);
+        self.replies.end_series();
     }
 }
 

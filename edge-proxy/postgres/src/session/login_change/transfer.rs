@@ -123,7 +123,7 @@ fn send_internal_statements(
         (0..REPLIES_PER_PROBE_STATEMENT * texts.len()).map(|_| PendingReply::Own { last: false }),
     );
     replies.pending.push_back(PendingReply::OwnSync);
-    (replies.series_open, replies.flushed) = (false, true);
+    replies.end_series();
     freshness.probe = Some(Probe::for_login_change());
 }
 

@@ -475,9 +475,8 @@ impl ProtocolState {
         }
         self.finish_unexecuted_binds(gate, login, enforcer, cx);
         write::empty_frame(b'S', cx.out.control_buffer());
-        self.replies.flushed = true;
         self.replies.pending.push_back(PendingReply::Sync);
-        self.replies.series_open = false;
+        self.replies.end_series();
         self.replies.skipping_to_sync = false;
         MessageOutcome::Taken
     }

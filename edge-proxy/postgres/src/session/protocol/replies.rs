@@ -98,9 +98,15 @@ impl ReplyTracker {
     /// Records that an extended-query message was forwarded.
     #[inline]
     pub(crate) fn mark_series_open(&mut self) {
-        self.block.is_open_in_series &= self.series_open;
         self.series_open = true;
         self.flushed = false;
+    }
+
+    /// Records that a Sync or a Query was sent.
+    #[inline]
+    pub(crate) fn end_series(&mut self) {
+        (self.series_open, self.flushed) = (false, true);
+        self.block.is_open_in_series = false;
     }
 
     /// Records a forwarded Query or FunctionCall, which ends the current series. Later messages
@@ -108,7 +114,7 @@ impl ReplyTracker {
     #[inline]
     pub(crate) fn push_query(&mut self, run: RunningStatement) {
         self.pending.push_back(PendingReply::Query(run));
-        (self.series_open, self.flushed) = (false, true);
+        self.end_series();
     }
 
     /// Returns true if a statement is in flight, and so may request COPY data or return rows.

@@ -17,8 +17,17 @@ pub(crate) struct BlockChanges {
 }
 
 /// Returns true if the query may commit or roll back.
-pub(crate) fn may_end_transaction_block(facts: &StatementFacts) -> bool {
+fn may_end_transaction_block(facts: &StatementFacts) -> bool {
     facts.session.contains(&SessionEffect::TransactionEnd) || !facts.opaque.is_empty()
+}
+
+/// Like `may_end_transaction_block`, except for a single ROLLBACK or ROLLBACK TO.
+pub(crate) fn may_commit_transaction_block(facts: &StatementFacts) -> bool {
+    let is_rollback = facts.statements == 1
+        && facts.opaque.is_empty()
+        && facts.executes.is_empty()
+        && facts.session.contains(&SessionEffect::Undo);
+    may_end_transaction_block(facts) && !is_rollback
 }
 
 impl BlockChanges {
@@ -36,7 +45,7 @@ impl ReplyTracker {
     /// Returns true if a statement that is forwarded now either runs inside a block or does not run.
     pub(crate) fn is_inside_transaction_block(&self) -> bool {
         (self.transaction == TransactionStatus::Open && !self.block.may_have_ended)
-            || (self.series_open && self.block.is_open_in_series)
+            || self.block.is_open_in_series
     }
 
     /// Stores the status from a ReadyForQuery, whose request is no longer pending.

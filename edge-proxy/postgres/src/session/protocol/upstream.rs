@@ -350,15 +350,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
                         .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
                     protocol.drop_portals_if_tx_ended(&run);
                     protocol.replies.series.note_statement_completed(&run.decision.facts);
-                    record_statement_outcome(
-                        gate,
-                        &run,
-                        false,
-                        &mut protocol.prepared,
-                        login,
-                        enforcer,
-                        cx,
-                    );
+                    let prepared = &mut protocol.prepared;
+                    record_statement_outcome(gate, &run, false, prepared, login, enforcer, cx);
                 }
             }
             _ => self.end_on_unexpected_reply("an unexpected command completion", cx),

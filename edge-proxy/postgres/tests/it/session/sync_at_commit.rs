@@ -28,7 +28,7 @@ fn waits_for_sync(rig: &mut Rig, messages: &[Vec<u8>]) -> bool {
 #[test]
 fn transaction_syncs_once_before_its_commit() {
     let mut rig = session_in_block();
-    for text in [WRITE, "savepoint", WRITE, "select 1"] {
+    for text in [WRITE, "savepoint", WRITE, "select 1", "rollback to"] {
         run_in_block(&mut rig, text);
     }
     assert_eq!(rig.effects(), []);
@@ -71,4 +71,13 @@ fn write_behind_a_failed_commit_waits() {
     rig.client(&extended("commit"));
     rig.server(&[frame(b'1', b""), frame(b'2', b""), error("23505")].concat());
     assert!(waits_for_sync(&mut rig, &[sync(), extended(WRITE)]));
+}
+
+#[test]
+fn failed_savepoint_does_not_count_when_copy_reopens_the_series() {
+    let mut rig = Rig::new();
+    rig.client(&query("savepoint")).server(&[error("25P01"), ready(b'I')].concat());
+    rig.client(&[query("copyin"), sync()].concat()).server(&frame(b'G', b"\0\0\0"));
+    rig.client(&frame(b'c', b"")).server(&[complete("COPY 0"), ready(b'I')].concat());
+    assert!(waits_for_sync(&mut rig, &[query(WRITE)]));
 }
