@@ -42,11 +42,12 @@ use crate::spool::journal::SpoolJournal;
 use crate::spool::shipper::{self, ShipPorts, ShipStatus};
 use crate::spool::{Spool, backlog};
 pub use crate::start_error::StartError;
+use crate::start_error::{control_socket_error, listen_error};
 use crate::supervision::SessionServices;
 use crate::supervision::workers::SessionWorkers;
 use crate::takeover::ListenerRole;
 use crate::takeover::cancel_router::CancelRouter;
-use crate::takeover::control_socket::{self, PendingControlSocket};
+use crate::takeover::control_socket::PendingControlSocket;
 use crate::takeover::predecessor::{HandoverDescriptors, TakeoverServer};
 use crate::takeover::retire::RetirementTask;
 use crate::takeover::successor::{self, TakeoverOffer};
@@ -466,20 +467,12 @@ fn start_trace_exporter(
     Ok((Some(telemetry), Some(exporter)))
 }
 
-fn listen_error(address: SocketAddr, source: std::io::Error) -> StartError {
-    StartError::Listen { address, source }
-}
-
 /// Moves the takeover socket to its final path. A failure is only logged, because clients already
 /// depend on this process.
 fn publish_control_socket(control: PendingControlSocket) -> Option<UnixListener> {
     let placed = control.publish();
     let failed = |error: &_| tracing::error!(%error, "could not install the takeover socket; --take-over cannot replace this process");
     placed.inspect_err(failed).ok()
-}
-
-fn control_socket_error(data_dir: &std::path::Path, source: std::io::Error) -> StartError {
-    StartError::Control { path: control_socket::socket_path(data_dir), source }
 }
 
 /// Returns a listener for `address`: the one inherited from the running process if there is one,

@@ -1,13 +1,13 @@
 //! Errors that prevent an edge from starting.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use writ_node::NodeError;
 
 use crate::mask_key::MaskKeyError;
 use crate::spool::SpoolError;
-use crate::takeover::TakeOverError;
+use crate::takeover::{TakeOverError, control_socket};
 
 /// An error that prevents an edge from starting.
 #[derive(Debug, thiserror::Error)]
@@ -64,4 +64,12 @@ pub enum StartError {
     /// The certificate cannot be used.
     #[error("TLS: {0}")]
     Tls(String),
+}
+
+pub(crate) fn listen_error(address: SocketAddr, source: std::io::Error) -> StartError {
+    StartError::Listen { address, source }
+}
+
+pub(crate) fn control_socket_error(data_dir: &Path, source: std::io::Error) -> StartError {
+    StartError::Control { path: control_socket::socket_path(data_dir), source }
 }

@@ -18,7 +18,7 @@ use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
-use datafusion::prelude::{DataFrame, Expr, SessionContext, col, ident, lit, when};
+use datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext, col, ident, lit, when};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::checkpoint::{Checkpoint, SignedCheckpoint};
@@ -161,20 +161,8 @@ impl SqlEngine {
     }
 
     async fn session_template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
-        let config = parquet_reader::base_session_config()
-            // In PostgreSQL, `SELECT * FROM (… ORDER BY n) t LIMIT 10` returns the first ten, and
-            // tools rely on it.
-            .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
-            // Keep a single stream, such as a series, in order. Scans of several files still have
-            // one stream per core.
-            .with_round_robin_repartition(false)
-            // DataFusion is inconsistent about the nullability of booleans, and would fail a GROUP
-            // BY on one.
-            .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
-            .with_default_catalog_and_schema(DATABASE, "public")
-            .with_create_default_catalog_and_schema(true)
-            .with_batch_size(DEFAULT_BATCH_ROWS);
-        let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
+        let context =
+            SessionContext::new_with_config_rt(session_config(), Arc::clone(&self.runtime));
         let records =
             context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
         // Include the leaves of redacted records too: a reader with all leaves can verify that none
@@ -326,6 +314,23 @@ impl SqlEngine {
         };
         Ok(rows.into_iter().map(named).collect::<Result<_, _>>()?)
     }
+}
+
+/// Returns the DataFusion settings of a SQL session.
+fn session_config() -> SessionConfig {
+    parquet_reader::base_session_config()
+        // In PostgreSQL, `SELECT * FROM (… ORDER BY n) t LIMIT 10` returns the first ten, and
+        // tools rely on it.
+        .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
+        // Keep a single stream, such as a series, in order. Scans of several files still have
+        // one stream per core.
+        .with_round_robin_repartition(false)
+        // DataFusion is inconsistent about the nullability of booleans, and would fail a GROUP
+        // BY on one.
+        .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
+        .with_default_catalog_and_schema(DATABASE, "public")
+        .with_create_default_catalog_and_schema(true)
+        .with_batch_size(DEFAULT_BATCH_ROWS)
 }
 
 /// Adds `pg_catalog`, which describes the session's tables.

@@ -371,9 +371,6 @@ fn provider_steps(
             "subject_claim": if it.subject_is_oid { "oid" } else { "sub" }, "required_claims": it.required_claims,
         })
     };
-    let describe = |it: &v1::GroupMapping| {
-        format!("mapping of {} group {:?} to {}", it.provider, it.provider_group, it.group)
-    };
     let mut steps = Vec::new();
     // Removals come first, because a renamed provider has the same issuer.
     for name in
@@ -397,37 +394,46 @@ fn provider_steps(
         steps.push(
             Step::create_or_update(label, old.as_ref(), &new, change).note_missing_secret(secrets),
         );
-        let pairs = spec
-            .groups
-            .iter()
-            .flat_map(|(group, theirs)| theirs.iter().map(move |it| (group.clone(), it.clone())));
-        let wanted: Vec<_> = pairs
-            .map(|(group, provider_group)| v1::GroupMapping {
-                provider: name.clone(),
-                provider_group,
-                group,
-            })
-            .collect();
-        for mapping in wanted.iter().filter(|it| !current.mappings.contains(it)) {
-            steps.push(Step::create_or_update(
-                describe(mapping),
-                None,
-                &Value::Null,
-                change_from_trust(identity_providers::build_add_trust_change(Kind::Mapping(
-                    mapping.clone(),
-                ))),
-            ));
-        }
-        for mapping in
-            current.mappings.iter().filter(|it| it.provider == *name && !wanted.contains(it))
-        {
-            steps.push(Step::remove(
-                describe(mapping),
-                change_from_trust(TrustChange::RemoveMapping(mapping.clone())),
-            ));
-        }
+        steps.extend(group_mapping_steps(name, spec, current));
     }
     Ok(steps)
+}
+
+/// Returns the steps that add and remove the group mappings of the provider `name`.
+fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) -> Vec<Step> {
+    let describe = |it: &v1::GroupMapping| {
+        format!("mapping of {} group {:?} to {}", it.provider, it.provider_group, it.group)
+    };
+    let mut steps = Vec::new();
+    let pairs = spec
+        .groups
+        .iter()
+        .flat_map(|(group, theirs)| theirs.iter().map(move |it| (group.clone(), it.clone())));
+    let wanted: Vec<_> = pairs
+        .map(|(group, provider_group)| v1::GroupMapping {
+            provider: name.to_owned(),
+            provider_group,
+            group,
+        })
+        .collect();
+    for mapping in wanted.iter().filter(|it| !current.mappings.contains(it)) {
+        steps.push(Step::create_or_update(
+            describe(mapping),
+            None,
+            &Value::Null,
+            change_from_trust(identity_providers::build_add_trust_change(Kind::Mapping(
+                mapping.clone(),
+            ))),
+        ));
+    }
+    for mapping in current.mappings.iter().filter(|it| it.provider == name && !wanted.contains(it))
+    {
+        steps.push(Step::remove(
+            describe(mapping),
+            change_from_trust(TrustChange::RemoveMapping(mapping.clone())),
+        ));
+    }
+    steps
 }
 
 fn channel_steps(

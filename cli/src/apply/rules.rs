@@ -59,21 +59,7 @@ pub(super) async fn column_tag_steps(
     let mut steps = Vec::new();
     for (environment, name, spec) in declared_databases(manifest) {
         let database = qualified_name(environment, name);
-        let known = match admin
-            .show_classification(v1::ShowClassificationRequest { database: database.clone() })
-            .await
-        {
-            // The database is new, or its own step reports its invalid name.
-            Err(status)
-                if matches!(
-                    status.code(),
-                    tonic::Code::NotFound | tonic::Code::InvalidArgument
-                ) =>
-            {
-                Vec::new()
-            }
-            reply => reply?.into_inner().columns,
-        };
+        let known = fetch_classifications(admin, &database).await?;
         let path =
             |it: &v1::ColumnClassification| format!("{}.{}.{}", it.schema, it.relation, it.column);
         for (name, tag) in &spec.columns {
@@ -122,6 +108,22 @@ pub(super) async fn column_tag_steps(
         }
     }
     Ok(steps)
+}
+
+async fn fetch_classifications(
+    admin: &mut AdminClient,
+    database: &str,
+) -> Result<Vec<v1::ColumnClassification>> {
+    let request = v1::ShowClassificationRequest { database: database.to_owned() };
+    match admin.show_classification(request).await {
+        // The database is new, or its own step reports its invalid name.
+        Err(status)
+            if matches!(status.code(), tonic::Code::NotFound | tonic::Code::InvalidArgument) =>
+        {
+            Ok(Vec::new())
+        }
+        reply => Ok(reply?.into_inner().columns),
+    }
 }
 
 pub(super) async fn policy_step(admin: &mut AdminClient, proposed: &[PolicyFile]) -> Result<Step> {

@@ -4,6 +4,7 @@
 mod bootstrap;
 mod demo;
 mod env;
+mod guide;
 mod launch;
 mod oidc;
 mod postgres;

@@ -2,14 +2,15 @@
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::{access, confirmation, evolve as approvals};
-use crate::databases::{self, classifications};
+use crate::databases::{self, apply_database_set, classifications};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, approval_events, deployment_events, notification_events};
 use crate::federation::evolve as federation;
+use crate::fleet::{self, apply_records_diverged};
 use crate::identity::principals::{self, apply_groups_set};
 use crate::identity::{administrator_rule as rule, invitation, password, tokens};
 use crate::state::ControlState;
-use crate::{cluster, fleet, key_rotation, notifications, restore, scim};
+use crate::{cluster, key_rotation, notifications, restore, scim};
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
@@ -60,9 +61,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
         Event::PoliciesApplied { files } => crate::policy::store_policies(state, envelope, files),
         Event::EnvironmentSet { environment: it } => databases::apply_environment_set(state, it),
-        Event::DatabaseSet { database, key } => {
-            databases::apply_database_set(state, database, key.as_ref())
-        }
+        Event::DatabaseSet { database, key } => apply_database_set(state, database, key.as_ref()),
         Event::DatabaseRemoved { name } => databases::apply_database_removed(state, name),
         Event::ClassificationDetected { .. } => evolve_classification(state, &envelope.event),
         Event::ClassificationOverridden { .. } => evolve_classification(state, &envelope.event),
@@ -73,9 +72,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::NodeEnrolled { .. } => fleet::apply_enrolled(state, envelope),
         Event::NodeRenewed { .. } => fleet::apply_renewed(state, envelope),
         Event::NodeRemoved { name } => fleet::apply_removed(state, envelope.seq, name),
-        Event::RecordsDiverged { name, reason } => {
-            fleet::apply_records_diverged(state, by, name, reason)
-        }
+        Event::RecordsDiverged { name, reason } => apply_records_diverged(state, by, name, reason),
         Event::EdgeDrained { .. } => fleet::apply_drained(state, envelope),
         Event::EdgeResumed { name } => fleet::apply_resumed(state, name),
         event @ (Event::AccessGranted { .. } | Event::AccessRevoked { .. }) => {

@@ -30,7 +30,7 @@ const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * STREAM_WINDOW_BYTES;
 
 /// The age at which this node replaces a certificate of its own, and the connection that uses it.
-/// It is a third of [`OWN_CERTIFICATE_VALID`](crate::pki::ca::OWN_CERTIFICATE_VALID).
+/// It is a third of [`OWN_CERTIFICATE_LIFETIME`](crate::pki::ca::OWN_CERTIFICATE_LIFETIME).
 const OWN_CERTIFICATE_RENEWAL_AGE: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
 
 /// Records when, and with which keys, this node issued a certificate to itself.

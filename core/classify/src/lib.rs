@@ -20,6 +20,7 @@ mod search_vectors;
 mod table;
 mod table_context;
 mod tags;
+mod value_rules;
 
 pub use column::classify;
 pub use detectors::person_names::find_person_names;

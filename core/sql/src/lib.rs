@@ -79,6 +79,7 @@ use writ_model::{
 
 use crate::analyzer::writes::ProposedRows;
 use crate::mask_sql::named_columns::NamedColumns;
+use crate::masking::mask_write_back::writes_masked_columns;
 use crate::names::overlay::{CatalogOverlay, RelationChangeList};
 use crate::syntax_tree::parse;
 
@@ -560,10 +561,8 @@ impl Analysis {
                     return Err(OpaqueReason::Rewrite(MASKED_DDL_IN_MULTI_STATEMENT.to_owned()));
                 }
                 let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
-                return Ok(Some(RewriteOutcome {
-                    masked_definitions,
-                    ..RewriteOutcome::default()
-                }));
+                let outcome = RewriteOutcome { masked_definitions, ..RewriteOutcome::default() };
+                return Ok(Some(outcome));
             }
             if !expects && !tells && !walk.rewriter.is_changed {
                 return Ok(Some(RewriteOutcome::default()));
@@ -573,9 +572,7 @@ impl Analysis {
             }
             let costs_disabled = side_channels::strip_leaking_options(&mut tree, tells, expects);
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
-            let is_precaution = !expects
-                && !tells
-                && !masking::mask_write_back::writes_masked_columns(masks, &self.facts);
+            let is_precaution = !expects && !tells && !writes_masked_columns(masks, &self.facts);
             let spliced =
                 mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
             let rewrite = Rewrite::Text(spliced.map_or_else(|| parse::print(tree), Ok)?);

@@ -15,7 +15,7 @@ pub enum Effect {
     /// Stop waiting for an upstream connection.
     StopAcquiring,
     /// Set the writer role's connection aside, and connect with the main login. Answer with
-    /// [`crate::login_change::on_connected`].
+    /// [`crate::login_change::on_main_login_connect_result`].
     ConnectMainLogin,
     /// Close the connection of the main login, and use the writer role's again. This cannot fail, and
     /// the session sends nothing until `on_returned_to_writer`.

@@ -28,12 +28,7 @@ pub(crate) async fn connect(
         tracing::warn!(database = name, %reason, "could not connect a session to the database");
         unreachable_refusal(name)
     };
-    let is_named = |kind: &LoginKind| {
-        parameters
-            .iter()
-            .any(|(name, value)| name == LOGIN_KIND_PARAMETER && value.starts_with(kind.as_str()))
-    };
-    let login = LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main);
+    let login = requested_login(parameters);
     let target = served
         .connect_target_for_login(login)
         .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
@@ -89,6 +84,16 @@ pub(crate) async fn connect(
     let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
     let names = parse_name_resolution_row(&columns).map_err(|e| failed(e.to_string()))?;
     Ok((upstream, names.into()))
+}
+
+/// Returns the limited login that `parameters` name, or else the main login.
+fn requested_login(parameters: &[(String, String)]) -> LoginKind {
+    let is_named = |kind: &LoginKind| {
+        parameters
+            .iter()
+            .any(|(name, value)| name == LOGIN_KIND_PARAMETER && value.starts_with(kind.as_str()))
+    };
+    LoginKind::LIMITED.into_iter().find(is_named).unwrap_or(LoginKind::Main)
 }
 
 /// Returns the error for a session that could not get a pooled connection.

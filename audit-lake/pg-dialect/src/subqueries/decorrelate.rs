@@ -168,15 +168,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Unnest(it) => below(&it.input)?
                 .unnest_columns_with_options(it.exec_columns.clone(), it.options.clone())?
                 .build(),
-            LogicalPlan::Union(it) => {
-                let each = it.inputs.iter().map(|input| {
-                    let columns = column_exprs(input).into_iter().chain(domain.key_exprs());
-                    Ok(Arc::new(below(input)?.project(columns)?.build()?))
-                });
-                Ok(LogicalPlan::Union(Union::try_new_with_loose_types(
-                    each.collect::<Result<_>>()?,
-                )?))
-            }
+            LogicalPlan::Union(it) => self.decorrelate_union(it, domain),
             LogicalPlan::Aggregate(it)
                 if !it.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) =>
             {
@@ -194,6 +186,19 @@ impl Decorrelator<'_> {
             }
             _ => Err(unsupported("this correlated subquery; write it as a join")),
         }
+    }
+
+    fn decorrelate_union(
+        &mut self,
+        union: &Union,
+        domain: &CorrelationDomain,
+    ) -> Result<LogicalPlan> {
+        let each = union.inputs.iter().map(|input| {
+            let columns = column_exprs(input).into_iter().chain(domain.key_exprs());
+            let input = self.decorrelate(LogicalPlan::clone(input), domain)?;
+            Ok(Arc::new(Builder::from(input).project(columns)?.build()?))
+        });
+        Ok(LogicalPlan::Union(Union::try_new_with_loose_types(each.collect::<Result<_>>()?)?))
     }
 
     fn decorrelate_join(&mut self, it: &Join, domain: &CorrelationDomain) -> Result<Builder> {

@@ -310,7 +310,7 @@ impl Decorrelator<'_> {
             Expr::SetComparison(it) => (Some(&it.expr), it.op, it.quantifier == SetQuantifier::Any),
             _ => (None, Operator::Eq, true),
         };
-        let aggregates = match compared {
+        let [aggregate, counted] = match compared {
             Some(value) => {
                 let holds =
                     self.build_subquery_row_comparison(value, operator, own, wider.schema())?;
@@ -325,7 +325,6 @@ impl Decorrelator<'_> {
                 [first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64))]
             }
         };
-        let [aggregate, counted] = aggregates;
         let plan = Builder::from(plan)
             .aggregate(
                 Vec::<Expr>::new(),
@@ -346,16 +345,11 @@ impl Decorrelator<'_> {
         *wider =
             self.join_with_correlated_plan(wider.clone(), &from, plan, JoinType::Left, None)?;
         match expr {
-            Expr::ScalarSubquery(_) => self.typing.expr_context_for(wider.schema()).resolve_call(
-                "case when",
-                vec![
-                    self.typing
-                        .expr_context_for(wider.schema())
-                        .resolve_call("one row", vec![other])?,
-                    one,
-                    Expr::default(),
-                ],
-            ),
+            Expr::ScalarSubquery(_) => {
+                let context = self.typing.expr_context_for(wider.schema());
+                let is_one_row = context.resolve_call("one row", vec![other])?;
+                context.resolve_call("case when", vec![is_one_row, one, Expr::default()])
+            }
             Expr::Exists(it) => Ok(if it.negated { not(one.is_true()) } else { one.is_true() }),
             _ => decided(is_any),
         }

@@ -86,11 +86,15 @@ async fn check_request(
             || it.url.strip_suffix("/mcp") == Some(resource)
     });
     let mut environments = named.map(|it| it.environment);
-    let environment = environments.next().filter(|first| environments.all(|it| it == *first)).ok_or_else(|| {
-        PageError::forbidden(
-if request.resource.is_empty() { "The client sent no `resource`, so its environment is unknown. Update the client, or use `writ mcp config` without --http." } else {
-"The client's `resource` is not the MCP server of an environment that you can use. Compare the client's URL with `writ mcp config --http`." },
-        )
+    let environment = environments.next().filter(|first| environments.all(|it| it == *first));
+    let environment = environment.ok_or_else(|| {
+        PageError::forbidden(if request.resource.is_empty() {
+            "The client sent no `resource`, so its environment is unknown. \
+             Update the client, or use `writ mcp config` without --http."
+        } else {
+            "The client's `resource` is not the MCP server of an environment that you can use. \
+             Compare the client's URL with `writ mcp config --http`."
+        })
     })?;
     Ok(CheckedRequest { client_name: client.client_name, redirect, environment, agents })
 }

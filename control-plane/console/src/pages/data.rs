@@ -121,15 +121,19 @@ pub(crate) async fn show_columns(
             @else if shown.is_empty() { (view::empty_state("No sensitive column matches", "To mark a column as sensitive by hand, run `writ databases classify`.")) }
             @else { (view::table("Sensitive columns", &["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"], &rows)) (pages) }
         }
-        @if !untrusted.is_empty() {
-            section.card {
-                h2 { (pluralize(untrusted.len() as u64, "column")) " with untrusted text" }
-                p.muted { "Outsiders write these columns. By default, an agent that has read one needs its person's confirmation to change data." }
-                p { @for name in untrusted.iter().take(4 * view::PAGE_ROWS) { code.chip { (Untrusted(name)) } " " } }
-            }
-        }
+        @if !untrusted.is_empty() { (render_untrusted_columns(&untrusted)) }
     };
     Ok(Page::new("Data", content))
+}
+
+fn render_untrusted_columns(untrusted: &[String]) -> Markup {
+    html! {
+        section.card {
+            h2 { (pluralize(untrusted.len() as u64, "column")) " with untrusted text" }
+            p.muted { "Outsiders write these columns. By default, an agent that has read one needs its person's confirmation to change data." }
+            p { @for name in untrusted.iter().take(4 * view::PAGE_ROWS) { code.chip { (Untrusted(name)) } " " } }
+        }
+    }
 }
 
 fn render_column_row(

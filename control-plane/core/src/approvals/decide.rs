@@ -60,13 +60,9 @@ pub(crate) fn decide(
         ApprovalCommand::RunOfChange { change, place, places_after, request } => {
             let (edge, _) = require_serving_edge(state, actor, request)?;
             check_request(request)?;
-            pre_approval::claim_pre_approved_statement(
-                state,
-                at,
-                edge,
-                &ChangePosition { change, number: *place, following_count: *places_after },
-                request,
-            )
+            let position =
+                ChangePosition { change, number: *place, following_count: *places_after };
+            pre_approval::claim_pre_approved_statement(state, at, edge, &position, request)
         }
         ApprovalCommand::Vote {
             id,

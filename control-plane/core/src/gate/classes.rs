@@ -1,6 +1,6 @@
 //! The list of the events that need no second administrator.
 
-use writ_model::config::{Environment, StaleConfigAction};
+use writ_model::config::{ColumnClassification, Environment, StaleConfigAction};
 use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT};
 use writ_model::login::LoginOptions;
 use writ_model::{ColumnRef, DatabaseKey, PrincipalId, PrincipalKind, Tag};
@@ -98,13 +98,8 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
             .is_some_and(|old| is_at_least_as_strict(old, environment)),
         // It would lack its manual tags when it is added again.
         Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
-        // A new tag ends the screening of the column for the readers of that tag.
-        Event::ClassificationOverridden { database, classification: new } => {
-            match new.tag.as_ref().map(Tag::as_str) {
-                None | Some(TRUSTED_TEXT) => true,
-                Some(UNTRUSTED_TEXT) => false,
-                Some(_) => !is_marked_harmless(state, database, &new.column),
-            }
+        Event::ClassificationOverridden { database, classification } => {
+            override_may_widen_access(state, database, classification)
         }
         Event::ClassificationReset { database, column } => {
             find_column_override(state, database, column)
@@ -134,6 +129,19 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         | Event::ChannelRemoved { .. }
         | Event::TwoAdministratorOptionsSet { .. }
         | Event::TwoAdministratorRuleSet { enabled: false, .. } => true,
+    }
+}
+
+fn override_may_widen_access(
+    state: &ControlState,
+    database: &DatabaseKey,
+    new: &ColumnClassification,
+) -> bool {
+    match new.tag.as_ref().map(Tag::as_str) {
+        None | Some(TRUSTED_TEXT) => true,
+        Some(UNTRUSTED_TEXT) => false,
+        // A new tag ends the screening of the column for the readers of that tag.
+        Some(_) => !is_marked_harmless(state, database, &new.column),
     }
 }
 

@@ -91,20 +91,7 @@ impl VerificationReport {
 /// Verifies a pack. Returns an error only for I/O failures; invalid content produces findings.
 pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<VerificationReport> {
     let mut verdict = VerificationReport::default();
-    let mut text = String::new();
-    files.open(MANIFEST_FILE)?.take(IN_MEMORY_FILE_BYTES_MAX).read_to_string(&mut text)?;
-    let mut its_hash = String::new();
-    if files
-        .open(MANIFEST_HASH_FILE)
-        .and_then(|f| f.take(1_024).read_to_string(&mut its_hash))
-        .is_err()
-        || its_hash != manifest_hash(&text)
-    {
-        verdict.add_failure(
-            MANIFEST_FILE,
-            format!("file was changed: it does not match {MANIFEST_HASH_FILE}"),
-        );
-    }
+    let text = read_and_check_manifest_text(files, &mut verdict)?;
     let manifest = match Manifest::parse(&text) {
         Ok(manifest) => manifest,
         Err(error) => {
@@ -162,6 +149,28 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     }
     verdict.evidence = Some(evidence);
     Ok(verdict)
+}
+
+/// Reads the manifest, and records a failure if it does not match its hash file.
+fn read_and_check_manifest_text(
+    files: &dyn PackFiles,
+    verdict: &mut VerificationReport,
+) -> io::Result<String> {
+    let mut text = String::new();
+    files.open(MANIFEST_FILE)?.take(IN_MEMORY_FILE_BYTES_MAX).read_to_string(&mut text)?;
+    let mut its_hash = String::new();
+    if files
+        .open(MANIFEST_HASH_FILE)
+        .and_then(|f| f.take(1_024).read_to_string(&mut its_hash))
+        .is_err()
+        || its_hash != manifest_hash(&text)
+    {
+        verdict.add_failure(
+            MANIFEST_FILE,
+            format!("file was changed: it does not match {MANIFEST_HASH_FILE}"),
+        );
+    }
+    Ok(text)
 }
 
 /// Re-creates the named files in parallel and compares them with the stored ones.

@@ -111,22 +111,25 @@ impl DdlAnalyzer<'_, '_> {
                 self.record_detach_partition_reads(found.as_ref());
             }
             if let Some(relation) = &relation {
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
-                command.def.iter().for_each(|element| {
-                    script.record_key_and_sequence_names(
-                        relation, element, resolver, collector, clause,
-                    )
-                });
-                if command.subtype() == T::AtAddIdentity {
-                    super::implicit_alter::record_sequence_names(
-                        script,
-                        &relation.relname,
-                        &command.name,
-                        resolver,
-                    );
-                }
+                self.record_implicit_names(relation, command);
                 self.track_alter_subcommand(relation, command);
             }
+        }
+    }
+
+    /// Records the names of the keys and sequences that a subcommand creates.
+    fn record_implicit_names(&mut self, relation: &pb::RangeVar, command: &pb::AlterTableCmd) {
+        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        command.def.iter().for_each(|element| {
+            script.record_key_and_sequence_names(relation, element, resolver, collector, clause)
+        });
+        if command.subtype() == T::AtAddIdentity {
+            super::implicit_alter::record_sequence_names(
+                script,
+                &relation.relname,
+                &command.name,
+                resolver,
+            );
         }
     }
 

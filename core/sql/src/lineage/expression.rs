@@ -157,9 +157,7 @@ impl<'a> LineagePass<'a> {
                     false => masked::trace_predicate(self, sum, operands),
                 }
             }
-            NodeEnum::BoolExpr(e) => masked::trace_predicate(self, sum, |pass, sum| {
-                pass.trace_exprs(&e.args, scope, sum)
-            }),
+            NodeEnum::BoolExpr(e) => self.trace_predicate_operands(&e.args, scope, sum),
             NodeEnum::FuncCall(call) => self.trace_call(call, scope, sum),
             NodeEnum::TypeCast(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
             NodeEnum::CollateClause(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
@@ -169,9 +167,7 @@ impl<'a> LineagePass<'a> {
             NodeEnum::BooleanTest(e) => self.trace_predicate_operand(e.arg.as_deref(), scope, sum),
             NodeEnum::NamedArgExpr(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
             NodeEnum::CoalesceExpr(e) => self.trace_exprs(&e.args, scope, sum),
-            NodeEnum::MinMaxExpr(e) => masked::trace_predicate(self, sum, |pass, sum| {
-                pass.trace_exprs(&e.args, scope, sum)
-            }),
+            NodeEnum::MinMaxExpr(e) => self.trace_predicate_operands(&e.args, scope, sum),
             NodeEnum::AArrayExpr(e) => self.trace_exprs(&e.elements, scope, sum),
             NodeEnum::RowExpr(e) => self.trace_exprs(&e.args, scope, sum),
             NodeEnum::List(e) => self.trace_exprs(&e.items, scope, sum),
@@ -212,6 +208,15 @@ impl<'a> LineagePass<'a> {
         sum: &mut LineageAccumulator,
     ) {
         masked::trace_predicate(self, sum, |pass, sum| pass.trace_optional_expr(node, scope, sum));
+    }
+
+    fn trace_predicate_operands(
+        &mut self,
+        nodes: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        masked::trace_predicate(self, sum, |pass, sum| pass.trace_exprs(nodes, scope, sum));
     }
 
     fn trace_subquery(

@@ -7,6 +7,7 @@ pub(crate) mod persisted_reads;
 pub(crate) mod query;
 pub(crate) mod settings;
 mod single_values;
+pub(crate) mod small_limit;
 pub(crate) mod tautologies;
 pub(crate) mod utility;
 pub(crate) mod write_extent;

@@ -14,6 +14,7 @@ use crate::names::scope::{
 };
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::output_names;
+use crate::statements::small_limit::has_small_limit;
 use crate::syntax_tree::nodes::alias_and_columns;
 use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
@@ -365,20 +366,10 @@ impl Analyzer<'_> {
                 RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
             }
         };
-        let Self { resolver, rewriter, .. } = self;
         entry.renames = renames;
         entry.replaced = replacement.is_some();
         if let Some(replacement) = &replacement {
-            rewriter.is_changed = true;
-            if !resolver.is_inside_view() {
-                rewriter.splices.extend(Splice::new(relation, replacement));
-            }
-            if let RangeSource::Relation { schema, name, .. } = &entry.source
-                && let Some(found) = resolver.catalog.relation(schema, name)
-            {
-                entry.oid = resolver.constant_tableoid(found);
-                entry.system_columns = resolver.needed_system_columns(found, rewriter);
-            }
+            self.rewriter.record_replacement(relation, replacement, &mut entry, &self.resolver);
         }
         self.push_from_entry(entry);
         replacement
@@ -436,25 +427,18 @@ impl Analyzer<'_> {
             return None;
         }
         let inner = match (&found.definition, reaches && !stored) {
-            (Some(definition), true) => match self.expand_view(found, definition) {
-                Ok(select) if found.row_security => Some(mask::add_security_barrier(select)),
-                Ok(select) => Some(select),
-                Err(reason) => {
-                    self.rewriter.refusal.get_or_insert(reason);
-                    return None;
-                }
-            },
+            (Some(definition), true) => {
+                let expanded = self.expand_view(found, definition);
+                let select = self.rewriter.ok_or_refuse(expanded)?;
+                Some(if found.row_security { mask::add_security_barrier(select) } else { select })
+            }
             _ => None,
         };
         let Self { resolver, rewriter, .. } = self;
         let places = resolver.needed_system_columns(found, rewriter);
         let has_no_privilege = masks.is_for_limited_role() && !found.is_system();
-        let is_read = |column: &&String| {
-            let mut reads = rewriter.known_reads.into_iter().flatten();
-            reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
-        };
-        let computed =
-            masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
+        let is_computed = |column: &&String| !has_no_privilege && rewriter.is_column_read(column);
+        let computed = masked.keys().filter(is_computed).collect();
         let named = rewriter
             .named_columns
             .as_ref()
@@ -467,13 +451,8 @@ impl Analyzer<'_> {
             system_columns: &places,
             computed,
         };
-        match source.build_subselect(inner, relation) {
-            Ok(node) => Some(node),
-            Err(reason) => {
-                rewriter.refusal.get_or_insert(reason);
-                None
-            }
-        }
+        let subselect = source.build_subselect(inner, relation);
+        rewriter.ok_or_refuse(subselect)
     }
 }
 
@@ -539,6 +518,43 @@ impl MaskRewriter<'_> {
             ));
         }
     }
+
+    /// Records that a masking subselect replaces `relation`, and sets the system columns of its entry.
+    fn record_replacement(
+        &mut self,
+        relation: &pb::RangeVar,
+        replacement: &NodeEnum,
+        entry: &mut RangeEntry,
+        resolver: &NameResolver<'_>,
+    ) {
+        self.is_changed = true;
+        if !resolver.is_inside_view() {
+            self.splices.extend(Splice::new(relation, replacement));
+        }
+        if let RangeSource::Relation { schema, name, .. } = &entry.source
+            && let Some(found) = resolver.catalog.relation(schema, name)
+        {
+            entry.oid = resolver.constant_tableoid(found);
+            entry.system_columns = resolver.needed_system_columns(found, self);
+        }
+    }
+
+    /// Returns true if the statement is known to read a column of this name, in any relation.
+    fn is_column_read(&self, column: &str) -> bool {
+        let mut reads = self.known_reads.into_iter().flatten();
+        reads.any(|read| read.columns.contains(column) || read.columns.contains("*"))
+    }
+
+    /// Returns the value of `result`. An error refuses the rewrite, unless it is already refused.
+    fn ok_or_refuse<T>(&mut self, result: Result<T, OpaqueReason>) -> Option<T> {
+        match result {
+            Ok(value) => Some(value),
+            Err(reason) => {
+                self.refusal.get_or_insert(reason);
+                None
+            }
+        }
+    }
 }
 
 /// Returns the columns that a CTE is known to have.
@@ -563,46 +579,3 @@ fn from_function_default_alias(functions: &[Node]) -> String {
         _ => UNKNOWN_ALIAS.to_owned(),
     }
 }
-
-/// Returns true if a query stops after a few rows, without having evaluated more.
-pub(crate) fn has_small_limit(select: &pb::SelectStmt) -> bool {
-    let few = |limit: &Node| match &limit.node {
-        Some(NodeEnum::AConst(value)) => {
-            matches!(&value.val, Some(pb::a_const::Val::Ival(n)) if (0..=ADVISORY_LOCKS_MAX).contains(&n.ival))
-        }
-        _ => false,
-    };
-    // An aggregate or a sort sees all rows before there is a first one.
-    let plain = |item: &Node| {
-        let Some(NodeEnum::ResTarget(target)) = &item.node else { return false };
-        match target.val.as_deref().and_then(|value| value.node.as_ref()) {
-            Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
-            Some(NodeEnum::FuncCall(call)) => {
-                parse::strings(&call.funcname).last().is_some_and(|n| n.contains("advisory"))
-            }
-            _ => false,
-        }
-    };
-    let one_subquery = match select.from_clause.as_slice() {
-        [Node { node: Some(NodeEnum::RangeSubselect(inner)) }] => {
-            match inner.subquery.as_deref().and_then(|query| query.node.as_ref()) {
-                Some(NodeEnum::SelectStmt(inner)) => inner.limit_count.as_deref().is_some_and(few),
-                _ => false,
-            }
-        }
-        _ => false,
-    };
-    let unsorted = select.sort_clause.is_empty()
-        && select.group_clause.is_empty()
-        && select.distinct_clause.is_empty()
-        && select.having_clause.is_none()
-        && select.window_clause.is_empty();
-    one_subquery
-        || unsorted
-            && select.limit_count.as_deref().is_some_and(few)
-            && select.target_list.iter().all(plain)
-}
-
-/// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
-/// few thousand for all sessions together.
-pub(crate) const ADVISORY_LOCKS_MAX: i32 = 100;

@@ -33,6 +33,7 @@ use connection::database_removed_denial;
 use created_relations::CreatedName;
 pub use delegation::VisibleColumn;
 use local_catalog::SessionLocalCatalog;
+use refresh::decision_cache_period_number;
 use rolled_back::RolledBackStatements;
 use staleness::StaleInputs;
 use state::{DatabaseState, DecisionScope, ScopeKey};
@@ -61,20 +62,6 @@ use crate::message_redaction::RedactionRules;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;
 use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::screen::ValueDetector;
-
-/// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
-const DECISION_CACHE_TTL_US: i64 = 10_000_000;
-
-/// Returns the cache period that `now` falls in. If no rule depends on time, there is a single
-/// endless period.
-fn decision_cache_period_number(state: &DatabaseState, now: Timestamp) -> i64 {
-    let policies = &state.policies;
-    // Row estimates change with the data.
-    let passes = policies.depends_on_time()
-        || policies.needs_usage_counters()
-        || policies.needs_row_estimates();
-    if passes { now.0.div_euclid(DECISION_CACHE_TTL_US) } else { 0 }
-}
 
 /// Details of the session's connection, supplied by the edge.
 #[derive(Default)]

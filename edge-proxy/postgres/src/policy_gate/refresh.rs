@@ -7,8 +7,22 @@ use writ_model::config::{ClassificationSource, ColumnClassification};
 
 use super::connection::database_removed_denial;
 use super::state::DatabaseState;
-use super::{PolicyGate, basis, decision_cache_period_number};
+use super::{PolicyGate, basis};
 use crate::policy_gate::StatementEvaluator;
+
+/// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
+const DECISION_CACHE_TTL_US: i64 = 10_000_000;
+
+/// Returns the cache period that `now` falls in. If no rule depends on time, there is a single
+/// endless period.
+pub(super) fn decision_cache_period_number(state: &DatabaseState, now: Timestamp) -> i64 {
+    let policies = &state.policies;
+    // Row estimates change with the data.
+    let passes = policies.depends_on_time()
+        || policies.needs_usage_counters()
+        || policies.needs_row_estimates();
+    if passes { now.0.div_euclid(DECISION_CACHE_TTL_US) } else { 0 }
+}
 
 /// How the inputs to a session's decisions have changed.
 #[derive(Default)]

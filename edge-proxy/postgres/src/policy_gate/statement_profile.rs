@@ -32,10 +32,12 @@ pub(super) fn build_decision(
         mask_write_backs, may_leak_via_constraint, guess_count, frees_keys, ..
     } = decided;
 
+    let reads = relations_for_audit_record(&facts.reads, masks, sensitive);
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
         kinds: facts.kinds.iter().copied().collect(),
-        reads: relations_for_audit_record(&facts.reads, masks, sensitive),
+        masked_columns: if masked { masked_columns(&reads) } else { Vec::new() },
+        reads,
         writes: relations_for_audit_record(&facts.writes, masks, sensitive),
         functions: facts.functions.iter().cloned().collect(),
         opaque: facts.opaque.iter().map(opaque_reason_to_record).collect(),
@@ -43,12 +45,8 @@ pub(super) fn build_decision(
         rules: Vec::new(),
         reason: String::new(),
         epoch: policy.epoch,
-        masked_columns: vec![],
         rewritten: rewritten.is_some(),
     };
-    if masked {
-        profile.masked_columns = masked_columns(&profile.reads);
-    }
     set_recorded_decision(&policy, &mut profile);
     let touched = touched_columns(&profile);
     // E2: columns that analysis cannot identify may be sensitive.
@@ -61,10 +59,9 @@ pub(super) fn build_decision(
     }
     // The client's values do not reach these directly, so they are added after the record has decided what to hide.
     merge_writes(&mut profile.writes, relations_for_audit_record(by_triggers, masks, sensitive));
+    let leaked_bits = masks.leaked_bits_per_changed_row(&facts);
     PostgresDecision {
-        guesses_per_row: masks
-            .leaked_bits_per_changed_row(&facts)
-            .max(u32::from(may_leak_via_constraint)),
+        guesses_per_row: leaked_bits.max(u32::from(may_leak_via_constraint)),
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),

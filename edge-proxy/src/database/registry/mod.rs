@@ -2,6 +2,7 @@
 //! sessions' statements are decided against.
 
 mod limited_logins;
+mod pre_approvals;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -18,18 +19,18 @@ use writ_edge_postgres::policy_gate::DatabaseStateSource;
 use writ_edge_postgres::policy_gate::hardening::LimitedRoles;
 use writ_edge_postgres::policy_gate::sensitivity::KnownColumns;
 use writ_edge_postgres::policy_gate::state::DatabaseState;
-use writ_edge_postgres::pre_approval::{ApprovedChange, DependencyDigests};
+use writ_edge_postgres::pre_approval::ApprovedChange;
 use writ_edge_postgres::screen::ValueDetector;
 use writ_enforcement::ApprovedTemplate;
 use writ_enforcement::usage::ledger::UsageLedger;
 use writ_model::config::{ColumnClassification, Database, EdgeConfig, LoginKind, PolicyFile};
-use writ_model::pre_approval::DigestList;
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_node::{Clock, LastContact};
 use writ_policy::Policies;
 use writ_proto::v1;
 
 use self::limited_logins::LimitedLogins;
+use self::pre_approvals::{change_from_proto, template_from_proto};
 use crate::database::ddl_tracker::DdlTracker;
 use crate::database::dry_run::DryRuns;
 use crate::database::override_bindings::OverrideBindingStore;
@@ -317,29 +318,6 @@ impl DatabaseRegistry {
     }
 }
 
-/// Converts an approved change from protobuf. Returns `None` if a newer control plane used a format
-/// that this version cannot parse.
-fn change_from_proto(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
-    let v1::ApprovedChange {
-        id,
-        principal,
-        database,
-        statements,
-        footing,
-        used,
-        usable_until_micros,
-    } = wire;
-    Some(ApprovedChange {
-        id: id.parse().ok()?,
-        principal: principal.parse().ok()?,
-        database: database.parse().ok()?,
-        statements: DigestList::from_bytes(&statements)?.0,
-        dependencies: DependencyDigests::from(&DigestList::from_bytes(&footing)?),
-        used_positions: used.into_iter().collect(),
-        usable_until: Timestamp(usable_until_micros),
-    })
-}
-
 /// Compiles a policy set on top of the default pack.
 pub fn compile_policies(files: &[PolicyFile]) -> Result<Policies, String> {
     Policies::compile(&writ_policy::with_default_pack(files)).map_err(|e| e.to_string())
@@ -587,18 +565,4 @@ impl DatabaseStateSource for DatabaseHandle {
     fn detector(&self) -> Option<Arc<dyn ValueDetector>> {
         Some(Arc::clone(&self.detector))
     }
-}
-
-/// Converts a template from protobuf. Returns `None` if this version cannot parse it.
-pub(crate) fn template_from_proto(wire: v1::ApprovedTemplate) -> Option<ApprovedTemplate> {
-    let v1::ApprovedTemplate { id, database, sql, template, usable_until_micros } = wire;
-    let (id, database, terms) =
-        (id.parse().ok()?, database.parse().ok()?, template?.try_into().ok()?);
-    Some(ApprovedTemplate {
-        id,
-        database,
-        sql,
-        terms,
-        usable_until: Timestamp(usable_until_micros),
-    })
 }

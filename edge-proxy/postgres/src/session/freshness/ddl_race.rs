@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use writ_enforcement::{CutoffReason, DiagnosticMessage, EndReason, StatementDecision};
+use writ_enforcement::{CutoffReason, EndReason, StatementDecision};
 use writ_model::facts::ValueRetention;
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
@@ -16,6 +16,7 @@ use crate::outbox::Effect;
 use crate::pre_approval::DependencyDigests;
 use crate::session::compact_timestamp::CompactTimestamp;
 use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::race_error::{RESULT_WITHHELD_MESSAGE, ddl_race_error};
 use crate::session::limits::metering::is_multi_statement_ending_tx;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
@@ -33,12 +34,6 @@ const REPLY_TO_CHECK_TIME_RATIO: u64 = 10;
 /// A result that takes this long to start is always checked, because checks are slowest exactly
 /// when DDL is running.
 const SLOW_REPLY_THRESHOLD: DurationMs = DurationMs(500);
-
-const RESULT_WITHHELD_MESSAGE: &str =
-    "result withheld: objects that the statement uses were redefined while it ran";
-const RETRY_HINT: &str = "run it again";
-const CHECK_BEFORE_RETRY_HINT: &str =
-    "its changes may have been applied; check before you run it again";
 
 /// The current treatment of server replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -578,25 +573,4 @@ fn may_leave_state_after_rollback(decision: &PostgresDecision) -> bool {
         })
     };
     decision.facts.functions.iter().any(lasts)
-}
-
-/// Returns the error that replaces a discarded result. `undone` means that the statement is rolled
-/// back.
-pub(in crate::session) fn ddl_race_error(
-    decision: &PostgresDecision,
-    undone: bool,
-) -> DiagnosticMessage {
-    let facts = &decision.facts;
-    let changes = !undone
-        && (facts.may_run_user_code() || facts.kinds.iter().any(|kind| kind.is_modifying()));
-    // Drivers retry serialization failures automatically, which is unsafe if changes may have been
-    // applied.
-    let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };
-    let mut message = DiagnosticMessage::error(
-        code,
-        RESULT_WITHHELD_MESSAGE,
-        if changes { CHECK_BEFORE_RETRY_HINT } else { RETRY_HINT },
-    );
-    message.detail = decision.diagnostic_detail(None);
-    message
 }

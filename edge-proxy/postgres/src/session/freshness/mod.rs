@@ -4,6 +4,7 @@ pub(super) mod catalog_retry;
 pub(super) mod ddl_race;
 pub(super) mod deferred_execution;
 pub(super) mod probe;
+mod race_error;
 pub(crate) mod row_descriptions;
 
 use probe::Probe;

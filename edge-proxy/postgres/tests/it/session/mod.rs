@@ -13,6 +13,7 @@ mod name_rebinding;
 mod operations;
 mod pipelines;
 mod pool_waits;
+mod pooled_deallocate;
 mod pooling;
 mod pre_approval;
 mod rate_limits;

@@ -1,0 +1,172 @@
+//! Detects the category of a column from the format of its sampled values.
+
+use std::collections::BTreeSet;
+
+use crate::column::{
+    CHECKSUM_PERCENT_MIN, CHECKSUM_VALUES_MIN, ColumnAssessment, HINTED_MATCH_PERCENT_MIN,
+    MATCH_PERCENT_MIN, WEAK_CHECK_VALUES_MIN, WORD_HEURISTIC_VALUES_MIN,
+    assessment_from_match_rate, percent_matching,
+};
+use crate::detectors::{checksums, formats, phones};
+use crate::numbers;
+use crate::tags::DataCategory;
+
+/// A value detector: the category, the test, the percentage of values that must pass, and the
+/// wording of the reason.
+type ValueRule = (DataCategory, fn(&str) -> bool, usize, &'static str);
+
+const SSN_REASON: &str = "are social security numbers";
+
+/// The value detectors, in the order in which they are tried.
+const VALUE_RULES: [ValueRule; 12] = [
+    (
+        DataCategory::Password,
+        formats::is_password_hash,
+        HINTED_MATCH_PERCENT_MIN,
+        "are password hashes",
+    ),
+    (
+        DataCategory::Key,
+        formats::has_known_credential_format,
+        HINTED_MATCH_PERCENT_MIN,
+        "are keys or tokens",
+    ),
+    (DataCategory::Email, formats::is_email, HINTED_MATCH_PERCENT_MIN, "are e-mail addresses"),
+    (DataCategory::Iban, checksums::is_iban, MATCH_PERCENT_MIN, "are IBANs with a valid checksum"),
+    (DataCategory::NationalId, formats::is_ssn, MATCH_PERCENT_MIN, SSN_REASON),
+    (DataCategory::Phone, formats::is_phone, MATCH_PERCENT_MIN, "are telephone numbers"),
+    (DataCategory::Address, formats::is_street_address, 60, "are postal addresses"),
+    (DataCategory::Diagnosis, formats::is_icd_10_code, CHECKSUM_PERCENT_MIN, "are diagnosis codes"),
+    (DataCategory::Password, formats::is_plaintext_password, 70, "are plaintext passwords"),
+    (
+        DataCategory::BankAccount,
+        checksums::is_aba_routing_number,
+        CHECKSUM_PERCENT_MIN,
+        "are bank routing numbers",
+    ),
+    (DataCategory::Key, formats::is_random_token, CHECKSUM_PERCENT_MIN, "are long random tokens"),
+    (DataCategory::HealthRecord, formats::is_blood_group, CHECKSUM_PERCENT_MIN, "are blood groups"),
+];
+
+/// Detects categories that can be recognized from the values alone.
+pub(crate) fn detect_by_value(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
+    let distinct = values.iter().collect::<BTreeSet<_>>().len();
+    let checked = detect_payment_cards(hint, values)
+        .or_else(|| numbers::detect_by_format(hint, values))
+        .or_else(|| numbers::detect_national_ids_in_text(hint, values));
+    if checked.is_some() {
+        return checked;
+    }
+    for (kind, test, least, what) in VALUE_RULES {
+        let found = percent_matching(values, test);
+        // The dashes of a social security number are distinctive. The other formats need enough
+        // distinct values.
+        let weak = what != SSN_REASON
+            && matches!(
+                kind,
+                DataCategory::Diagnosis
+                    | DataCategory::HealthRecord
+                    | DataCategory::BankAccount
+                    | DataCategory::NationalId
+            );
+        let proven = match kind {
+            DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKSUM_VALUES_MIN,
+            _ => distinct >= WEAK_CHECK_VALUES_MIN,
+        };
+        if found >= least && (!weak || hint == Some(kind) || proven) {
+            return Some(assessment_from_match_rate(kind, found, what, hint));
+        }
+    }
+    detect_mixed_format_phones(hint, values)
+        .or_else(|| detect_national_phones(hint, values))
+        .or_else(|| detect_postal_addresses(hint, values))
+        .or_else(|| detect_ip_addresses(hint, values))
+}
+
+/// Detects phone numbers in mixed formats: some values are unambiguous, and nearly all are
+/// plausible.
+fn detect_mixed_format_phones(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
+    let clear = percent_matching(values, formats::is_phone);
+    let possible = percent_matching(values, formats::is_plausible_phone);
+    (values.len() >= WORD_HEURISTIC_VALUES_MIN
+        && clear >= HINTED_MATCH_PERCENT_MIN
+        && possible >= CHECKSUM_PERCENT_MIN)
+        .then(|| {
+            assessment_from_match_rate(
+                DataCategory::Phone,
+                possible,
+                "are or may be telephone numbers",
+                hint,
+            )
+        })
+}
+
+/// Detects phone numbers that have no distinctive format but are valid in one country's numbering
+/// plan.
+fn detect_national_phones(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let found = phones::national_phone_percent(values, formats::is_phone)?;
+    Some(assessment_from_match_rate(
+        DataCategory::Phone,
+        found,
+        "are valid telephone numbers of one country",
+        hint,
+    ))
+}
+
+/// Detects postal addresses: some values are unambiguous, and nearly all have the form of an
+/// address.
+fn detect_postal_addresses(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
+    let clear = percent_matching(values, formats::is_street_address);
+    let form = percent_matching(values, |v| {
+        formats::is_street_address(v) || formats::has_address_format(v)
+    });
+    (values.len() >= WORD_HEURISTIC_VALUES_MIN && clear >= 20 && form >= CHECKSUM_PERCENT_MIN).then(
+        || {
+            assessment_from_match_rate(
+                DataCategory::Address,
+                form,
+                "have the form of postal addresses",
+                hint,
+            )
+        },
+    )
+}
+
+pub(crate) fn detect_payment_cards(
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> Option<ColumnAssessment> {
+    let valid = percent_matching(values, checksums::is_card_number);
+    let distinct = values.iter().collect::<BTreeSet<_>>().len();
+    let checked = percent_matching(values, checksums::passes_card_luhn);
+    // Rare schemes have their own prefixes, but most numbers in a real column belong to common
+    // schemes.
+    let proven = checked >= CHECKSUM_PERCENT_MIN && valid >= 60 && distinct >= CHECKSUM_VALUES_MIN;
+    if proven || (hint == Some(DataCategory::Card) && valid >= HINTED_MATCH_PERCENT_MIN) {
+        return Some(assessment_from_match_rate(
+            DataCategory::Card,
+            checked,
+            "are card numbers with a valid checksum",
+            hint,
+        ));
+    }
+    None
+}
+
+fn detect_ip_addresses(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let found = percent_matching(values, |v| formats::largest_ip_octet(v).is_some());
+    // `10.2.14.0` could be a version number. The parts of a version are usually small.
+    let large = values.iter().filter_map(|v| formats::largest_ip_octet(v)).any(|octet| octet > 99);
+    let networks = percent_matching(values, formats::is_network_range) >= MATCH_PERCENT_MIN;
+    (found >= CHECKSUM_PERCENT_MIN && !networks && (large || hint == Some(DataCategory::Ip)))
+        .then(|| assessment_from_match_rate(DataCategory::Ip, found, "are IP addresses", hint))
+}
