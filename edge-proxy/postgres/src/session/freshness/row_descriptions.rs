@@ -59,11 +59,20 @@ impl FreshnessTracker {
         gate: &impl Gate,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        if header.tag != b'T' {
-            return false;
-        }
-        let Some(whole) = rest.get(..header.total_len) else { return false };
-        let body = frame::body(whole);
+        header.tag == b'T'
+            && rest
+                .get(..header.total_len)
+                .is_some_and(|whole| self.check_row_description(frame::body(whole), gate, cx))
+    }
+
+    // Not inlined, so that the caller's test of the tag is.
+    #[inline(never)]
+    fn check_row_description(
+        &mut self,
+        body: &[u8],
+        gate: &impl Gate,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
         let known = self.checked_descriptions.as_deref();
         !known.is_some_and(|known| known.contains(body, gate.version()))
             && self.check_uncached_row_description(body, gate, cx)

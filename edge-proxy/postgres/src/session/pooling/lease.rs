@@ -336,6 +336,18 @@ impl ConnectionLease {
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) {
+        if facts.changes_prepared_statements() {
+            self.sync_changed_statement_names(facts, protocol, cx);
+        }
+    }
+
+    #[cold]
+    fn sync_changed_statement_names(
+        &mut self,
+        facts: &StatementFacts,
+        protocol: &mut ProtocolState,
+        cx: &mut StepContext<'_>,
+    ) {
         for name in prepared_names_in(facts) {
             let name = name.as_bytes();
             match protocol.prepared.statements.get(name).cloned() {
