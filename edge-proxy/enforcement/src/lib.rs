@@ -8,7 +8,6 @@
 mod admission;
 mod approval;
 mod authorization;
-mod connect_cache;
 mod decision;
 mod diagnostic;
 mod end_reason;
@@ -34,8 +33,8 @@ pub use approval::{
     ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate, ApproverView,
     ChangeSubmission,
 };
+pub use authorization::connect_cache::ConnectCache;
 pub use authorization::{Authorization, ConnectingClient, PolicyInputs, STALE_CONFIGURATION_RULE};
-pub use connect_cache::ConnectCache;
 pub use decision::{
     DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
 };

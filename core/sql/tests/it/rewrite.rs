@@ -15,7 +15,7 @@ fn a_masked_table_is_replaced_by_a_masking_subquery() {
     check(
         "SELECT ssn FROM customers c WHERE id = 1",
         expect![
-            "SELECT ssn FROM (SELECT id, name, '***@***.***'::varchar(40) AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) c WHERE id = 1"
+            "SELECT ssn FROM (SELECT id, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn FROM public.customers) c WHERE id = 1"
         ],
     );
     check(
@@ -51,13 +51,13 @@ fn a_mask_on_a_partition_applies_to_reads_of_its_parent() {
     check(
         "SELECT token, at FROM ONLY events_old",
         expect![
-            "SELECT token, at FROM (SELECT id, CASE WHEN token IS NULL THEN NULL::text ELSE '***'::text END AS token, at FROM ONLY public.events_old) events_old"
+            "SELECT token, at FROM (SELECT CASE WHEN token IS NULL THEN NULL::text ELSE '***'::text END AS token, at FROM ONLY public.events_old) events_old"
         ],
     );
     check(
         "SELECT token FROM events",
         expect![
-            "SELECT token FROM (SELECT id, CASE WHEN token IS NULL THEN NULL::text ELSE '***'::text END AS token, at FROM public.events) events"
+            "SELECT token FROM (SELECT CASE WHEN token IS NULL THEN NULL::text ELSE '***'::text END AS token FROM public.events) events"
         ],
     );
     check("SELECT token FROM ONLY events", expect!["unchanged"]);
@@ -78,7 +78,7 @@ fn the_rewrite_preserves_quoted_identifiers() {
     check(
         "SELECT \"Sec ret\" FROM \"Odd \"\"Table\"",
         expect![[
-            r#"SELECT "Sec ret" FROM (SELECT id, CASE WHEN "Sec ret" IS NULL THEN NULL::text ELSE '***'::text END AS "Sec ret" FROM public."Odd ""Table") "Odd ""Table""#
+            r#"SELECT "Sec ret" FROM (SELECT CASE WHEN "Sec ret" IS NULL THEN NULL::text ELSE '***'::text END AS "Sec ret" FROM public."Odd ""Table") "Odd ""Table""#
         ]],
     );
 }
@@ -115,7 +115,9 @@ fn sql_that_reads_no_masked_column_is_rewritten_only_as_a_precaution() {
         let found = found.expect(text);
         assert!(found.rewrite == writ_sql::Rewrite::Unchanged || found.is_precaution, "{text}");
     }
-    let unused = outcome("SELECT id, name FROM customers", &NameContext::default());
+    let unnamed = outcome("SELECT id, name FROM customers", &NameContext::default());
+    assert_eq!(unnamed, "SELECT id, name FROM (SELECT id, name FROM public.customers) customers");
+    let unused = outcome("SELECT a FROM customers c (a)", &NameContext::default());
     assert!(unused.contains("'***-*'::varchar(5) AS ssn"), "{unused}");
 }
 

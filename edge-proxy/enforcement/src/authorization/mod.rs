@@ -1,5 +1,7 @@
 //! Decides whether a principal may have a session, and checks that again when the configuration changes.
 
+pub(crate) mod connect_cache;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use writ_model::{
 use writ_policy::session::{PolicyContext, SessionRules, builtin_denial, mapped_role};
 use writ_policy::{Policies, PolicySubject, RequestContext};
 
-use crate::connect_cache::ConnectCache;
+use crate::authorization::connect_cache::ConnectCache;
 use crate::usage::accounts::UsageAccounts;
 use crate::usage::ledger::UsageLedger;
 
