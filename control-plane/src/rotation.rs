@@ -158,9 +158,11 @@ impl KeyRotator {
         }
         members.remove(&self.connector.identity.id);
         let send = members.iter().map(async |(id, address)| {
-            let sent =
-                tokio::time::timeout(KEY_INSTALL_TIMEOUT, self.send_keys(*id, address, stored))
-                    .await;
+            let sent = tokio::time::timeout(
+                KEY_INSTALL_TIMEOUT,
+                self.send_keys_to_peer(*id, address, stored),
+            )
+            .await;
             let sent = sent.unwrap_or_else(|_| Err("it did not answer".to_owned()));
             sent.map_err(|reason| RotationError::Node { id: *id, reason })
         });
@@ -168,7 +170,7 @@ impl KeyRotator {
         Ok(install_staged_keys(&self.connector.keys, self.leader.watch_state(), stored).await?)
     }
 
-    async fn send_keys(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
+    async fn send_keys_to_peer(&self, id: u64, address: &str, stored: &[u8]) -> Result<(), String> {
         let request = v1::InstallKeysRequest {
             call: Some(self.connector.call_header(id)),
             keys: stored.to_vec(),

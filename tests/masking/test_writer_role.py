@@ -309,7 +309,7 @@ def test_permitted_maintenance_runs_on_the_main_login_outside_a_transaction(dev)
         assert connection.execute(WHO).fetchone() == ("shop_writer",)
 
 
-def test_maintenance_reveals_no_masked_value(dev):
+def test_view_refresh_and_analyze_reveal_no_masked_value(dev):
     dev.direct("CREATE TABLE picks (n int); CREATE MATERIALIZED VIEW picked AS SELECT id, ssn FROM customers JOIN picks ON n = id;"
                "CREATE UNIQUE INDEX ON picked (id); INSERT INTO picks VALUES (1), (1);"
                "CREATE MATERIALIZED VIEW guessed AS SELECT id FROM customers JOIN picks ON ssn LIKE n || '%'")

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_console_url_is_an_https_origin() {
+    fn console_url_must_be_an_https_or_loopback_origin() {
         assert_eq!(
             parse_origin("console_url", "https://Writ.example.com:443/"),
             Ok("https://writ.example.com".to_owned())

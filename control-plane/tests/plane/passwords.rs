@@ -66,7 +66,7 @@ async fn password_keys_reach_edges_but_are_not_logged_in_plaintext() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_receive_only_the_passwords_of_their_environment() {
+async fn edges_receive_only_the_login_verifiers_of_their_environment() {
     let world = World::new().await;
     world.add_shop().await;
     world.person("service:batch", &[], "").await;

@@ -58,7 +58,7 @@ pub(crate) fn decide(
             request_approval(state, actor, at, id, request)
         }
         ApprovalCommand::RunOfChange { change, place, places_after, request } => {
-            let (edge, _) = require_serving_edge(state, actor, request)?;
+            let (edge, _) = require_environment_edge(state, actor, request)?;
             check_request(request)?;
             let position =
                 ChangePosition { change, number: *place, following_count: *places_after };
@@ -117,7 +117,7 @@ pub(crate) fn decide(
 }
 
 /// Returns the calling edge, or an error unless it serves the request's environment.
-fn require_serving_edge<'s, 'a>(
+fn require_environment_edge<'s, 'a>(
     state: &'s ControlState,
     actor: &'a ActorName,
     request: &ApprovalRequest,
@@ -139,7 +139,7 @@ fn request_approval(
     id: &ApprovalId,
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
-    let (edge, _) = require_serving_edge(state, actor, request)?;
+    let (edge, _) = require_environment_edge(state, actor, request)?;
     let who = WaitingSession::from_request(edge, request);
     if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
         if join::is_same_request(&known.request, &seat.who, request) {

@@ -43,7 +43,7 @@ impl ControlState {
     /// Returns true if `id` is an administrator with an account at an identity provider,
     /// or with a login key that is valid or expired less than a day ago. Key expiry is not an
     /// event, so its grace period is applied here.
-    fn is_active_admin(&self, id: &PrincipalId, at: Timestamp) -> bool {
+    fn is_admin_with_login(&self, id: &PrincipalId, at: Timestamp) -> bool {
         let keys = self.credentials.keys.get(id).map_or(&[][..], Vec::as_slice);
         let has_key = keys.iter().any(|key| is_within_admin_grace_period(key.expires_at, at));
         self.is_member(id, &[GROUP_ADMINS])
@@ -68,7 +68,7 @@ impl ControlState {
             .filter(move |(_, since)| is_within_admin_grace_period(**since, at))
             .map(|(id, _)| id);
         let users = self.credentials.keys.keys().chain(self.credentials.federation.accounts.keys());
-        let now = users.filter(move |id| self.is_active_admin(id, at));
+        let now = users.filter(move |id| self.is_admin_with_login(id, at));
         remembered.chain(now).collect::<std::collections::BTreeSet<_>>().len() > 1
     }
 }
@@ -100,7 +100,7 @@ pub(crate) fn record_admin_status(
     is_first: bool,
 ) {
     let (administers, logged_in) =
-        (is_first || state.is_active_admin(id, at), state.has_ever_logged_in(id));
+        (is_first || state.is_admin_with_login(id, at), state.has_ever_logged_in(id));
     let UserHistory { administrators, people, rule } = &mut state.remembered;
     administrators.retain(|_, since| is_within_admin_grace_period(*since, at));
     if administers && rule.is_none() {

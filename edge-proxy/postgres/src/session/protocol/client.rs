@@ -522,7 +522,7 @@ impl FreshnessTracker {
             || !facts.writes.is_empty()
             // The server replans a prepared statement with the names in effect when it runs.
             || !facts.executes.is_empty()
-            || self.may_use_unlisted_relations(facts, gate);
+            || self.facts_may_omit_relations(facts, gate);
         facts.statements > 1
             && uses_names
             && facts.session.contains(&SessionEffect::TransactionEnd)
@@ -532,7 +532,7 @@ impl FreshnessTracker {
     /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
     /// relations that it creates itself, and temporary relations, whose names resolve to other
     /// relations once they are dropped.
-    fn may_use_unlisted_relations(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
+    fn facts_may_omit_relations(&self, facts: &StatementFacts, gate: &impl Gate) -> bool {
         use StatementKind as K;
         let uses_none =
             |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);

@@ -106,7 +106,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             .or(cleared);
         let body = cleared.as_deref().unwrap_or(body);
         let hides =
-            self.session.protocol.check_error_for_sensitive_row(body, &self.session.gate, cx);
+            self.session.protocol.must_redact_row_else_note_read(body, &self.session.gate, cx);
         match refusal {
             Some(message) => {
                 message.write_encoded(self.session.protocol.charset, b'E', &mut cx.out.to_client)
@@ -138,7 +138,7 @@ impl ProtocolState {
 
     /// Returns true if a constraint violation quotes a row or key of a relation that has masked or
     /// forbidden columns (E3). A row that the client will see counts as read.
-    fn check_error_for_sensitive_row(
+    fn must_redact_row_else_note_read(
         &self,
         body: &[u8],
         gate: &impl Gate,
