@@ -11,6 +11,7 @@ import re
 import subprocess
 import threading
 
+import psycopg2
 import pytest
 
 from corpus.wire import Url, Wire, bind, cstring, execute, first_error, message, parse
@@ -27,7 +28,6 @@ POLICY = '''@id("test.opaque") permit (principal, action == Action::"RunOpaque",
 SCHEMA = """
 CREATE TABLE changes (id serial, n int); CREATE TABLE pairs (n int UNIQUE DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE watched (n int); CREATE TABLE near (n int); CREATE SEQUENCE counter;
-CREATE TABLE resets (n int, m bigint DEFAULT setval('counter', 5));
 CREATE FOREIGN TABLE far (n int) SERVER here OPTIONS (table_name 'near'); CREATE VIEW far_view AS TABLE far;
 CREATE TABLE parts (n int) PARTITION BY LIST (n);
 CREATE FOREIGN TABLE far_part PARTITION OF parts DEFAULT SERVER here OPTIONS (table_name 'near');
@@ -181,29 +181,36 @@ def test_transaction_of_ordinary_writes_syncs_once_at_commit(dev, disk):
 
 
 @pytest.mark.parametrize("write", [
-    *(f"INSERT INTO {table} VALUES (1)" for table in ("far", "far_view", "parts", "copied_far", "copied_checked", "resets", "watched")),
+    *(f"INSERT INTO {table} VALUES (1)" for table in ("far", "far_view", "parts", "copied_far", "copied_checked", "watched")),
     "INSERT INTO near VALUES (setval('counter', 7))", "CREATE TEMP TABLE scratch (n int)", "DO 'BEGIN END'",
 ])
 def test_write_that_is_not_ordinary_syncs_before_it_runs(dev, disk, write):
     assert disk.syncs_of(connect(dev), "BEGIN", write, "ROLLBACK") == [0, 1, 0]
 
 
-def test_cached_write_syncs_first_once_its_trigger_reaches_a_foreign_table(dev, disk):
+@pytest.mark.parametrize("create, drop", [
+    ("CREATE TRIGGER copy AFTER INSERT ON near FOR EACH ROW WHEN (NEW.n = 2) EXECUTE FUNCTION copy_far()", "DROP TRIGGER copy ON near"),
+    ("ALTER TABLE near ALTER n SET DEFAULT setval('counter', 5)", "ALTER TABLE near ALTER n DROP DEFAULT"),
+    ("CREATE DOMAIN d AS bigint DEFAULT setval('counter', 5); ALTER TABLE near ADD m d", "DROP DOMAIN d CASCADE"),
+])
+def test_cached_write_syncs_first_while_stored_code_can_survive_a_rollback(dev, disk, create, drop):
     wire, statements = connect(dev), ("BEGIN", "INSERT INTO copied_near VALUES (1)", "COMMIT")
     assert disk.syncs_of(wire, *statements) == [0, 0, 1]
-    dev.direct("CREATE TRIGGER copy AFTER INSERT ON near FOR EACH ROW WHEN (NEW.n = 2) EXECUTE FUNCTION copy_far()")
-    until("the new trigger", lambda: disk.syncs_of(wire, *statements) == [0, 1, 0], interval=0.5)
+    for change, expected in ((create, [0, 1, 0]), (drop, [0, 0, 1])):
+        dev.direct(change)
+        until(change, lambda: disk.syncs_of(wire, *statements) == expected, interval=0.2)
 
 
 def test_failed_sync_rolls_the_transaction_back_with_58000(dev, disk):
-    first, second = connect(dev), connect(dev)
+    sessions = [dev.connect("ADMIN", autocommit=False) for _ in range(2)]
     disk.set_mode("fail")
-    for wire in (first, second):
-        assert disk.syncs_of(wire, "BEGIN", WRITE.format(n=-1)) == [0, 0]
-    for wire in (first, second):
-        with contextlib.suppress(OSError):
-            wire.query("COMMIT")
-        assert first_error(wire.messages).startswith("58000")
+    for _, cursor in sessions:
+        cursor.execute(WRITE.format(n=-1))
+    sessions[0][1].execute("SAVEPOINT keeps_locks")
+    for connection, _ in sessions:
+        with pytest.raises(psycopg2.Error) as failed:
+            connection.commit()
+        assert failed.value.pgcode == "58000"
     until("the rollbacks", lambda: dev.direct("SELECT count(*) FROM pg_locks WHERE relation = 'changes'::regclass") == "0")
     assert dev.direct("SELECT count(*) FROM changes WHERE n = -1") == "0"
     disk.lose_power()

@@ -207,6 +207,9 @@ pub struct ImplicitCode {
     pub domains: Vec<UserDomain>,
     /// Functions that run implicitly when a relation is used.
     pub hooks: Vec<RelationHook>,
+    /// The volatile built-in functions that any default, constraint, trigger condition or row policy calls.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volatile_built_ins: Vec<u32>,
     /// Columns that generated columns and row security policies read.
     pub dependences: Vec<ColumnDependency>,
     /// Constraints that can reveal data.

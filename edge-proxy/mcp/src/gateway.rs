@@ -193,6 +193,8 @@ pub struct Completed {
 pub enum Failed {
     /// The statement was refused or rolled back. The session is still usable.
     Rejected(Refusal),
+    /// Like `Rejected`, but the statement changed too many rows, and its next run is held for approval.
+    NeedsApproval(Refusal),
     /// The session ended, so the statement's effect is unknown.
     Lost(Refusal),
 }

@@ -335,7 +335,9 @@ impl Tools {
             let own = idle.entry(key).or_default();
             own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
         }
-        let rows = result.map_err(|(Failed::Rejected(it) | Failed::Lost(it))| it)?.rows;
+        let rows = result
+            .map_err(|(Failed::Rejected(it) | Failed::NeedsApproval(it) | Failed::Lost(it))| it)?
+            .rows;
         let advice = json!({ "next_step": "this is only a part of the result; filter, aggregate, or select fewer or shorter columns" });
         Ok(if rows.truncated { rows.to_output().with_fields(advice) } else { rows.to_output() })
     }

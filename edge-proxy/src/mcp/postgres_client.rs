@@ -15,6 +15,7 @@ use writ_edge_mcp::gateway::{
 };
 use writ_enforcement::CancelRequest;
 use writ_model::Secret;
+use writ_model::approval::RUN_AGAIN_HINT;
 
 use crate::supervision::SessionServices;
 
@@ -134,7 +135,7 @@ impl PostgresClient {
                 }
                 b'E' => error = error.or_else(|| Some(Diagnostic(&body).to_refusal())),
                 // The transaction commits at Sync, so only now is the outcome certain.
-                b'Z' => return Ok(error.map_or(Ok(completed), |it| Err(Failed::Rejected(it)))),
+                b'Z' => return Ok(error.map_or(Ok(completed), |it| Err(classify_rejection(it)))),
                 _ => {}
             }
         }
@@ -275,5 +276,12 @@ impl Diagnostic<'_> {
             Some(rules) => refusal.with_deciding_rules(&rules),
             None => refusal,
         }
+    }
+}
+
+fn classify_rejection(refusal: Refusal) -> Failed {
+    match !refusal.rule.is_empty() && refusal.next_step.starts_with(RUN_AGAIN_HINT) {
+        true => Failed::NeedsApproval(refusal),
+        false => Failed::Rejected(refusal),
     }
 }

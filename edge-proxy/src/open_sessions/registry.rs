@@ -53,6 +53,8 @@ pub enum SessionEvent {
     Recheck,
     /// The time that a `Recheck` left to a short write is over.
     GraceEnded,
+    /// The session ends, because its audit records cannot be synced.
+    SyncFailed,
     /// A principal terminated the session, or the control plane removed the edge.
     Killed(Arc<TerminationNotice>),
     /// The edge is draining or shutting down. The session should end as soon as it is idle.

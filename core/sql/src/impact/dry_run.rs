@@ -76,6 +76,8 @@ impl DryRunScope {
             "SELECT FROM pg_trigger WHERE tgrelid = {written} AND tgqual{advances} \
              UNION ALL SELECT FROM pg_constraint WHERE conrelid = {written} AND conbin{advances} \
              UNION ALL SELECT FROM pg_attrdef WHERE adrelid = {defaulted} AND adbin{advances} \
+             UNION ALL SELECT FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = {defaulted} AND typdefaultbin{advances} \
+             UNION ALL SELECT FROM pg_attribute JOIN pg_constraint ON contypid = atttypid WHERE attrelid = {written} AND NOT attisdropped AND conbin{advances} \
              UNION ALL SELECT FROM pg_attribute WHERE attrelid = {defaulted} AND attidentity <> ''"
         );
         vec![
@@ -136,7 +138,14 @@ pub fn is_undone_by_rollback(
     let check = || {
         let masks = &ColumnMasks::default();
         let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
-        let is_undone = check.check_statement(facts, None).is_ok();
+        // PostgreSQL records no dependency on a built-in function, so any write may reach these.
+        let mut stored = catalog
+            .implicit_code()
+            .volatile_built_ins
+            .iter()
+            .map(|oid| catalog.function_by_oid(*oid));
+        let is_undone = stored.all(|it| it.is_some_and(|it| check.is_compiled_call_undone(it)))
+            && check.check_statement(facts, None).is_ok();
         Ok((!check.is_too_deep).then_some(is_undone))
     };
     facts.opaque.is_empty()
@@ -307,7 +316,7 @@ impl<'c> RollbackCheck<'c> {
         };
         match function.name.as_str() {
             "pg_notify" | "current_setting" | "uuidv4" | "uuidv7" => true,
-            "nextval" => !self.is_dry_run,
+            "nextval" | "currval" | "lastval" => !self.is_dry_run,
             // In a dry run, an extension's trigger could use masked values.
             _ => {
                 builtin_functions::only_computes_or_reads(function)

@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use writ_model::approval::RUN_AGAIN_HINT;
 use writ_model::delegation::LIFETIME_MAX;
 use writ_model::{DurationMs, SessionChannel, SessionId, Timestamp};
 
@@ -145,19 +144,16 @@ impl Changes {
         let on_held = |id: &str| drop(attempt.state.send_replace(ChangeState::Held(id.to_owned())));
         let running = async {
             match connection.run(sql, 0, &on_held).await {
-                // The statement changed too many rows and was rolled back. Its next run is held.
-                Err(Failed::Rejected(it))
-                    if !it.rule.is_empty() && it.next_step.starts_with(RUN_AGAIN_HINT) =>
-                {
-                    connection.run(sql, 0, &on_held).await
-                }
+                Err(Failed::NeedsApproval(_)) => connection.run(sql, 0, &on_held).await,
                 result => result,
             }
         };
         let result = tokio::select! { result = running => result, never = cancelling => never };
         match result {
             Ok(completed) => ChangeState::Done(completed),
-            Err(Failed::Rejected(refusal)) => ChangeState::NotRun(refusal),
+            Err(Failed::Rejected(refusal) | Failed::NeedsApproval(refusal)) => {
+                ChangeState::NotRun(refusal)
+            }
             Err(Failed::Lost(refusal)) => {
                 match self.state_from_control_plane(caller, &handle.session).await {
                     ChangeState::NotRun(_) => ChangeState::NotRun(refusal),

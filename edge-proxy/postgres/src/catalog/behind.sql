@@ -144,17 +144,6 @@
         SELECT t.tgrelid, 'trigger', 0::pg_catalog.int2, t.tgargs, t.tgfoid
         FROM pg_catalog.pg_trigger AS t WHERE NOT t.tgisinternal
         UNION
-        SELECT s.relation, 'write', 0::pg_catalog.int2, NULL, 1576::pg_catalog.oid AS setval
-        FROM (
-          SELECT x.adrelid AS relation, x.adbin AS expression FROM pg_catalog.pg_attrdef AS x
-          UNION ALL SELECT k.conrelid, k.conbin FROM pg_catalog.pg_constraint AS k
-            WHERE k.conrelid OPERATOR(pg_catalog.<>) 0::pg_catalog.oid
-          UNION ALL SELECT t.tgrelid, t.tgqual FROM pg_catalog.pg_trigger AS t
-          UNION ALL SELECT p.polrelid, p.polqual FROM pg_catalog.pg_policy AS p
-          UNION ALL SELECT p.polrelid, p.polwithcheck FROM pg_catalog.pg_policy AS p
-        ) AS s
-        WHERE s.expression::pg_catalog.text OPERATOR(pg_catalog.~) 'funcid (1576|1765) '::pg_catalog.text
-        UNION
         SELECT r.ev_class, 'rule', 0::pg_catalog.int2, NULL, 0::pg_catalog.oid
         FROM pg_catalog.pg_rewrite AS r
         WHERE r.rulename OPERATOR(pg_catalog.<>) '_RETURN'::pg_catalog.name
@@ -168,6 +157,22 @@
         WHERE e.evtenabled OPERATOR(pg_catalog.<>) 'D'::pg_catalog."char"
           AND e.evtevent OPERATOR(pg_catalog.<>) 'login'::pg_catalog.name
       ) AS h),
+    'volatile_built_ins', ARRAY(
+      SELECT f.oid::pg_catalog.int8 FROM pg_catalog.pg_proc AS f
+      WHERE f.provolatile OPERATOR(pg_catalog.=) 'v'::pg_catalog."char"
+        AND f.oid OPERATOR(pg_catalog.<) 16384::pg_catalog.oid
+        AND f.oid OPERATOR(pg_catalog.=) ANY (ARRAY(
+          SELECT DISTINCT (pg_catalog.regexp_matches(s.expression::pg_catalog.text, 'funcid ([0-9]{1,5}) ', 'g'))[1]::pg_catalog.oid
+          FROM (
+            SELECT x.adbin AS expression FROM pg_catalog.pg_attrdef AS x
+            UNION ALL SELECT k.conbin FROM pg_catalog.pg_constraint AS k
+            UNION ALL SELECT y.typdefaultbin FROM pg_catalog.pg_type AS y
+            UNION ALL SELECT p.proargdefaults FROM pg_catalog.pg_proc AS p
+            UNION ALL SELECT t.tgqual FROM pg_catalog.pg_trigger AS t
+            UNION ALL SELECT p.polqual FROM pg_catalog.pg_policy AS p
+            UNION ALL SELECT p.polwithcheck FROM pg_catalog.pg_policy AS p
+          ) AS s))
+      ORDER BY 1),
     'triggers', (
       SELECT COALESCE(pg_catalog.json_agg(pg_catalog.json_build_array(
           t.tgrelid::pg_catalog.int8, t.tgfoid::pg_catalog.int8,

@@ -21,6 +21,8 @@ pub(super) struct ImplicitCodeJson {
     domains: Vec<(String, String, Vec<u32>, Vec<u32>)>,
     hooks: Vec<HookRow>,
     #[serde(default)]
+    volatile_built_ins: Vec<u32>,
+    #[serde(default)]
     triggers: Vec<(u32, u32, u8, Vec<i16>)>,
     dependences: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
@@ -129,6 +131,7 @@ impl ImplicitCodeJson {
                 .map(|(name, base, functions, types)| UserDomain { name, base, functions, types })
                 .collect(),
             hooks: self.hooks.into_iter().map(hook_from_row).collect::<Result<_, _>>()?,
+            volatile_built_ins: self.volatile_built_ins,
             dependences: self
                 .dependences
                 .into_iter()

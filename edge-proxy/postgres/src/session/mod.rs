@@ -28,7 +28,7 @@ use protocol::replies::CopyInState;
 use writ_audit::{ProtocolKind, SessionProfile};
 use writ_enforcement::{ApprovalUpdate, DiagnosticMessage, EndReason, Enforcer, Engine, Journal};
 use writ_model::sqlstate::{self, SqlState};
-use writ_model::{SessionId, Timestamp};
+use writ_model::{SessionId, Timestamp, Verdict};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::{Effect, Outbox};
@@ -237,6 +237,16 @@ impl<G: Gate> Session<G> {
     /// resume a waiting statement.
     pub fn on_durable(&mut self, seq: u64) {
         self.enforcer.recorder.on_durable(seq);
+    }
+
+    /// Reports that the journal has failed and accepts no more records. Returns true if the waiting statement will be
+    /// refused in the next [`Session::on_client`]. Otherwise it needed an approval, and the caller must end the session.
+    pub fn on_sync_failed(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let waiting = self.enforcer.admission.statement_awaiting_durability();
+        let is_allowed =
+            waiting.is_some_and(|(_, run)| run.decision.policy.verdict == Verdict::Allow);
+        self.abandon_admission("the audit spool failed", cx);
+        is_allowed
     }
 
     /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client_bytes`] afterwards.

@@ -11,7 +11,7 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, estimate_rows_without_values};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
-use crate::supervision::{DRAINED_MESSAGE, shutdown_error};
+use crate::supervision::{DRAINED_MESSAGE, audit_sync_failed_error, shutdown_error};
 use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
 
@@ -52,6 +52,19 @@ impl SessionTask {
             self.supervisor.send_event_after_delay(2 * OUTCOME_WAIT_MAX, SessionEvent::Kill);
         } else {
             self.finish_closing();
+        }
+    }
+
+    /// Fails the waiting statement with an ordinary error, and ends the session a moment later. Some drivers discard the
+    /// SQLSTATE of a fatal error, so the client could not tell that nothing was committed.
+    pub(super) fn on_sync_failed(&mut self) {
+        let now = self.supervisor.now();
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
+        match self.session.on_sync_failed(&mut cx) {
+            true => self
+                .supervisor
+                .send_event_after_delay(Duration::from_secs(1), SessionEvent::SyncFailed),
+            false => self.on_event(SessionEvent::SyncFailed),
         }
     }
 
@@ -110,6 +123,9 @@ impl SessionTask {
                 }
             }
             SessionEvent::GraceEnded => self.close_if_access_lost(),
+            SessionEvent::SyncFailed => {
+                self.begin_closing(audit_sync_failed_error(), EndReason::Unavailable)
+            }
             SessionEvent::Drain => self.supervisor.draining = true,
             SessionEvent::Resume => self.supervisor.draining = false,
             SessionEvent::Kill if self.supervisor.closing.is_some() => {

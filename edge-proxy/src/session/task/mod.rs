@@ -21,9 +21,7 @@ use crate::refusal::ClientRefusal;
 use crate::session::main_login::{ConnectResult, MainLoginLink};
 use crate::spool::journal::SpoolJournal;
 use crate::stream::ClientStream;
-use crate::supervision::{
-    DRAINED_MESSAGE, SessionSummary, SessionSupervisor, audit_sync_failed_error,
-};
+use crate::supervision::{DRAINED_MESSAGE, SessionSummary, SessionSupervisor};
 use crate::telemetry::SessionWaits;
 use crate::upstream::buffering::buffer_pool::acquire_buffer;
 use crate::upstream::buffering::buffered_peer::{BufferedPeer, FailedPeer, poll_io};
@@ -176,9 +174,7 @@ impl SessionTask {
             SessionWakeup::Acquired(acquired) => self.on_pool_acquire_result(*acquired),
             SessionWakeup::MainLogin(connected) => self.on_main_login_connected(*connected),
             SessionWakeup::Durable(seq) => self.session.on_durable(seq),
-            SessionWakeup::SyncFailed => {
-                self.begin_closing(audit_sync_failed_error(), EndReason::Unavailable)
-            }
+            SessionWakeup::SyncFailed => self.on_sync_failed(),
             SessionWakeup::Event(event) => self.on_event(event),
         }
         self.enforce_buffer_budget();

@@ -44,7 +44,7 @@ impl BlockChanges {
 impl ReplyTracker {
     /// Returns true if a statement that is forwarded now either runs inside a block or does not run.
     pub(crate) fn is_inside_transaction_block(&self) -> bool {
-        (self.transaction == TransactionStatus::Open && !self.block.may_have_ended)
+        (self.transaction != TransactionStatus::Idle && !self.block.may_have_ended)
             || self.block.is_open_in_series
     }
 

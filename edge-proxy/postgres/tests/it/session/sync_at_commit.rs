@@ -81,3 +81,10 @@ fn failed_savepoint_does_not_count_when_copy_reopens_the_series() {
     rig.client(&frame(b'c', b"")).server(&[complete("COPY 0"), ready(b'I')].concat());
     assert!(waits_for_sync(&mut rig, &[query(WRITE)]));
 }
+
+#[test]
+fn rollback_to_a_savepoint_after_an_error_needs_no_sync() {
+    let mut rig = session_in_block();
+    rig.client(&query(WRITE)).server(&[error("23505"), ready(b'E')].concat());
+    assert!(!waits_for_sync(&mut rig, &[query("rollback to")]));
+}
