@@ -41,6 +41,11 @@ def is_unmasked(dev):
     connection.close()
 
 
+def wait_for_masks(dev):
+    """Polls in other sessions, because the edge ends a session whose running statement loses its access."""
+    until("masked reads", lambda: "***" in dev.psql("DEVELOPER", EMAIL, check=False).stdout)
+
+
 def ask(*options, group="pii-readers", duration="1h"):
     return "access", "request", "--group", group, "--for", duration, "--reason", "ticket 4711", *options
 
@@ -70,7 +75,8 @@ def test_access_needs_another_person_and_ends_when_it_is_revoked(dev, is_unmaske
     dev.writ("policy", "sees", "user:dana", "shop", "public.customers.email", token="ADMIN")
     assert Delegation(dev, "read an address").rows(EMAIL) != [[dev.direct(EMAIL)]]
     dev.writ("access", "revoke", request, token="DBA2")
-    until("masked reads", lambda: not is_unmasked())
+    wait_for_masks(dev)
+    assert not is_unmasked()
     assert listed(dev) == []
 
 
@@ -103,7 +109,8 @@ def test_emergency_access_starts_at_once_and_waits_for_its_review(dev, is_unmask
     request = writ_json(dev, *ask("--emergency"), token="DEVELOPER")["id"]
     until("unmasked reads", is_unmasked)
     dev.writ("access", "revoke", request, token="DEVELOPER")
-    until("masked reads", lambda: not is_unmasked())
+    wait_for_masks(dev)
+    assert not is_unmasked()
     refusal(dev, "approvals", "approve", request, token="DEVELOPER")
     assert [it["id"] for it in dev.pending()] == [request]
     approve(dev, request)
@@ -130,7 +137,9 @@ def test_the_edge_ends_access_in_an_open_session_without_the_control_plane(dev, 
     dev.kill("CONTROL_PLANE")
     reads = []
     while not reads or reads[-1][0] < latest_end + 0.5:
-        reads.append((time.time(), is_unmasked(), time.time()))
+        # A read that is running when the access ends would end the session.
+        if not earliest_end - 0.5 < time.time() <= latest_end:
+            reads.append((time.time(), is_unmasked(), time.time()))
         time.sleep(0.05)
     assert {unmasked for _, unmasked, ended in reads if ended < earliest_end} == {True}
     assert {unmasked for began, unmasked, _ in reads if began > latest_end} == {False}
