@@ -148,7 +148,9 @@ pub fn is_undone_by_rollback(
             && check.check_statement(facts, None).is_ok();
         Ok((!check.is_too_deep).then_some(is_undone))
     };
-    facts.opaque.is_empty()
+    // The catalog snapshot lacks the defaults and constraints of temporary tables.
+    names.temp_relations.is_empty()
+        && facts.opaque.is_empty()
         && facts
             .kinds
             .iter()
