@@ -151,6 +151,11 @@ def disk(dev):
     return disk
 
 
+def waiting_sessions(dev):
+    listed = json.loads(dev.writ("edges", "top", "--json", token="ADMIN").stdout)["sessions"]
+    return sum(session["state"] == "recording" for session in listed)
+
+
 def start_load(dev, rounds):
     clients = [Client(dev, way) for way in WAYS_TO_COMMIT]
     for client in clients:
@@ -201,6 +206,25 @@ def test_cached_write_syncs_first_while_stored_code_can_survive_a_rollback(dev, 
         until(change, lambda: disk.syncs_of(wire, *statements) == expected, interval=0.2)
 
 
+def test_write_to_a_temporary_table_syncs_before_it_runs(dev, disk):
+    wire = connect(dev)
+    wire.query("CREATE TEMP TABLE scratch (n bigint DEFAULT setval('counter', 5))")
+    assert disk.syncs_of(wire, "BEGIN", "INSERT INTO scratch DEFAULT VALUES", "ROLLBACK") == [0, 1, 0]
+    wire.query("DROP TABLE scratch")
+
+
+def test_cancel_ends_the_wait_for_a_stalled_disk_and_releases_locks(dev, disk):
+    connection, cursor = dev.connect("ADMIN", autocommit=False)
+    disk.set_mode("stall")
+    cursor.execute(WRITE.format(n=-2))
+    threading.Thread(target=lambda: (until("the wait", lambda: waiting_sessions(dev)), connection.cancel()), daemon=True).start()
+    with pytest.raises(psycopg2.errors.QueryCanceled, match="audit disk"):
+        connection.commit()
+    assert dev.direct("SELECT count(*) FROM pg_locks WHERE relation = 'changes'::regclass") == "0"
+    assert dev.direct("SELECT count(*) FROM changes WHERE n = -2") == "0"
+    disk.lose_power()
+
+
 def test_failed_sync_rolls_the_transaction_back_with_58000(dev, disk):
     sessions = [dev.connect("ADMIN", autocommit=False) for _ in range(2)]
     disk.set_mode("fail")
@@ -217,17 +241,13 @@ def test_failed_sync_rolls_the_transaction_back_with_58000(dev, disk):
 
 
 def test_no_committed_change_loses_its_record_in_a_power_failure(dev, disk):
-    def waiting_sessions():
-        listed = json.loads(dev.writ("edges", "top", "--json", token="ADMIN").stdout)["sessions"]
-        return sum(session["state"] == "recording" for session in listed)
-
     clients = []
     for failure in range(POWER_FAILURES):
         clients += start_load(dev, random.randint(1, 6))
         if failure % 2:
             # Every client now gets as far as it can without a sync.
             disk.set_mode("stall")
-            until("every client to wait for the disk", lambda: waiting_sessions() == len(WAYS_TO_COMMIT))
+            until("every client to wait for the disk", lambda: waiting_sessions(dev) == len(WAYS_TO_COMMIT))
         disk.lose_power()
         for name in dev.direct("SELECT gid FROM pg_prepared_xacts").split():
             dev.direct(f"COMMIT PREPARED '{name}'")

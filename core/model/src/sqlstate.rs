@@ -20,6 +20,8 @@ pub const UNDEFINED_COLUMN: SqlState = SqlState("42703");
 pub const UNDEFINED_FUNCTION: SqlState = SqlState("42883");
 /// An approval that was declined, expired or cancelled.
 pub const APPROVAL_ENDED: SqlState = SqlState("57014");
+/// The client cancelled a statement that was waiting at the edge.
+pub const CANCELLED: SqlState = SqlState("57014");
 /// There is no usable policy, the configuration is too stale, or auditing is not possible.
 pub const UNAVAILABLE: SqlState = SqlState("58000");
 /// The identity is not acceptable.

@@ -67,7 +67,7 @@ pub fn abandon_pending_admission<E: Engine>(
 ) -> Option<DiagnosticMessage> {
     let pending = engine.context().enforcer.admission.pending.take()?;
     let run = match pending {
-        PendingAdmission::Recorded { run, .. } => run,
+        PendingAdmission::Recorded { run, .. } => RunningStatement { refusal: None, ..run },
         PendingAdmission::Held(held) => {
             engine.emit(AdmissionEvent::AbandonDryRun);
             engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
@@ -198,6 +198,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     fn permit_if_durable(&mut self, seq: u64, run: RunningStatement<E::Decision>) -> Outcome<E> {
+        if run.refusal.is_some() {
+            return AdmissionOutcome::Refuse(run);
+        }
         let cx = self.engine.context();
         if !cx.enforcer.recorder.is_durable(seq) {
             cx.enforcer.admission.pending = Some(PendingAdmission::Recorded { seq, run });

@@ -95,6 +95,14 @@ pub(super) fn approved_but_not_run_error(
     message
 }
 
+pub(super) fn cancelled_before_sync_error() -> DiagnosticMessage {
+    DiagnosticMessage::error(
+        sqlstate::CANCELLED,
+        "canceling statement due to user request",
+        "the statement did not run: it was waiting for the edge's audit disk; roll back any open transaction",
+    )
+}
+
 pub(super) fn spool_full_error() -> DiagnosticMessage {
     DiagnosticMessage::error(
         sqlstate::UNAVAILABLE,

@@ -112,6 +112,13 @@ impl<D: EngineDecision> Admission<D> {
         self.held_mut().filter(|held| held.number == number)?.apply_update(update)
     }
 
+    /// Ends the wait for a durable record because the client cancelled it. The next attempt refuses the statement.
+    pub fn cancel_wait_for_record(&mut self) {
+        if let Some(PendingAdmission::Recorded { run, .. }) = &mut self.pending {
+            run.refusal = Some(Box::new(messages::cancelled_before_sync_error()));
+        }
+    }
+
     /// Ends the hold because the client cancelled it. Returns `None` if no statement is held.
     pub fn on_cancel(&mut self) -> Option<AdmissionEvent> {
         let (held, reason) = (self.held_mut()?, "cancelled by the client");

@@ -271,6 +271,8 @@ impl<G: Gate> Session<G> {
             return false;
         }
         let Some(event) = self.enforcer.admission.on_cancel() else {
+            // Earlier statements of a pipeline may be running. If the cancel fails one, the server skips the rest anyway.
+            self.enforcer.admission.cancel_wait_for_record();
             return self.protocol.replies.runs_client_statement();
         };
         self.admission_engine(ProtocolKind::Simple, None, cx).emit(event);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::BufMut;
 use writ_audit::ProtocolKind;
 use writ_enforcement::DiagnosticMessage;
-use writ_model::sqlstate::SqlState;
+use writ_model::sqlstate::{self, SqlState};
 
 use super::lease::ConnectionLease;
 use crate::gate::{Gate, PostgresDecision};
@@ -19,9 +19,6 @@ use crate::session::running::record_statement_outcome;
 use crate::session::{PostgresEnforcer, RequestHandler, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self, DiagnosticFrame};
-
-/// query_canceled.
-const CANCELLED_SQLSTATE: SqlState = SqlState("57014");
 
 impl ConnectionLease {
     /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
@@ -44,7 +41,7 @@ impl ConnectionLease {
         let held = enforcer.admission.held().is_some();
         match self {
             ConnectionLease::None { asked, instead } if *asked || held => {
-                *instead = Some(CANCELLED_SQLSTATE);
+                *instead = Some(sqlstate::CANCELLED);
                 true
             }
             _ => false,
@@ -192,7 +189,7 @@ fn send_ready_for_query(usage: &mut PostgresUsage, cx: &mut StepContext<'_>) {
 
 fn aborted_wait_error(code: SqlState) -> DiagnosticMessage {
     let what = match code {
-        CANCELLED_SQLSTATE => {
+        sqlstate::CANCELLED => {
             "cancelled by the client while it waited for a connection to the database"
         }
         _ => "the session ended while the statement waited for a connection to the database",

@@ -88,3 +88,16 @@ fn rollback_to_a_savepoint_after_an_error_needs_no_sync() {
     rig.client(&query(WRITE)).server(&[error("23505"), ready(b'E')].concat());
     assert!(!waits_for_sync(&mut rig, &[query("rollback to")]));
 }
+
+#[test]
+fn cancelled_commit_fails_without_waiting_for_the_sync() {
+    let mut rig = session_in_block();
+    run_in_block(&mut rig, WRITE);
+    assert!(waits_for_sync(&mut rig, &[query("commit")]));
+    rig.to_client();
+    let sent = rig.with(|session, cx| assert!(!session.on_cancel(cx))).to_server();
+    assert!(!sent.is_empty() && sent != query("commit"));
+    rig.server(&[error("42601"), ready(b'E')].concat());
+    assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("57014"));
+    assert!(waits_for_sync(&mut rig, &[query("commit")]), "the write is still not durable");
+}
