@@ -32,6 +32,7 @@ pub enum ProofPurpose {
 #[derive(Serialize, Deserialize)]
 struct ProofClaims {
     /// The purpose. This claim distinguishes proofs from tokens.
+    #[serde(rename = "proves")]
     proves: ProofPurpose,
     sub: PrincipalId,
     iat: i64,

@@ -58,6 +58,7 @@ pub struct ErasureOrder {
     /// The lake's record count when the order was made. The order covers no later record.
     pub records: u64,
     /// The filter that selects the records.
+    #[serde(rename = "of")]
     pub of: ErasureFilter,
     /// The number of selected records that had text or values to erase at that time.
     pub found: u64,

@@ -84,7 +84,7 @@ pub struct ControlState {
     #[serde(default, rename = "entrances")]
     pub credentials: CredentialRegistry,
     /// The past status of users, for the two-administrator rule.
-    #[serde(default)]
+    #[serde(rename = "remembered", default)]
     pub remembered: UserHistory,
     /// All groups.
     pub groups: CopyOnWrite<BTreeSet<GroupName>>,

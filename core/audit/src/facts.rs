@@ -38,6 +38,7 @@ pub struct RecordedFacts {
     /// The extent of the existing rows that the changes affect.
     pub extent: WriteExtent,
     /// The maximum number of rows that foreign key cascades change for each changed row.
+    #[serde(rename = "along")]
     pub along: u32,
     /// True if rows may be changed that no command tag counts.
     pub uncounted_changes: bool,

@@ -109,8 +109,10 @@ pub struct SkippedTest {
     /// The expectation that was not tested.
     pub title: &'static str,
     /// The reason that the pack has no evidence.
+    #[serde(rename = "why")]
     pub why: &'static str,
     /// The system that holds the evidence.
+    #[serde(rename = "elsewhere")]
     pub elsewhere: &'static str,
 }
 
@@ -159,6 +161,7 @@ pub struct Evidence {
 /// The content of `results.json`.
 #[derive(Serialize)]
 struct ResultsFile<'e> {
+    #[serde(rename = "doubts")]
     doubts: Vec<String>,
     incomplete: Vec<String>,
     not_proven: Vec<String>,

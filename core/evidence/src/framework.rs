@@ -62,10 +62,10 @@ pub struct OutOfScopeControl {
     /// The control's identifier.
     pub id: String,
     /// The reason that the pack has no evidence.
-    #[serde(default)]
+    #[serde(rename = "why", default)]
     pub why: String,
     /// The system that holds the evidence.
-    #[serde(default)]
+    #[serde(rename = "elsewhere", default)]
     pub elsewhere: String,
 }
 

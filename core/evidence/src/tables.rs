@@ -239,7 +239,7 @@ pub struct ServerDay {
     pub counted_by_server: Option<i64>,
     pub opened_by_edges: Option<i64>,
     /// Connections attributed to Writ that started during a counter reading and may have been direct.
-    #[serde(default)]
+    #[serde(rename = "unsure", default)]
     pub unsure: i64,
     /// NULL if the counter was not read.
     pub counter_reset: Option<bool>,

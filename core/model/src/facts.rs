@@ -363,7 +363,7 @@ pub struct StatementFacts {
     pub extent: WriteExtent,
     /// The maximum number of rows that foreign key actions change for each changed row, estimated
     /// from the server's statistics.
-    #[serde(default)]
+    #[serde(rename = "along", default)]
     pub along: u32,
     /// The reasons why the query is opaque (E2). Empty if it was fully analyzed.
     pub opaque: BTreeSet<OpaqueReason>,
@@ -394,7 +394,7 @@ pub struct StatementFacts {
     /// Whether rows may be changed that no command tag counts (data-modifying WITH, EXPLAIN ANALYZE, TRUNCATE).
     pub uncounted_changes: bool,
     /// Details of the objects created, altered or dropped.
-    #[serde(default)]
+    #[serde(rename = "defined", default)]
     pub defined: DdlFacts,
 }
 

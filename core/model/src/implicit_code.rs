@@ -211,6 +211,7 @@ pub struct ImplicitCode {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volatile_built_ins: Vec<u32>,
     /// Columns that generated columns and row security policies read.
+    #[serde(rename = "dependences")]
     pub dependences: Vec<ColumnDependency>,
     /// Constraints that can reveal data.
     pub keys: Vec<RelationConstraint>,

@@ -28,6 +28,7 @@ pub struct PreApproval {
     pub statements: DigestList,
     /// One digest for each object on which the statements depend: half of a SHA-256 of its name,
     /// then half of a SHA-256 of its definition.
+    #[serde(rename = "footing")]
     pub footing: DigestList,
 }
 

@@ -49,9 +49,11 @@ pub(super) struct PlanRequest {
     pub(super) auditor: AuditorHeader,
     /// The SQL of one statement, as it is recorded.
     pub(super) text: String,
+    #[serde(rename = "scene")]
     pub(super) scene: StatementContext,
     pub(super) parameters: Vec<RawParameter>,
     pub(super) rows_at_once: usize,
+    #[serde(rename = "sees")]
     pub(super) sees: SnapshotChoice,
 }
 
@@ -77,6 +79,7 @@ pub(super) enum SnapshotChoice {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct FetchRequest {
     /// The maximum number of rows, or `None` for all.
+    #[serde(rename = "most")]
     pub(super) most: Option<u64>,
     pub(super) shape: RowEncoding,
     pub(super) zone: PgTimeZone,
@@ -101,6 +104,7 @@ pub(super) struct PlanSummary {
     /// The settings that the query reads, with their values.
     pub(super) settings: Vec<(String, String)>,
     /// The snapshot, if this query has pinned one.
+    #[serde(rename = "moment")]
     pub(super) moment: Option<SerializedSnapshot>,
     pub(super) following: Option<TailPosition>,
 }

@@ -120,6 +120,7 @@ pub struct DerivedPart {
     /// The records that were open at its start, or `None` if nothing precedes it.
     pub(crate) before: Option<DerivedFile>,
     /// The number of files that had been set aside at its start.
+    #[serde(rename = "aside")]
     pub(crate) aside: u64,
     /// A file for each table of [`DerivedTable::OF_PARTS`].
     pub files: BTreeMap<DerivedTable, DerivedFile>,
@@ -145,6 +146,7 @@ pub struct DerivedManifest {
     /// The lake index of the first covered record. Retention has deleted earlier ones.
     pub begin: u64,
     /// The number of files ever set aside, including deleted ones.
+    #[serde(rename = "aside")]
     pub aside: u64,
     /// The derived files, grouped by contiguous range of records.
     pub parts: Vec<DerivedPart>,

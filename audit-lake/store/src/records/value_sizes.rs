@@ -19,6 +19,7 @@ pub struct LongValueSizes {
     /// The total size, in bytes.
     bytes: u64,
     /// The size of the longest value, in bytes.
+    #[serde(rename = "most")]
     most: u64,
 }
 

@@ -49,6 +49,7 @@ struct TestPrincipal {
 #[serde(deny_unknown_fields)]
 struct PolicyCase {
     name: Option<String>,
+    #[serde(rename = "who")]
     who: PrincipalId,
     sql: String,
     expect: ExpectedDecision,

@@ -77,11 +77,11 @@ pub struct ApprovalRequest {
     pub binding_digest: BindingDigest,
     /// Like `binding_digest`, but without the session. Requests with equal digests may be merged. A
     /// request with `None` is never merged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "joint_digest", default, skip_serializing_if = "Option::is_none")]
     pub joint_digest: Option<JointDigest>,
     /// For a pre-approval, the statements that may run once it is granted. No session waits for
     /// such a request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "ahead", default, skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Box<PreApproval>>,
     /// True if each approver must log in at the identity provider after the request was made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -233,6 +233,7 @@ pub struct Approval {
     pub request: ApprovalRequest,
     /// The sessions that wait or waited for this approval, in request order. Only a session's own
     /// edge may use or cancel its grant.
+    #[serde(rename = "seats")]
     pub seats: WaiterList,
     /// The follow-up request that took over the sessions which a voter had not seen.
     pub follow_up: Option<ApprovalId>,

@@ -26,10 +26,10 @@ pub struct WaitingSession {
     /// The planner's estimate at the time of the request, in whole rows.
     pub rows_estimate: Option<u64>,
     /// The statement's position in a pre-approved change.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "place", default, skip_serializing_if = "Option::is_none")]
     pub place: Option<u32>,
     /// The number of following statements that run with it in the same query string.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "places_after", default, skip_serializing_if = "is_zero")]
     pub places_after: u32,
 }
 
@@ -81,6 +81,7 @@ pub struct Waiter {
     /// The session.
     pub who: WaitingSession,
     /// The time of the session's request.
+    #[serde(rename = "asked_at")]
     pub asked_at: Timestamp,
     /// The status of the session's grant.
     pub status: ApprovalStatus,

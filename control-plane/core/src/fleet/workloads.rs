@@ -59,6 +59,7 @@ pub struct WorkloadHistory {
     /// The issue time of the JWT that was exchanged for that join token.
     issued_at: i64,
     /// The issue time of the JWT of the latest enrollment.
+    #[serde(rename = "used_up_to")]
     used_up_to: Option<i64>,
     /// The ID that the workload last received as a control plane node.
     member: Option<u64>,

@@ -39,6 +39,7 @@ pub struct OutstandingToken {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRegistry {
     /// The outstanding tokens.
+    #[serde(rename = "given")]
     pub given: PersistentMap<String, OutstandingToken>,
     /// The revoked tokens, with their original expiry times.
     pub revoked: PersistentMap<String, Timestamp>,

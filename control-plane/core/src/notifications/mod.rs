@@ -91,6 +91,7 @@ pub struct NotificationState {
     /// The channels.
     pub channels: PersistentMap<ChannelName, ChannelCursor>,
     /// The edges that are known to be silent.
+    #[serde(rename = "silent")]
     pub silent: BTreeSet<EdgeId>,
     /// The time of each edge's latest logged gap, by the edge's clock.
     pub gaps: PersistentMap<EdgeId, Timestamp>,

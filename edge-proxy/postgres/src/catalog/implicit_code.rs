@@ -24,6 +24,7 @@ pub(super) struct ImplicitCodeJson {
     volatile_built_ins: Vec<u32>,
     #[serde(default)]
     triggers: Vec<(u32, u32, u8, Vec<i16>)>,
+    #[serde(rename = "dependences")]
     dependences: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
     #[serde(default)]

@@ -264,6 +264,7 @@ struct CatalogJson {
     #[serde(default)]
     fixed: bool,
     functions: Vec<FunctionRow>,
+    #[serde(rename = "behind")]
     behind: Option<implicit_code::ImplicitCodeJson>,
 }
 
