@@ -31,5 +31,6 @@ def test_fidelity_of_statement_facts_to_postgresql_query_trees(readable_sources)
     cache = os.environ.get("WRIT_FIDELITY_SOURCES", pathlib.Path.home() / ".cache/writ-fidelity")
     env = {"WRIT_FIDELITY_REPORT": os.path.join(cache, "report"), **os.environ, "WRIT_FIDELITY_REGRESS": readable_sources}
     print(f"the full report is in {env['WRIT_FIDELITY_REPORT']}")
-    subprocess.run(["cargo", "test", "--workspace", "--test", "it", "--", "--nocapture", "fidelity::regression"],
-                   cwd=ROOT, env=env, check=True)
+    # Unlike `cargo test`, this fails if no test has the name.
+    test = "test(facts_match_postgres_query_trees_for_its_regression_suite)"
+    subprocess.run(["tests/unit", "--profile", "long", "--no-capture", "-E", test], cwd=ROOT, env=env, check=True)

@@ -136,9 +136,9 @@ fn inheritance_family(catalog: &Catalog, oid: u32) -> BTreeSet<u32> {
     found
 }
 
-/// Returns true if `kinds` is consistent with the command tag.
-pub(crate) fn kinds_match_tag(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
-    let any = |wanted: &[Kind]| wanted.iter().any(|k| kinds.contains(k));
+/// Returns true if the statement's kinds are consistent with the command tag.
+pub(crate) fn kinds_match_tag(tag: &str, facts: &StatementFacts) -> bool {
+    let any = |wanted: &[Kind]| wanted.iter().any(|k| facts.kinds.contains(k));
     let word = |n: usize| tag.split(' ').nth(n).unwrap_or_default();
     match word(0) {
         // EXECUTE has the tag of what it runs; CREATE TABLE AS that of its query.
@@ -156,7 +156,11 @@ pub(crate) fn kinds_match_tag(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
         "PREPARE" | "DEALLOCATE" => any(&[Kind::Prepare]),
         "EXPLAIN" => any(&[Kind::Explain]),
         "LISTEN" | "NOTIFY" | "UNLISTEN" => any(&[Kind::Notify]),
-        "TRUNCATE" => any(&[Kind::Truncate]),
+        // Emptying a temporary or new table is not destructive. The facts do not list such tables.
+        "TRUNCATE" => {
+            any(&[Kind::Truncate])
+                || (facts.writes.is_empty() && any(&[Kind::Delete, Kind::AlterNew]))
+        }
         "LOCK" => any(&[Kind::Lock]),
         "DO" => any(&[Kind::Do]),
         "CALL" => any(&[Kind::Call]),
@@ -169,6 +173,7 @@ pub(crate) fn kinds_match_tag(tag: &str, kinds: &BTreeSet<Kind>) -> bool {
         "GRANT" | "REVOKE" => any(&[Kind::Grant, Kind::Role]),
         "COMMENT" | "SECURITY" => any(&[Kind::Alter, Kind::AlterNew]),
         "REASSIGN" => any(&[Kind::Role]),
+        "CREATE" if word(1) == "PUBLICATION" => any(&[Kind::Alter]),
         "CREATE" => any(&[Kind::Create, Kind::Role, Kind::Server]),
         "ALTER" => any(&[Kind::Alter, Kind::AlterNew, Kind::Role, Kind::Grant, Kind::Server]),
         // What a session made for itself it discards.

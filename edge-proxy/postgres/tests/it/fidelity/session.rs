@@ -356,7 +356,10 @@ impl Session {
         }
         let file = self.shared.file.lock().expect("no panic in a session").clone();
         let says = |effects: &[SessionEffect]| effects.iter().any(|e| facts.session.contains(e));
-        if *names != self.names && !says(&[SessionEffect::Names, SessionEffect::TransactionEnd]) {
+        // A session with temporary relations also reads its names again after any DDL.
+        let rereads_names = says(&[SessionEffect::Names, SessionEffect::TransactionEnd])
+            || (!names.temp_relations.is_empty() && says(&[SessionEffect::Definitions]));
+        if *names != self.names && !rereads_names {
             tally.wrong.push(format!("{file}: names change unannounced | {text}"));
         }
         let changed =
@@ -391,7 +394,7 @@ impl Session {
         }
         counts[1] += 1;
         tally.complete += 1;
-        if let Some(tag) = log.tags.iter().find(|t| !kinds_match_tag(t, &facts.kinds)) {
+        if let Some(tag) = log.tags.iter().find(|t| !kinds_match_tag(t, facts)) {
             tally.wrong.push(format!("{file}: kind {tag} is not {:?} | {text}", facts.kinds));
         }
         let (seen, flat, rows) = self.observed_relations(log, catalog, stored, text, tally);
