@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -110,7 +111,15 @@ impl Drop for RunningLake {
 }
 
 /// Starts a lake, and returns once both ports are serving.
-pub async fn start(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, StartError> {
+pub fn start(
+    config: LakeConfig,
+    ports: LakePorts,
+) -> BoxFuture<'static, Result<RunningLake, StartError>> {
+    // Rust compiles an `async fn` in each crate that polls it. A boxed one is compiled once, here.
+    Box::pin(start_services(config, ports))
+}
+
+async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, StartError> {
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     config.workers.urls()?;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::type_config::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -126,7 +127,15 @@ impl RunningControlPlane {
 }
 
 /// Starts the control plane and returns once it serves requests.
-pub async fn start(
+pub fn start(
+    config: ControlPlaneConfig,
+    ports: ControlPlanePorts,
+) -> BoxFuture<'static, Result<RunningControlPlane, StartError>> {
+    // Rust compiles an `async fn` in each crate that polls it. A boxed one is compiled once, here.
+    Box::pin(start_services(config, ports))
+}
+
+async fn start_services(
     config: ControlPlaneConfig,
     ports: ControlPlanePorts,
 ) -> Result<RunningControlPlane, StartError> {

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::sync::watch;
@@ -73,7 +74,12 @@ pub fn configure_runtime(runtime: &mut tokio::runtime::Builder) -> &mut tokio::r
 /// Serves sessions over the lake's tables in `tables`, or serves queries if a session process
 /// started this one as a runner. The process exits with its parent. Its runtime should be
 /// configured by [`configure_runtime`].
-pub async fn serve(tables: &Path) -> Result<(), LakeError> {
+pub fn serve(tables: &Path) -> BoxFuture<'_, Result<(), LakeError>> {
+    // Rust compiles an `async fn` in each crate that polls it. A boxed one is compiled once, here.
+    Box::pin(serve_sessions_or_queries(tables))
+}
+
+async fn serve_sessions_or_queries(tables: &Path) -> Result<(), LakeError> {
     set_rlimits_and_oom_score().map_err(LakeError::SqlProcess)?;
     let (listener, key) = (inherited_listener(), lake_public_key());
     let (listener, key) =

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -35,36 +34,32 @@ impl ClientListener {
     }
 
     /// Accepts clients until `stopped` becomes true.
-    ///
-    /// The future is boxed so that sessions are compiled in this crate, which `deploy/build-release` optimizes with a profile.
-    pub(crate) fn run(
+    pub(crate) async fn run(
         self,
         acceptor: Arc<ClientAcceptor>,
         workers: Arc<SessionWorkers>,
         mut stopped: watch::Receiver<bool>,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            loop {
-                let accepted = tokio::select! {
-                    accepted = self.accept() => accepted,
-                    _ = stopped.wait_for(|stopped| *stopped) => return,
-                };
-                let acceptor = Arc::clone(&acceptor);
-                match accepted {
-                    Ok((stream, address)) => workers.spawn(async move {
-                        match TcpStream::from_std(stream) {
-                            Ok(stream) => acceptor.serve_connection(stream, address).await,
-                            Err(error) => tracing::warn!(%error, "could not register a connection"),
-                        }
-                    }),
-                    Err(error) => {
-                        // Out of file descriptors: wait for sessions to end rather than spin.
-                        tracing::warn!(%error, "a connection could not be accepted");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
+    ) {
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.accept() => accepted,
+                _ = stopped.wait_for(|stopped| *stopped) => return,
+            };
+            let acceptor = Arc::clone(&acceptor);
+            match accepted {
+                Ok((stream, address)) => workers.spawn(async move {
+                    match TcpStream::from_std(stream) {
+                        Ok(stream) => acceptor.serve_connection(stream, address).await,
+                        Err(error) => tracing::warn!(%error, "could not register a connection"),
                     }
+                }),
+                Err(error) => {
+                    // Out of file descriptors: wait for sessions to end rather than spin.
+                    tracing::warn!(%error, "a connection could not be accepted");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
-        })
+        }
     }
 }
 

@@ -12,10 +12,8 @@ const FILE_LINES_MAX: usize = 600;
 /// The longest function, in lines from `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
 /// Functions over the limit. Do not add to this list.
-const LONG_FUNCTIONS: &[&str] = &[
-    "core/classify/tests/it/tables.rs: demo_shop_columns_get_the_expected_tags",
-    "edge-proxy/src/app.rs: start",
-];
+const LONG_FUNCTIONS: &[&str] =
+    &["core/classify/tests/it/tables.rs: demo_shop_columns_get_the_expected_tags"];
 
 /// The most fields in one struct.
 const FIELDS_MAX: usize = 20;

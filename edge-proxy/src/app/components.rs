@@ -1,0 +1,384 @@
+//! Creates the components that the edge's tasks share, and connects them to the control plane and the lake.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use writ_audit::UNNUMBERED_ID_BYTES;
+use writ_audit::record::RECORD_VERSION;
+use writ_model::DatabaseName;
+use writ_model::config::ColumnClassification;
+use writ_node::usage::process_name;
+use writ_node::{FollowPorts, NodeConfig, NodeIdentity, peer, start_follower};
+use writ_proto::v1;
+
+use crate::accept::acceptor::ClientAcceptor;
+use crate::accept::authentication::Authenticator;
+use crate::control_plane::approvals::ApprovalClient;
+use crate::control_plane::commands::run_command_loop;
+use crate::control_plane::shared_usage::SharedUsage;
+use crate::database::registry::DatabaseRegistry;
+use crate::database::{CensusPorts, classifier};
+use crate::drain::DrainController;
+use crate::health::{EdgeHealth, database_errors, databases_behind_pooler, unready_databases};
+use crate::limits::ResourceLimiter;
+use crate::login::{LoginService, PENDING_HANDSHAKES_MAX};
+use crate::mask_key::MaskKey;
+use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
+use crate::spool::directories::{self, SpoolDirectories};
+use crate::spool::journal::SpoolJournal;
+use crate::spool::shipper::{self, ShipPorts, ShipStatus};
+use crate::spool::{Spool, backlog};
+use crate::start_error::StartError;
+use crate::supervision::SessionServices;
+use crate::takeover::cancel_router::CancelRouter;
+use crate::telemetry::metrics::EdgeMetrics;
+use crate::telemetry::{SpanExporter, Telemetry};
+use crate::upstream::CredentialSources;
+
+use super::{EdgePorts, EdgeProcessConfig};
+use crate::spool::SpoolRecoveryReport;
+use writ_model::config::EdgeConfig;
+
+/// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
+const LAKE_FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of unreachable databases that one heartbeat reports.
+const REPORTED_UNREACHABLE_MAX: usize = 100;
+/// Size of a spool segment file, in bytes. The largest record must fit in one segment.
+const SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
+
+/// The shared components of a starting edge.
+pub(super) struct EdgeComponents {
+    pub(super) config: EdgeProcessConfig,
+    ports: EdgePorts,
+    identity: watch::Sender<Arc<NodeIdentity>>,
+    pub(super) metrics: Arc<EdgeMetrics>,
+    pub(super) traces: Option<SpanExporter>,
+    spools: SpoolDirectories,
+    pub(super) spool: Spool,
+    recovered: SpoolRecoveryReport,
+    journal: SpoolJournal,
+    ship_status: watch::Sender<ShipStatus>,
+    pub(super) stop_shipping: CancellationToken,
+    sessions: Arc<SessionRegistry>,
+    limits: Arc<ResourceLimiter>,
+    pub(super) drain: Arc<DrainController>,
+    pub(super) databases: Arc<DatabaseRegistry>,
+    /// The background tasks. Dropping them aborts them.
+    pub(super) tasks: JoinSet<()>,
+}
+
+impl EdgeComponents {
+    /// Opens the spool and the other state in the data directory.
+    pub(super) fn open(
+        config: EdgeProcessConfig,
+        ports: EdgePorts,
+        identity: NodeIdentity,
+    ) -> Result<Self, StartError> {
+        let clock = Arc::clone(&ports.clock);
+        let metrics = Arc::new(EdgeMetrics::default());
+        let spools = SpoolDirectories {
+            data_dir: config.data_dir.clone(),
+            source: config.name.to_string(),
+            bytes_max: config.spool_bytes_max,
+            segment_bytes: SEGMENT_BYTES.min(config.spool_bytes_max / 4),
+        };
+        let (spool, recovered) = spools.open_first_unlocked_spool()?;
+        let (telemetry, traces) = start_trace_exporter(&config, &ports, &metrics)?;
+        let journal = SpoolJournal::new(spool.clone(), Arc::clone(&metrics), telemetry);
+        if recovered.torn_bytes > 0 {
+            tracing::warn!(
+                bytes = recovered.torn_bytes,
+                "truncated a partially written record at the end of the audit spool"
+            );
+        }
+        let sessions = Arc::new(SessionRegistry::default());
+        let drain = Arc::new(DrainController::open(&config.data_dir, Arc::clone(&sessions))?);
+        let identity = watch::Sender::new(Arc::new(identity));
+        let credentials =
+            CredentialSources::new(config.credentials.clone()).map_err(StartError::Vault)?;
+        let databases = Arc::new(DatabaseRegistry::new(
+            classifier::column_classifier(),
+            Arc::new(classifier::SensitiveValueDetector::default()),
+            classification_reporter(config.control_plane.clone(), identity.subscribe()),
+            Arc::clone(&metrics),
+            Arc::new(credentials),
+            Handle::current(),
+            Arc::clone(&clock),
+        ));
+        databases.set_override_bindings_dir(&config.data_dir);
+        databases.enable_session_census(
+            CensusPorts {
+                records: journal.database_server_record_sink(&clock),
+                process_since: clock(),
+                interval: config.watching.census_every,
+            },
+            config.watching.clone(),
+        );
+        Ok(Self {
+            limits: Arc::new(ResourceLimiter::new(config.limits)),
+            ship_status: watch::Sender::default(),
+            stop_shipping: CancellationToken::new(),
+            tasks: JoinSet::new(),
+            config,
+            ports,
+            identity,
+            metrics,
+            traces,
+            spools,
+            spool,
+            recovered,
+            journal,
+            sessions,
+            drain,
+            databases,
+        })
+    }
+
+    /// Starts applying the control plane's configuration and commands. `port` is the clients' port.
+    pub(super) fn follow_control_plane(
+        &mut self,
+        node: NodeConfig,
+        port: u16,
+    ) -> Result<watch::Receiver<Arc<EdgeConfig>>, StartError> {
+        let Self { config, ports, databases, drain, .. } = &*self;
+        let identity = NodeIdentity::clone(&self.identity.borrow());
+        let followed = start_follower(node, identity, self.build_follower_ports(port))?;
+        let config_seen = followed.config.clone();
+        databases.note_control_plane_contact(*followed.last_contact.borrow());
+        // Apply a known removal before any client is accepted. A later removal takes the same path.
+        if let Some(removal) = *followed.removed.borrow() {
+            drain.handle_removal_from_fleet(removal);
+        }
+        let process = process_name(config.name.as_str(), (ports.new_session_id)().as_str());
+        let usage = SharedUsage::open(
+            &config.data_dir,
+            process,
+            databases.ledger(),
+            Arc::clone(&ports.clock),
+        );
+        let commands = run_command_loop(
+            followed,
+            self.identity.clone(),
+            Arc::clone(databases),
+            Arc::clone(&self.sessions),
+            Arc::clone(drain),
+            usage,
+            self.stop_shipping.clone(),
+        );
+        self.tasks.spawn(commands);
+        Ok(config_seen)
+    }
+
+    fn build_follower_ports(&self, port: u16) -> FollowPorts {
+        let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
+        let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
+        let (drain, shipping) = (Arc::clone(drain), self.ship_status.subscribe());
+        let (databases, served) = (Arc::clone(databases), Arc::clone(databases));
+        let sessions = Arc::clone(sessions);
+        let (metrics, spool, swept) = (Arc::clone(metrics), spool.clone(), Arc::clone(&sessions));
+        let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
+        let (lag, clock) = (backlog::LagMeter::default(), Arc::clone(&ports.clock));
+        FollowPorts {
+            clock: Arc::clone(&ports.clock),
+            apply: Arc::new(move |config| {
+                databases.apply_config(&config)?;
+                swept.end_revoked_sessions(&config);
+                swept.broadcast(|| SessionEvent::Recheck);
+                Ok(())
+            }),
+            heartbeat: Arc::new(move || {
+                let (epoch, mut unreached) = unready_databases(&served);
+                unreached.truncate(REPORTED_UNREACHABLE_MAX);
+                let (stats, now) = (spool.stats(), clock());
+                v1::EdgeHeartbeat {
+                    now_micros: now.0,
+                    audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
+                    sessions: sessions.count() as u64,
+                    spool_bytes: stats.bytes_used,
+                    held: metrics.held.get(),
+                    draining: drain.new_session_refusal_reason().is_some(),
+                    diverged: shipping.borrow().divergence_description(),
+                    epoch,
+                    database_errors: database_errors(&served, &unreached),
+                    behind_pooler: databases_behind_pooler(&served, &unreached),
+                    unreached,
+                    grounds: sessions.credential_digests(),
+                    port: port.into(),
+                    mcp_url: mcp_url.clone(),
+                    last_gap_micros: last_gap(),
+                }
+            }),
+        }
+    }
+
+    /// Builds the services that the sessions of every engine share.
+    pub(super) fn build_login_service(&self, is_takeover: bool) -> LoginService {
+        let Self {
+            config, ports, databases, sessions, metrics, spool, journal, drain, limits, ..
+        } = self;
+        let shared = SessionServices {
+            journal: journal.clone(),
+            spool: spool.clone(),
+            approvals: ApprovalClient::new(
+                config.control_plane.clone(),
+                self.identity.subscribe(),
+                Arc::clone(&ports.clock),
+                Handle::current(),
+                is_takeover,
+                &config.data_dir,
+            ),
+            sessions: Arc::clone(sessions),
+            metrics: Arc::clone(metrics),
+            clock: Arc::clone(&ports.clock),
+            background: Handle::current(),
+        };
+        LoginService {
+            databases: Arc::clone(databases),
+            sessions: Arc::clone(sessions),
+            drain: Arc::clone(drain),
+            sessions_max: config.sessions_max,
+            session_permits: Arc::new(Semaphore::new(
+                config.sessions_max.min(Semaphore::MAX_PERMITS),
+            )),
+            handshake_permits: Arc::new(Semaphore::new(PENDING_HANDSHAKES_MAX)),
+            limits: Arc::clone(limits),
+            services: Arc::new(shared),
+            new_session_id: Arc::clone(&ports.new_session_id),
+            random: Arc::clone(&ports.random),
+        }
+    }
+
+    pub(super) fn build_postgres_acceptor(
+        &self,
+        login: LoginService,
+        mask_key: MaskKey,
+    ) -> Result<ClientAcceptor, StartError> {
+        let EdgePorts { clock, random, .. } = self.ports.clone();
+        let (metrics, timeout) = (Arc::clone(&self.metrics), self.limits.login_timeout());
+        Ok(ClientAcceptor {
+            tls: crate::accept::tls::ServerTlsProvider::new(self.identity.subscribe())
+                .map_err(StartError::Tls)?,
+            authenticator: Authenticator::new(Arc::clone(&clock), random, metrics, timeout),
+            transport: self.config.transport.clone(),
+            cancels: Arc::new(CancelRouter::new(Arc::clone(&self.sessions), clock)),
+            mask_key,
+            login: Arc::new(login),
+        })
+    }
+
+    /// Starts shipping audit records to the lake, if there is one, and records the start of this process.
+    pub(super) async fn start_auditing(
+        &mut self,
+        pushed_config: watch::Receiver<Arc<EdgeConfig>>,
+    ) -> Result<(), StartError> {
+        match &self.config.lake_ingest {
+            Some(lake) => {
+                let route = shipper::mtls_route_to_lake(
+                    self.identity.subscribe(),
+                    pushed_config,
+                    format!("https://{lake}"),
+                );
+                self.start_shipping(route).await?;
+            }
+            // Assume that a future lake accepts the current record version.
+            None => self.spool.set_lake_format_version(RECORD_VERSION),
+        }
+        self.journal.record_process_start(
+            (self.ports.clock)(),
+            self.config.environment.as_str(),
+            &self.recovered,
+        );
+        Ok(())
+    }
+
+    async fn start_shipping(&mut self, route: shipper::LakeRoute) -> Result<(), StartError> {
+        let Self { tasks, spools, spool, stop_shipping: stop, .. } = self;
+        tasks.spawn(directories::ship_orphaned_spools(spools.clone(), route.clone(), stop.clone()));
+        let mut status = self.ship_status.subscribe();
+        let ports = ShipPorts {
+            route,
+            status: self.ship_status.clone(),
+            metrics: self.metrics.shipper.clone(),
+        };
+        tasks.spawn(shipper::run(spool.clone(), ports, stop.clone()));
+        // Sequence numbers continue from the lake's last record, so a new spool must learn that number
+        // before its first write.
+        let contact = status.wait_for(|status| *status != ShipStatus::Connecting);
+        if self.recovered.fresh
+            && tokio::time::timeout(LAKE_FIRST_CONTACT_TIMEOUT, contact).await.is_err()
+        {
+            let mut stream_id = [0; UNNUMBERED_ID_BYTES];
+            (self.ports.random)(&mut stream_id);
+            spools.switch_to_new_stream(spool, stream_id)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn build_health_source(&self) -> EdgeHealth {
+        EdgeHealth {
+            databases: Arc::clone(&self.databases),
+            spool: self.spool.clone(),
+            clock: Arc::clone(&self.ports.clock),
+            drain: Arc::clone(&self.drain),
+            sessions: Arc::clone(&self.sessions),
+            limits: Arc::clone(&self.limits),
+        }
+    }
+}
+
+/// Starts the trace exporter if a collector is configured.
+fn start_trace_exporter(
+    config: &EdgeProcessConfig,
+    ports: &EdgePorts,
+    metrics: &EdgeMetrics,
+) -> Result<(Option<Telemetry>, Option<SpanExporter>), StartError> {
+    let Some(settings) = &config.traces else { return Ok((None, None)) };
+    let ports = (Arc::clone(&ports.clock), Arc::clone(&ports.random));
+    let (edge, environment) = (config.name.as_str(), config.environment.as_str());
+    let started = Telemetry::start(settings, edge, environment, ports, metrics);
+    let (telemetry, exporter) = started.map_err(StartError::Traces)?;
+    Ok((Some(telemetry), Some(exporter)))
+}
+
+/// Returns a function that gives the time at which the loss of audit records was last noticed, or 0.
+fn last_audit_gap_time_getter(
+    metrics: Arc<EdgeMetrics>,
+    clock: writ_node::Clock,
+) -> impl Fn() -> i64 {
+    let noticed = parking_lot::Mutex::new((0, 0));
+    move || {
+        let losses = metrics.records_lost.get() + metrics.spool_losses.get();
+        let mut noticed = noticed.lock();
+        if losses != noticed.0 {
+            *noticed = (losses, clock().0);
+        }
+        noticed.1
+    }
+}
+
+fn classification_reporter(
+    control_plane: String,
+    identity: watch::Receiver<Arc<NodeIdentity>>,
+) -> crate::database::registry::ReportPort {
+    Arc::new(move |database: DatabaseName, columns: Vec<ColumnClassification>| {
+        let channel = identity.borrow().channel(&control_plane, peer::PeerRole::ControlPlane);
+        Box::pin(async move {
+            let channel = channel.map_err(|e| e.to_string())?;
+            let classification = v1::DatabaseClassification {
+                database: database.to_string(),
+                columns: columns.iter().map(Into::into).collect(),
+            };
+            v1::edge_service_client::EdgeServiceClient::new(channel)
+                .report_classification(v1::ReportClassificationRequest {
+                    classification: Some(classification),
+                })
+                .await
+                .map(|_| ())
+                .map_err(|status| status.message().to_owned())
+        })
+    })
+}
