@@ -20,7 +20,6 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod vault;
 
 use std::fmt;
 use std::time::Duration;
@@ -32,6 +31,7 @@ pub(crate) use connection_counts::server_database_key;
 pub(crate) use credential::UNRESTRICTED_SOURCES;
 use credential::UsedCredentials;
 pub(crate) use credential::read_password;
+pub use credential::vault::{VaultClient, VaultConfig};
 pub use credential::{ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig};
 pub use error::{ConnectError, QueryError, ServerError};
 use frames::{BackendFrame, FrameIoError, split_cstr};
@@ -39,7 +39,6 @@ pub use query::{QueryParameters, ResultRow};
 pub use stream::UpstreamStream;
 pub(crate) use tls::channel_binding_hash;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-pub use vault::{VaultClient, VaultConfig};
 use writ_edge_postgres::wire::startup::CANCEL_KEY_BYTES;
 use writ_model::config::Database;
 use writ_model::server::{ServerAddress, SessionAttrs};

@@ -81,6 +81,22 @@ fn group_by_directory(files: &ImportGraph) -> ImportGraph {
     graph
 }
 
+/// Returns the imports between the subdirectories of `parent`. The parent's own files connect them, and are left out.
+fn group_by_subdirectory(files: &ImportGraph, parent: &str) -> ImportGraph {
+    let subdirectory = |name: &String| {
+        let child = name.strip_prefix(parent)?.strip_prefix("::")?.split("::").next()?;
+        let prefix = format!("{parent}::{child}::");
+        files.keys().any(|it| it.starts_with(&prefix)).then(|| child.to_owned())
+    };
+    let mut graph = ImportGraph::new();
+    for (name, imports) in files {
+        if let Some(from) = subdirectory(name) {
+            graph.entry(from).or_default().extend(imports.iter().filter_map(subdirectory));
+        }
+    }
+    graph
+}
+
 #[test]
 fn the_control_plane_has_no_import_cycle() {
     let mut modules = BTreeMap::new();
@@ -109,8 +125,23 @@ fn the_directories_of_the_edge_and_the_analyzer_have_no_import_cycle() {
     ] {
         let mut modules = BTreeMap::new();
         read_modules(&crate::root().join(package).join("src"), "crate", &mut modules);
-        let directories = group_by_directory(&import_graph(&modules));
+        let files = import_graph(&modules);
+        let directories = group_by_directory(&files);
         assert!(directories.values().flatten().count() > 10, "control: {package}");
         assert_eq!(modules_in_cycles(directories), [""; 0], "{package}");
+        for parent in files.keys() {
+            let subdirectories = group_by_subdirectory(&files, parent);
+            assert_eq!(modules_in_cycles(subdirectories), [""; 0], "{package}: {parent}");
+        }
     }
+}
+
+#[test]
+fn a_cycle_between_subdirectories_is_detected() {
+    let mut modules = BTreeMap::new();
+    read_modules(&crate::root().join("edge-proxy/postgres/src"), "crate", &mut modules);
+    let import = "use crate::session::handlers::client;".to_owned();
+    modules.insert("crate::session::protocol::planted".to_owned(), import);
+    let subdirectories = group_by_subdirectory(&import_graph(&modules), "crate::session");
+    assert!(modules_in_cycles(subdirectories).contains(&"protocol".to_owned()));
 }

@@ -16,7 +16,7 @@ use writ_model::{BasisDigest, Decision, JointDigest, Verdict, sqlstate};
 use crate::approver_view::approver_view;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::approval::pre_approval::evaluate_proposed_change;
+use crate::session::approval::change_proposal::evaluate_proposed_change;
 use crate::session::approval::{deployment, dry_run, template};
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::routing;
@@ -140,7 +140,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let argument =
             |start: &str| call.strip_prefix(start).map(|quoted| quoted.replace("''", "'"));
         let change = match argument(REQUEST_SQL_PREFIX) {
-            Some(file) => evaluate_proposed_change(gate, &file, cx.now, login),
+            Some(file) => evaluate_proposed_change(gate, &file, cx.now, login.limited.is_some()),
             None => template::evaluate_proposed_template(
                 gate,
                 &argument(PROPOSAL_SQL_PREFIX)?,
@@ -198,17 +198,20 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             shown.statement.insert(0, ' ');
         }
         shown.statement.insert_str(0, &session.changes.settings.approver_preamble());
-        let purpose = match may_reuse {
-            true => session.choose_approval_kind(decision, bind, &mut shown),
-            false => session.changes.choose_new_approval_kind(
+        let Session { gate, enforcer, changes, protocol, login, .. } = session;
+        let existing =
+            may_reuse.then(|| changes.find_existing_approval(decision, bind, gate, enforcer));
+        let purpose = existing.flatten().unwrap_or_else(|| {
+            let rerun = routing::tx_statements_to_approve(login, decision);
+            changes.choose_new_approval_kind(
                 decision,
                 bind,
                 &mut shown,
-                &session.gate,
-                &session.protocol.replies,
-                &session.login,
-            ),
-        };
+                gate,
+                &protocol.replies,
+                rerun,
+            )
+        });
         let blocks_others = session.gate.deployment().is_some() && session.changes.may_hold_locks;
         HoldPlan {
             purpose,

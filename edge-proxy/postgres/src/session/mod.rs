@@ -8,6 +8,7 @@ mod bind_admission;
 pub mod closing;
 mod compact_timestamp;
 mod freshness;
+mod handlers;
 mod limits;
 pub mod login_change;
 mod masking;
@@ -19,10 +20,10 @@ mod running;
 use approval::pre_approval::ChangeTracker;
 pub use approval::settings::can_change_sql_meaning;
 use freshness::{CatalogReloadState, FreshnessTracker};
+pub use handlers::client::client_message_bytes_max;
 pub use masking::running_access::{lost_access_reason, write_grace_period};
 use pooling::lease::ConnectionLease;
 pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};
-pub use protocol::client::client_message_bytes_max;
 use protocol::pending::PendingReply;
 use protocol::replies::CopyInState;
 use writ_audit::{ProtocolKind, SessionProfile};
@@ -60,6 +61,9 @@ pub const PENDING_REPLIES_MAX: usize = 65_536;
 
 /// The enforcement state of a PostgreSQL session.
 pub(crate) type PostgresEnforcer = Enforcer<PostgresDecision, MeteredReply>;
+
+/// The usage counters of a PostgreSQL session.
+pub(crate) type PostgresUsage = writ_enforcement::SessionUsage<MeteredReply>;
 
 /// The external resources available to one step of a session.
 pub struct StepContext<'a> {

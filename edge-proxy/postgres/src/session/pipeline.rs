@@ -9,17 +9,17 @@ use std::sync::Arc;
 use writ_audit::ProtocolKind;
 
 use super::admission::AdmissionOutcome;
-use super::protocol::client::MessageOutcome;
-use super::protocol::simple_query::QueryMessage;
+use super::handlers::client::MessageOutcome;
+use super::handlers::simple_query::QueryMessage;
 use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::RequestHandler;
 use crate::session::freshness::FreshnessTracker;
+use crate::session::handlers::execute::ExecuteMessage;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
-use crate::session::protocol::execute::ExecuteMessage;
 use crate::wire::frame;
 
 /// The result of checking that a statement's limits can be enforced.

@@ -1,7 +1,7 @@
 //! Statements in flight, and their outcome records.
 
 use writ_enforcement::EndReason;
-use writ_model::sqlstate;
+use writ_model::{StatementFacts, sqlstate};
 
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
@@ -56,5 +56,27 @@ pub(crate) fn record_statement_outcome(
     if !cancelled && run.error_code().is_none() {
         prepared.note_deallocated(&run.decision.facts, login);
         cx.out.effects.extend(run.decision.stop_request.map(Effect::Stop));
+    }
+}
+
+impl PreparedNames {
+    /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
+    /// were prepared.
+    #[inline]
+    pub(crate) fn note_deallocated(
+        &mut self,
+        facts: &StatementFacts,
+        login_state: &mut LoginState,
+    ) {
+        for name in &facts.deallocates {
+            match name {
+                Some(name) => drop(self.statements.remove(name.as_bytes())),
+                // DEALLOCATE ALL does not affect the unnamed statement.
+                None => {
+                    self.statements.retain(<[u8]>::is_empty);
+                    login_state.limited.iter_mut().for_each(|login| login.note_deallocate_all());
+                }
+            }
+        }
     }
 }

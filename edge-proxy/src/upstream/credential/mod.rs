@@ -5,6 +5,7 @@ mod access_tokens;
 mod allow_list;
 mod aws;
 pub(super) mod store;
+pub(super) mod vault;
 
 use std::io;
 use std::path::{Component, PathBuf};
@@ -19,9 +20,9 @@ use writ_model::credential::CloudCredential;
 
 pub use self::allow_list::CredentialAllowList;
 use self::store::{SecretCache, StoredLogin};
+use self::vault::{VaultClient, VaultConfig};
 use super::connection_counts::ConnectionCounters;
 use super::error::ConnectError;
-use super::vault::{VaultClient, VaultConfig};
 
 /// The required prefix of environment variables that hold database passwords. Other variables must
 /// never be sent to a server.

@@ -3,8 +3,8 @@
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use writ_model::credential::ClientCertificate;
 
+use crate::upstream::credential::vault::tests::FakeVault;
 use crate::upstream::testing::{PASSWORD, Postgres, ROLES_WITH_CERTIFICATES, query_one};
-use crate::upstream::vault::tests::FakeVault;
 use crate::upstream::{
     ConnectError, ConnectLimits, ConnectTarget, CredentialSources, UpstreamConnection, connect,
 };

@@ -15,12 +15,12 @@ use writ_model::{StatementFacts, StatementKind, sqlstate};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::probe::{DecisionReadiness, PROBE_STATEMENT_NAME, Probe};
 use crate::session::freshness::{CatalogReloadState, FreshnessTracker};
-use crate::session::limits::metering::is_multi_statement_ending_tx;
 use crate::session::pipeline::LimitCheck;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresEnforcer, Session, StatementDecider, StepContext};
 use crate::wire::{frame, write};
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod approval_recheck;
 pub(crate) mod change_progress;
+pub(super) mod change_proposal;
 pub(crate) mod change_statements;
 pub(crate) mod deployment;
 pub(crate) mod dry_run;

@@ -6,18 +6,16 @@
 //! definitions that were approved, or to those that the change's earlier statements produced. After
 //! any other DDL on those objects, even by this session, the statement is held as usual.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use writ_enforcement::{
-    ApprovalPurpose, ApproverView, ChangeSubmission, DiagnosticMessage, TouchedColumn, changes_rows,
-};
-use writ_model::facts::{SessionEffect, ValueRetention};
+use writ_enforcement::{ApprovalPurpose, ApproverView};
+use writ_model::facts::SessionEffect;
 use writ_model::pre_approval::{
     DEPENDENCIES_MAX, DigestList, PreApproval, STATEMENTS_MAX, VALIDITY_PERIOD,
 };
-use writ_model::{ApprovalId, Decision, HoldTerms, StatementKind, Timestamp, Verdict, sqlstate};
+use writ_model::{ApprovalId, Timestamp, Verdict};
 
 use super::change_progress::{
     ChangeProgress, hold_rule_digest_entries, runs_on_main_login_marker, unordered_statement_marker,
@@ -26,15 +24,13 @@ use super::change_statements::{
     are_settings_harmless_or_approved, is_ordered_in_change, may_hold_blocking_locks,
     runs_on_main_login, statement_digests,
 };
-use super::settings::{MeaningfulSettings, can_change_sql_meaning, reads_session_state};
-use crate::approver_view::approver_view;
+use super::settings::MeaningfulSettings;
 use crate::gate::{CatalogView, Gate, PostgresDecision};
-use crate::pre_approval::{ApprovedChange, HalfDigest, statement_digest};
-use crate::session::Session;
+use crate::pre_approval::ApprovedChange;
 use crate::session::approval::dry_run::DryRunStep;
 use crate::session::approval::template;
-use crate::session::login_change::{LoginState, routing};
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
+use crate::session::{PostgresEnforcer, Session};
 use crate::wire::frame::BindParameters;
 
 /// The number of DDL statements to remember in case they belong to a change that the edge has not
@@ -173,8 +169,10 @@ impl ChangeTracker {
         })
     }
 
-    /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
+    /// Chooses the kind of approval for a statement that no pre-approved change covers. If its transaction
     /// blocks other sessions, pre-approval of the transaction is requested where possible.
+    ///
+    /// `whole` has the transaction's statements if all of them must run again on the main login.
     pub(crate) fn choose_new_approval_kind(
         &self,
         decision: &PostgresDecision,
@@ -182,11 +180,9 @@ impl ChangeTracker {
         shown: &mut ApproverView,
         gate: &impl Gate,
         replies: &ReplyTracker,
-        login: &LoginState,
+        (whole, cannot_wait): (Option<Vec<Arc<PostgresDecision>>>, bool),
     ) -> ApprovalPurpose {
         let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
-        // If the transaction has to run again on the main login, all of its statements need the approval.
-        let (whole, cannot_wait) = routing::tx_statements_to_approve(login, decision);
         // A deployment ends when its tool fails, so it could not run the transaction again.
         if gate.deployment().is_some() || (!cannot_wait && (!begun || !self.may_hold_locks)) {
             return ApprovalPurpose::Waits;
@@ -279,6 +275,25 @@ impl ChangeTracker {
         }
         self.last_ddl = defines.then(|| Arc::clone(decision));
     }
+
+    /// Returns the approved change or template that covers a held statement, if there is one.
+    pub(crate) fn find_existing_approval(
+        &mut self,
+        decision: &PostgresDecision,
+        bind: Option<BindParameters<'_>>,
+        gate: &impl Gate,
+        enforcer: &PostgresEnforcer,
+    ) -> Option<ApprovalPurpose> {
+        self.granted = self.find_pre_approved_position(decision, bind, gate);
+        if let Some((change, places)) = &self.granted
+            && let Ok(place) = u32::try_from(places.start)
+        {
+            let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
+            return Some(ApprovalPurpose::Approved { change: change.clone(), place, places_after });
+        }
+        template::find_matching_template(self, decision, bind, gate, enforcer)
+            .map(ApprovalPurpose::Template)
+    }
 }
 
 /// Settings that drivers send automatically. They do not prevent a session from running approved
@@ -290,40 +305,6 @@ impl<G: Gate> Session<G> {
     pub fn note_startup_setting(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
         self.changes.settings.note_startup_parameter(name, &text, DRIVER_SETTINGS.contains(&name));
-    }
-
-    /// Chooses the kind of approval to request for a held statement, and completes the content
-    /// shown to approvers.
-    pub(crate) fn choose_approval_kind(
-        &mut self,
-        decision: &PostgresDecision,
-        bind: Option<BindParameters<'_>>,
-        shown: &mut ApproverView,
-    ) -> ApprovalPurpose {
-        self.changes.granted = self.changes.find_pre_approved_position(decision, bind, &self.gate);
-        if let Some((change, places)) = &self.changes.granted
-            && let Ok(place) = u32::try_from(places.start)
-        {
-            let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
-            return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
-        }
-        match template::find_matching_template(
-            &self.changes,
-            decision,
-            bind,
-            &self.gate,
-            &self.enforcer,
-        ) {
-            Some(template) => ApprovalPurpose::Template(template),
-            None => self.changes.choose_new_approval_kind(
-                decision,
-                bind,
-                shown,
-                &self.gate,
-                &self.protocol.replies,
-                &self.login,
-            ),
-        }
     }
 }
 
@@ -344,205 +325,4 @@ fn initial_change_progress(
         begun.current.next = place.end;
     }
     begun
-}
-
-/// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
-/// that the objects created by earlier statements exist.
-pub(crate) fn evaluate_proposed_change(
-    gate: &mut impl Gate,
-    file: &str,
-    now: Timestamp,
-    login: &LoginState,
-) -> Result<ChangeSubmission, DiagnosticMessage> {
-    let refused =
-        |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
-    let written = writ_sql::normalize_statements(file).map_err(|why| {
-        let next = "send plain SQL; psql meta-commands are not supported";
-        DiagnosticMessage::error(
-            sqlstate::SYNTAX_ERROR,
-            format!("could not parse the change: {why}"),
-            next,
-        )
-    })?;
-    let mut decisions: Vec<Arc<PostgresDecision>> = Vec::with_capacity(written.len());
-    let mut terms: Option<HoldTerms> = None;
-    let mut rules: Vec<String> = Vec::new();
-    let (mut statements, mut held) = (Vec::new(), Vec::new());
-    let mut defines = false;
-    for (number, one) in written.iter().enumerate() {
-        let text = file.get(one.range.clone()).unwrap_or_default();
-        let decision = gate.decide(text.as_bytes(), now);
-        let policy = match (&decision.policy.verdict, defines) {
-            (Verdict::Deny(_), true) => gate.decide_as_if_defined(&decision),
-            _ => Decision::clone(&decision.policy),
-        };
-        match &policy.verdict {
-            Verdict::Allow => {}
-            Verdict::Hold(of_one) => {
-                merge_hold_terms(&mut terms, of_one.clone());
-                rules.extend(policy.rules.iter().map(ToString::to_string));
-            }
-            Verdict::Deny(denial) => {
-                let what = format!(
-                    "statement {} of the change would be refused: {}",
-                    number + 1,
-                    denial.reason
-                );
-                return Err(refused(what, &denial.next_step));
-            }
-        }
-        if let Some((why, next)) = why_not_pre_approvable(gate, &decision) {
-            return Err(refused(format!("statement {} of the change {why}", number + 1), next));
-        }
-        defines |= decision.facts.session.contains(&SessionEffect::Definitions);
-        let digest = statement_digest(&one.words, &[], &[]);
-        held.extend(hold_rule_digest_entries(&[digest], &policy));
-        if changes_rows(&decision.facts) {
-            // A tool may send the whole transaction as one query string, whose rows cannot be counted.
-            let framed = gate.decide(format!("BEGIN; {text}; COMMIT").as_bytes(), now);
-            held.extend(hold_rule_digest_entries(&[digest], &gate.decide_as_if_defined(&framed)));
-        }
-        match is_ordered_in_change(&decision.facts) {
-            true => statements.push(digest),
-            // A listed statement may run any number of times.
-            false if policy.verdict != Verdict::Allow => {}
-            false => held.push(unordered_statement_marker(&digest)),
-        }
-        decisions.push(decision);
-    }
-    let Some(terms) = terms else {
-        let what = "nothing in the change needs an approval".to_owned();
-        return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
-    };
-    build_change_submission(gate, file, (statements, held), &decisions, terms, rules, login)
-}
-
-/// Returns the reason and a hint if a statement cannot be pre-approved.
-fn why_not_pre_approvable(
-    gate: &impl Gate,
-    decision: &PostgresDecision,
-) -> Option<(&'static str, &'static str)> {
-    let facts = &decision.facts;
-    let changes = is_ordered_in_change(facts);
-    // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
-    // can be pre-approved.
-    let alters = facts
-        .kinds
-        .iter()
-        .all(|kind| matches!(kind, StatementKind::Alter | StatementKind::AlterNew));
-    let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
-    if changes && !defines && gate.reads_masked(facts) {
-        return Some((
-            "reads columns that are masked for you, and would change data based on the masked values",
-            "run it with `writ migrate`, whose sessions see the real values",
-        ));
-    }
-    if !facts.executes.is_empty() || !facts.cursors.is_empty() {
-        return Some((
-            "refers to a prepared statement or cursor by name",
-            "write out the SQL instead",
-        ));
-    }
-    if facts.parameters > 0 && facts.defined.code.is_empty() {
-        return Some((
-            "has parameters, whose values approvers cannot see",
-            "replace them with literal values",
-        ));
-    }
-    if facts.session.contains(&SessionEffect::Undo) {
-        return Some((
-            "rolls back earlier statements",
-            "remove the ROLLBACK; only statements that take effect can be approved",
-        ));
-    }
-    let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
-    if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session_state(facts) {
-        return Some((
-            "depends on settings of the session that runs it, which approvers cannot see",
-            "replace the settings with literal values",
-        ));
-    }
-    let means = facts.settings.iter().any(|name| can_change_sql_meaning(name));
-    if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
-        return Some((
-            "changes the meaning of later statements",
-            "remove it, and use schema-qualified names and literal values instead",
-        ));
-    }
-    None
-}
-
-/// Builds the pre-approval request for a change whose statements have been evaluated.
-fn build_change_submission(
-    gate: &impl Gate,
-    file: &str,
-    (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
-    decisions: &[Arc<PostgresDecision>],
-    terms: HoldTerms,
-    rules: Vec<String>,
-    login: &LoginState,
-) -> Result<ChangeSubmission, DiagnosticMessage> {
-    let all: Vec<&PostgresDecision> = decisions.iter().map(|decision| &**decision).collect();
-    let mut footing = gate.dependency_digests(&all, CatalogView::Everywhere);
-    footing
-        .definitions
-        .extend(held.into_iter().chain(login.limited.is_some().then(runs_on_main_login_marker)));
-    let footing = footing.to_digest_list();
-    if statements.len() > STATEMENTS_MAX || footing.0.len() > DEPENDENCIES_MAX {
-        let what = format!(
-            "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {DEPENDENCIES_MAX}",
-            statements.len(),
-            footing.0.len()
-        );
-        return Err(DiagnosticMessage::error(
-            sqlstate::TOO_LARGE,
-            what,
-            "split it into several requests",
-        ));
-    }
-    let shown = approver_view(file.as_bytes(), &[], BindParameters::default(), false);
-    if let Some(too_large) = shown.too_long_refusal() {
-        return Err(too_large);
-    }
-    let kinds: BTreeSet<_> =
-        all.iter().flat_map(|r| &r.facts.kinds).map(|kind| kind.as_str()).collect();
-    let rules: BTreeSet<_> = rules.into_iter().collect();
-    let mut touched: Vec<TouchedColumn> = Vec::new();
-    for column in all.iter().flat_map(|r| r.touched.iter()) {
-        if !touched.contains(column) {
-            touched.push(column.clone());
-        }
-    }
-    Ok(ChangeSubmission {
-        purpose: ApprovalPurpose::Ahead(Box::new(PreApproval {
-            statements: DigestList(statements),
-            footing,
-        })),
-        impact: gate.impact(&all),
-        terms,
-        rules: rules.into_iter().collect(),
-        kinds: kinds.into_iter().collect(),
-        touched,
-        objects: all.iter().flat_map(|r| r.facts.changed_objects()).collect(),
-        approver_view: shown,
-    })
-}
-
-/// Returns true if a statement stores masked values, or uses them to select the rows to change.
-pub(crate) fn write_depends_on_masked_values(decision: &PostgresDecision) -> bool {
-    use StatementKind as K;
-    let stores =
-        |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
-    decision.is_rewritten_for_masking()
-        && !decision.facts.reads.is_empty()
-        && decision.mask_write_backs.is_empty()
-        && decision.facts.kinds.iter().any(stores)
-}
-
-/// Merges the terms of several statements into those of one request.
-fn merge_hold_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
-    match all {
-        Some(all) => all.merge(&one),
-        None => *all = Some(one),
-    }
 }

@@ -2,19 +2,19 @@
 
 pub(super) mod catalog_retry;
 pub(super) mod ddl_race;
-pub(super) mod deferred_execution;
 pub(super) mod probe;
 mod race_error;
 pub(crate) mod row_descriptions;
+mod row_estimate;
 
 use probe::Probe;
 use writ_enforcement::{DecisionVersion, RecheckState};
 use writ_model::{DurationMs, Timestamp};
 
 use super::compact_timestamp::CompactTimestamp;
-use super::limits::row_estimate::PlannerEstimate;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::freshness::row_descriptions::CheckedDescriptions;
+use crate::session::freshness::row_estimate::PlannerEstimate;
 
 /// The maximum number of repeated probes per client message that other sessions' changes can cause.
 const REPEATED_PROBES_MAX: u8 = 3;

@@ -14,9 +14,6 @@ use crate::catalog::{
 };
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::Effect;
-use crate::session::limits::approved_rows;
-use crate::session::login_change::transfer;
-use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
@@ -89,6 +86,26 @@ impl Probe {
         Self { kind: ProbeKind::LoginChange, ..Self::for_locks() }
     }
 
+    pub(crate) fn kind(&self) -> ProbeKind {
+        self.kind
+    }
+
+    pub(crate) fn rows(&self) -> &[Vec<u8>] {
+        &self.rows
+    }
+
+    pub(crate) fn needs_retry(&self) -> bool {
+        self.needs_retry
+    }
+
+    pub(crate) fn add_row(&mut self, body: &[u8]) {
+        self.rows.push(body.to_vec());
+    }
+
+    pub(crate) fn count_completed_statement(&mut self) {
+        self.answered += 1;
+    }
+
     pub(crate) fn counts_rows(&self) -> bool {
         self.kind == ProbeKind::RowCounts
     }
@@ -106,7 +123,7 @@ impl Probe {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ProbeKind {
+pub(crate) enum ProbeKind {
     Names,
     Catalog,
     /// Rolls the client's transaction back to the savepoint after a failed probe.
@@ -233,7 +250,7 @@ pub(crate) enum DecisionReadiness {
 }
 
 impl<G: Gate> Session<G> {
-    fn on_probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
+    pub(crate) fn on_probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
         let what = match self.freshness.probe.as_ref().map(|probe| probe.kind) {
             Some(ProbeKind::Data) => "the tables that the deployment drops",
             _ => "the session's name resolution state",
@@ -287,9 +304,10 @@ impl<G: Gate> StatementDecider<'_, G> {
             // it.
             return DecisionReadiness::Yes;
         }
-        if text.is_some_and(|text| {
-            can_skip_probe(gate, text, own, &protocol.replies, &mut masking.screening, cx)
-        }) {
+        let retained = masking.screening.retained_data();
+        if !retained.is_some_and(|retained| retained.runs_code_at_commit())
+            && text.is_some_and(|text| can_skip_probe(gate, text, own, &protocol.replies, cx))
+        {
             freshness.stale.names &= own;
             return DecisionReadiness::Yes;
         }
@@ -317,66 +335,14 @@ impl<G: Gate> StatementDecider<'_, G> {
 }
 
 impl<G: Gate> ReplyHandler<'_, G> {
-    /// Handles one reply to a probe.
-    pub(crate) fn on_probe_reply(&mut self, tag: u8, body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, freshness, .. } = self.session;
-        match tag {
-            b'D' => {
-                if let Some(probe) = &mut freshness.probe {
-                    probe.rows.push(body.to_vec());
-                }
-            }
-            b'1' | b'2' | b'3' | b'C' => {
-                let last = matches!(
-                    protocol.replies.pending.pop_front(),
-                    Some(PendingReply::Own { last: true })
-                );
-                if let Some(probe) = &mut freshness.probe {
-                    probe.answered += usize::from(tag == b'C');
-                }
-                if last {
-                    self.finish_probe(cx);
-                }
-            }
-            b'E' if freshness.is_acquiring_locks() => {
-                freshness.on_lock_error(body, &mut protocol.replies, enforcer, cx)
-            }
-            b'E' => {
-                let code = frame::error_field(body, b'C').unwrap_or_default();
-                if freshness.schedule_probe_retry(code, &mut protocol.replies) {
-                    return;
-                }
-                let code = String::from_utf8_lossy(code).into_owned();
-                self.session.on_probe_failed(&format!("the database refused with {code}"), cx);
-            }
-            _ => {}
-        }
-    }
-
-    /// Applies the result of a completed probe.
-    pub(crate) fn finish_probe(&mut self, cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, changes, .. } = self.session;
-        let asked = freshness.probe.take();
-        if asked.as_ref().is_some_and(Probe::takes_locks) {
-            return;
-        }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.counts_rows()) {
-            return approved_rows::on_row_counts(
-                self.session,
-                probe.rows.last().map(Vec::as_slice),
-                cx,
-            );
-        }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.kind == ProbeKind::Data) {
-            return changes.data_check.on_row(probe.rows.last().map(Vec::as_slice));
-        }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.kind == ProbeKind::LoginChange) {
-            return match probe.needs_retry {
-                true => self.session.on_probe_failed("the query was cancelled", cx),
-                false => transfer::advance_transfer_with_rows(self.session, &probe.rows, cx),
-            };
-        }
-        if let Some(probe) = asked.as_ref().filter(|probe| probe.needs_retry) {
+    /// Applies the result of a probe that read names or the catalog, or that undid a failed one.
+    pub(crate) fn finish_freshness_probe(
+        &mut self,
+        probe: Option<Probe>,
+        cx: &mut StepContext<'_>,
+    ) {
+        let Session { gate, enforcer, protocol, freshness, .. } = self.session;
+        if let Some(probe) = probe.as_ref().filter(|probe| probe.needs_retry) {
             if probe.has_savepoint() {
                 freshness.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
             }
@@ -385,7 +351,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let undone = |probe: &Probe| {
             probe.kind == ProbeKind::Undo && probe.answered == probe.statements.len()
         };
-        if asked.as_ref().is_some_and(undone) {
+        if probe.as_ref().is_some_and(undone) {
             return;
         }
         freshness.probes_cancelled = 0;
@@ -393,7 +359,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
             probe.answered == probe.statements.len() && probe.rows.len() == rows
         };
-        let answer = asked.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
+        let answer = probe.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
             (kind.result_row_index() < rows.len())
                 .then(|| (kind, rows.swap_remove(kind.result_row_index())))
         });
@@ -448,7 +414,7 @@ impl FreshnessTracker {
     /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
     /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
     /// a block after the savepoint.
-    fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
+    pub(crate) fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
         let to_sync =
             replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
         let idle = replies.transaction == TransactionStatus::Idle;
@@ -518,13 +484,9 @@ fn can_skip_probe(
     text: &[u8],
     own: bool,
     replies: &ReplyTracker,
-    screening: &mut ScreeningState,
     cx: &StepContext<'_>,
 ) -> bool {
     let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
-    if screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit()) {
-        return false;
-    }
     // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
     if !begun || text.len() > SKIP_PROBE_SQL_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii()
     {

@@ -7,17 +7,16 @@
 
 use writ_enforcement::MeterStage;
 
-use super::metering::rows_affected;
 use crate::gate::Gate;
 use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED_CONSTRAINTS_SQL};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{Probe, REPLIES_PER_PROBE_STATEMENT, encode_probe_messages};
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::server_messages::forward_notice;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::rows_affected;
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::{frame, write};
 
 /// The name of the statement and the portal that read the counts.

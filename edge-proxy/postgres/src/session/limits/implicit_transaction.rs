@@ -8,15 +8,13 @@ use writ_enforcement::Permit;
 use super::metering::FrameAction;
 use crate::gate::Gate;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::upstream::send_to_client;
+use crate::session::protocol::replies::{ReplyTracker, send_to_client};
 use crate::session::running::{RunningStatement, record_statement_outcome};
-use crate::session::{ReplyHandler, Session, StepContext};
+use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
 use crate::wire::{frame, write};
 
 /// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.

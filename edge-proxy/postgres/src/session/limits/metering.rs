@@ -12,7 +12,7 @@
 
 use writ_enforcement::{CutoffReason, MeterStage, changes_rows};
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::facts::{CursorUse, SessionEffect, ValueRetention};
+use writ_model::facts::{CursorUse, ValueRetention};
 use writ_model::{BudgetWindow, Limits, RelationUse, StatementFacts, StatementKind};
 
 use super::implicit_transaction::ImplicitTransaction;
@@ -22,13 +22,13 @@ use crate::session::approval::pre_approval::ChangeTracker;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
-use crate::session::protocol::replies::{CopyInState, ReplyTracker, TransactionStatus};
-use crate::session::{ReplyHandler, Session, StepContext};
+use crate::session::protocol::replies::{
+    CopyInState, ReplyTracker, TransactionStatus, rows_affected,
+};
+use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
+use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
-
-/// The usage counters of a PostgreSQL session.
-pub(crate) type PostgresUsage = writ_enforcement::SessionUsage<MeteredReply>;
 
 /// The protocol's state for a metered statement.
 #[derive(Debug, Default)]
@@ -50,12 +50,6 @@ pub(crate) enum FrameAction {
 /// Returns true if a statement may create a table from a query. Its command tag is then `SELECT`.
 fn may_create_table_as(facts: &StatementFacts) -> bool {
     facts.kinds.contains(&StatementKind::Create) && facts.rows.copies != ValueRetention::No
-}
-
-/// Returns true if a multi-statement query string ends a transaction.
-#[inline]
-pub(crate) fn is_multi_statement_ending_tx(facts: &StatementFacts) -> bool {
-    facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd)
 }
 
 /// Returns true if a query makes changes and returns rows, and leaves its transaction to the server. Rows that lose a
@@ -264,7 +258,7 @@ impl ReplyTracker {
         if let Some(PendingReply::Execute(run)) = self.pending.pop_front() {
             let out = cx.out.control_buffer();
             write::parse_frame(
-                crate::session::protocol::extended_query::REFUSAL_STATEMENT_NAME,
+                crate::session::protocol::prepared_names::REFUSAL_STATEMENT_NAME,
                 write::FAILING_SUBSTITUTE_SQL,
                 &[],
                 out,
@@ -361,14 +355,4 @@ pub(crate) fn why_limits_unenforceable(
         ));
     }
     None
-}
-
-/// Returns the number of changed rows in a command tag.
-pub(crate) fn rows_affected(tag: &[u8]) -> u64 {
-    let changes = [&b"INSERT "[..], b"UPDATE ", b"DELETE ", b"MERGE ", b"COPY "];
-    if changes.iter().any(|word| tag.starts_with(word)) {
-        frame::command_tag_row_count(tag)
-    } else {
-        0
-    }
 }

@@ -4,5 +4,4 @@ pub(super) mod approved_rows;
 pub(super) mod implicit_transaction;
 pub(super) mod indirect_data;
 pub(super) mod metering;
-pub(super) mod row_estimate;
 pub(super) mod throttle;

@@ -7,11 +7,9 @@ use writ_model::sqlstate::{self, SqlState};
 use writ_sql::{MASK_INSERT_ERROR, MASK_OVERWRITE_ERROR, MaskWriteBack};
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::approval::pre_approval::write_depends_on_masked_values;
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::MaskingState;
 use crate::session::protocol::ProtocolState;
-use crate::session::{PostgresEnforcer, Session, StepContext};
+use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::DiagnosticFrame;
 
@@ -202,4 +200,15 @@ pub(in crate::session) fn masked_row_rejected_error(body: &[u8]) -> Option<Diagn
             "omit masked columns, supply real values, or ask someone with unmasked access to copy the row",
         )
     })
+}
+
+/// Returns true if a statement stores masked values, or uses them to select the rows to change.
+pub(crate) fn write_depends_on_masked_values(decision: &PostgresDecision) -> bool {
+    use StatementKind as K;
+    let stores =
+        |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
+    decision.is_rewritten_for_masking()
+        && !decision.facts.reads.is_empty()
+        && decision.mask_write_backs.is_empty()
+        && decision.facts.kinds.iter().any(stores)
 }

@@ -14,10 +14,11 @@ use writ_model::{StatementFacts, Verdict, sqlstate};
 use crate::gate::{Gate, PostgresDecision, RetainedColumn};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
-use crate::session::{PREPARES_PER_NAME_MAX, Session, StatementDecider, StepContext};
+use crate::session::{
+    PREPARES_PER_NAME_MAX, PostgresUsage, Session, StatementDecider, StepContext,
+};
 
 /// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]

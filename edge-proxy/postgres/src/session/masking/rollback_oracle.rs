@@ -14,9 +14,8 @@ use writ_model::sqlstate;
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::StepContext;
-use crate::session::limits::metering::rows_affected;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::replies::{ReplyTracker, rows_affected};
 
 /// The number of rows assumed for a change that reports no row count, as in WITH or EXPLAIN
 /// ANALYZE.

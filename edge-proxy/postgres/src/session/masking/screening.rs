@@ -13,12 +13,10 @@ use super::plan_costs;
 use super::retained_access::RetainedData;
 use crate::gate::{Gate, PostgresDecision};
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::masking::server_messages::send_frame_parts;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::upstream::send_to_client;
-use crate::session::{ReplyHandler, StepContext};
+use crate::session::protocol::replies::{ReplyTracker, send_to_client};
+use crate::session::{PostgresUsage, ReplyHandler, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
 

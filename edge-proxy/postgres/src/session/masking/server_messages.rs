@@ -9,12 +9,10 @@ use crate::gate::Gate;
 use crate::message_redaction::{REDACTION_MARKER, RedactionRules, redact_message, redact_quoted};
 use crate::screen::ValueDetector;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::upstream::send_to_client;
-use crate::session::{ReplyHandler, Session, StepContext};
+use crate::session::protocol::replies::{ReplyTracker, send_to_client};
+use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, DiagnosticFrame};
 

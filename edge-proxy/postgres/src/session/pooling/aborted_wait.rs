@@ -13,10 +13,9 @@ use writ_model::sqlstate::{self, SqlState};
 use super::lease::ConnectionLease;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::running::record_statement_outcome;
-use crate::session::{PostgresEnforcer, RequestHandler, Session, StepContext};
+use crate::session::{PostgresEnforcer, PostgresUsage, RequestHandler, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
 use crate::wire::write::{self, DiagnosticFrame};
 

@@ -18,7 +18,6 @@ use writ_model::{StatementFacts, StatementKind};
 use super::pinning::pin_reason;
 use crate::gate::{Gate, PostgresDecision, SessionNames};
 use crate::outbox::Effect;
-use crate::session::login_change::LoginState;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::prepared_names::{PreparedNames, PreparedStatement};
@@ -504,28 +503,6 @@ impl<G: Gate> Session<G> {
     }
 }
 
-impl PreparedNames {
-    /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
-    /// were prepared.
-    #[inline]
-    pub(crate) fn note_deallocated(
-        &mut self,
-        facts: &StatementFacts,
-        login_state: &mut LoginState,
-    ) {
-        for name in &facts.deallocates {
-            match name {
-                Some(name) => drop(self.statements.remove(name.as_bytes())),
-                // DEALLOCATE ALL does not affect the unnamed statement.
-                None => {
-                    self.statements.retain(<[u8]>::is_empty);
-                    login_state.limited.iter_mut().for_each(|login| login.note_deallocate_all());
-                }
-            }
-        }
-    }
-}
-
 impl ReplyTracker {
     /// Returns true if a DEALLOCATE in flight may drop the statement `name`, so that the caller
     /// must wait for its reply.
@@ -541,5 +518,11 @@ impl ReplyTracker {
             self.flush(cx);
         }
         awaits
+    }
+
+    /// Returns true if the connection is pooled and the statement under `name` depends on pending
+    /// replies, which determine what to send.
+    pub(crate) fn is_pooled_statement_pending(&self, name: &[u8], lease: &ConnectionLease) -> bool {
+        !lease.is_dedicated() && self.is_statement_pending(name)
     }
 }

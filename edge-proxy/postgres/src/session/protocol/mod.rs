@@ -1,20 +1,11 @@
-//! Handles client and server messages, and tracks the session's protocol state.
+//! The state of the wire protocol: pending replies, prepared statements, partial frames and the encoding.
 
-pub(super) mod bound_settings;
-pub(super) mod client;
 pub(super) mod client_encoding;
-mod describe_close;
-pub(crate) mod execute;
-pub(super) mod extended_query;
-pub(super) mod function_call;
 pub(super) mod partial_frames;
 pub(super) mod pending;
 pub(super) mod prepared_names;
 pub(super) mod replies;
-pub(crate) mod server_errors;
-pub(super) mod simple_query;
 pub(crate) mod transaction_block;
-pub(super) mod upstream;
 
 use writ_sql::Charset;
 

@@ -7,12 +7,8 @@ use writ_model::facts::SessionEffect;
 
 use super::prepared_names::{Portal, PreparedStatement};
 use crate::session::StepContext;
-use crate::session::freshness::FreshnessTracker;
-use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
-use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::wire::write;
 
 /// A record that reverts a message's assumed effect if the server rejects the message.
 #[derive(Debug)]
@@ -182,14 +178,6 @@ fn ends_transaction(run: &RunningStatement) -> bool {
     }
 }
 
-impl ReplyTracker {
-    /// Returns true if the connection is pooled and the statement under `name` depends on pending
-    /// replies, which determine what to send.
-    pub(crate) fn is_pooled_statement_pending(&self, name: &[u8], lease: &ConnectionLease) -> bool {
-        !lease.is_dedicated() && self.is_statement_pending(name)
-    }
-}
-
 impl ProtocolState {
     /// Returns true if the portal under `name` depends on pending replies, including one that may
     /// end the transaction.
@@ -206,47 +194,6 @@ impl ProtocolState {
                     && self.replies.awaits_reply_dropping_portals(0, cx)
             }
         }
-    }
-
-    /// Removes the messages that the server skips after an error, up to the next Sync, and reverts
-    /// them in reverse order. Returns the statements among them in their original order.
-    pub(crate) fn skip_to_sync(
-        &mut self,
-        freshness: &mut FreshnessTracker,
-        lease: &mut ConnectionLease,
-        cx: &mut StepContext<'_>,
-    ) -> Vec<RunningStatement> {
-        let end = self
-            .replies
-            .pending
-            .iter()
-            .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
-            .unwrap_or(self.replies.pending.len());
-        self.replies.block.is_open_in_series = false;
-        self.replies.skipping_to_sync = end == self.replies.pending.len();
-        // A reading of row counts is skipped with its statement.
-        freshness.probe.take_if(|probe| probe.counts_rows());
-        let (mut runs, mut skips_query) = (Vec::new(), false);
-        for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
-            if let Some(undo) = pending.undo_record_mut() {
-                let undo = std::mem::replace(undo, UndoRecord::Nothing);
-                if let Some(name) = undo.statement() {
-                    lease.mark_statement_name_unknown(name);
-                }
-                self.prepared.undo(undo, &mut self.replies.pending);
-            }
-            skips_query |= matches!(pending, PendingReply::Query(_));
-            runs.extend(pending.into_running());
-        }
-        if skips_query && self.replies.skipping_to_sync {
-            // One of the edge's own messages failed before a Query. The client waits for
-            // ReadyForQuery and will not send Sync.
-            write::empty_frame(b'S', cx.out.control_buffer());
-            self.replies.pending.push_back(PendingReply::Sync);
-            self.replies.skipping_to_sync = false;
-        }
-        runs.reverse();
-        runs
     }
 
     /// Drops all portals if a completed Execute ended their transaction.

@@ -10,6 +10,10 @@ use super::pending::{PendingReply, UndoRecord};
 use crate::gate::{PostgresDecision, SessionNames};
 use crate::session::PORTAL_NAME_BYTES;
 
+/// The statement name used to make the server raise a refusal. No statement is ever stored under
+/// it.
+pub(crate) const REFUSAL_STATEMENT_NAME: &[u8] = b"writ_refused";
+
 /// A prepared statement.
 #[derive(Debug, Clone)]
 pub(crate) struct PreparedStatement {

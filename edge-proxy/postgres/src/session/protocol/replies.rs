@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 
 use super::pending::{PendingReply, UndoRecord};
-use crate::session::StepContext;
 use crate::session::closing::SeriesProgress;
 use crate::session::protocol::transaction_block::BlockChanges;
 use crate::session::running::RunningStatement;
-use crate::wire::write;
+use crate::session::{PostgresUsage, StepContext};
+use crate::wire::{frame, write};
 
 /// The transaction state that the server last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -182,5 +182,21 @@ impl ReplyTracker {
         let before = self.pending.len();
         self.pending.retain(|pending| !matches!(pending, PendingReply::Sync));
         self.series_open |= before != self.pending.len();
+    }
+}
+
+#[inline]
+pub(crate) fn send_to_client(usage: &mut PostgresUsage, whole: &[u8], cx: &mut StepContext<'_>) {
+    usage.bytes_to_client += whole.len() as u64;
+    cx.out.to_client.extend_from_slice(whole);
+}
+
+/// Returns the number of changed rows in a command tag.
+pub(crate) fn rows_affected(tag: &[u8]) -> u64 {
+    let changes = [&b"INSERT "[..], b"UPDATE ", b"DELETE ", b"MERGE ", b"COPY "];
+    if changes.iter().any(|word| tag.starts_with(word)) {
+        frame::command_tag_row_count(tag)
+    } else {
+        0
     }
 }

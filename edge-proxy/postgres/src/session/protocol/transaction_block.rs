@@ -13,7 +13,7 @@ use super::replies::{ReplyTracker, TransactionStatus};
 pub(crate) struct BlockChanges {
     may_have_ended: bool,
     /// The last of it opens a block or fails. A failure skips the rest of the series, so this holds only until Sync.
-    pub(super) is_open_in_series: bool,
+    pub(crate) is_open_in_series: bool,
 }
 
 /// Returns true if the query may commit or roll back.
@@ -58,4 +58,10 @@ impl ReplyTracker {
                 running.any(|run| may_end_transaction_block(&run.decision.facts));
         }
     }
+}
+
+/// Returns true if a multi-statement query string ends a transaction.
+#[inline]
+pub(crate) fn is_multi_statement_ending_tx(facts: &StatementFacts) -> bool {
+    facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd)
 }

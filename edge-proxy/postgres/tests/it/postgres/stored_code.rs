@@ -196,7 +196,7 @@ fn ddl_that_stores_code_is_found_and_other_ddl_is_not() {
 }
 
 #[test]
-fn a_masked_author_cannot_point_a_foreign_table_elsewhere() {
+fn repointing_a_foreign_table_is_held_for_a_masked_author() {
     let Some(catalog) = catalog() else { return };
     let mut masks = ColumnMasks::default();
     let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.x".parse().expect("a tag") };

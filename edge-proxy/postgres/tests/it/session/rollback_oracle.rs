@@ -247,7 +247,7 @@ fn a_person_and_its_agents_have_one_budget() {
 }
 
 #[test]
-fn policy_sets_the_budget() {
+fn policy_sets_the_leak_budget_in_bits_per_hour() {
     let rule = "@id(\"tests\") @bits_per_hour(\"50000\")\n\
         permit (principal in Group::\"developers\", action == Action::\"WithoutApproval\", resource);";
     let mut gate = writ_edge_testkit::gates::gate_with("user:dana", rule);

@@ -74,7 +74,7 @@ fn write_behind_a_failed_commit_waits() {
 }
 
 #[test]
-fn failed_savepoint_does_not_count_when_copy_reopens_the_series() {
+fn write_waits_for_sync_after_a_failed_savepoint_and_copy() {
     let mut rig = Rig::new();
     rig.client(&query("savepoint")).server(&[error("25P01"), ready(b'I')].concat());
     rig.client(&[query("copyin"), sync()].concat()).server(&frame(b'G', b"\0\0\0"));

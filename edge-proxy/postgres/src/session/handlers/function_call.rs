@@ -11,12 +11,11 @@ use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::DecisionReadiness;
-use crate::session::limits::metering::PostgresUsage;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
-use crate::session::{Session, StatementDecider, StepContext};
+use crate::session::{PostgresUsage, Session, StatementDecider, StepContext};
 use crate::wire::frame::{self, BindParameters};
 use crate::wire::write;
 

@@ -9,30 +9,28 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::CursorUse;
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
-use super::bound_settings;
-use super::client::MessageOutcome;
-use super::pending::{PendingReply, UndoRecord};
-use super::prepared_names::{Portal, PreparedStatement, truncate_portal_name};
 use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
 use crate::session::admission::AdmissionOutcome;
 use crate::session::bind_admission::AdmittedBind;
 use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::handlers::bound_settings;
+use crate::session::handlers::client::MessageOutcome;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
+use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::prepared_names::PreparedNames;
+use crate::session::protocol::prepared_names::{
+    Portal, PreparedStatement, REFUSAL_STATEMENT_NAME, truncate_portal_name,
+};
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
 use crate::session::{PREPARED_MAX, RequestHandler, Session, StatementDecider, StepContext};
 use crate::wire::frame::{self, BindParameters};
 use crate::wire::write::{self, NO_HINT};
-
-/// The statement name used to make the server raise a refusal. No statement is ever stored under
-/// it.
-pub(crate) const REFUSAL_STATEMENT_NAME: &[u8] = b"writ_refused";
 
 /// A prepared statement, revalidated for reuse.
 #[derive(Debug)]

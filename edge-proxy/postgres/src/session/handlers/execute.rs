@@ -8,17 +8,17 @@ use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
-use crate::session::freshness::deferred_execution::{
+use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::handlers::bound_settings;
+use crate::session::handlers::deferred_execution::{
     portal_resolves_names_at_run_time, refuse_redefinition_under_cursor,
 };
-use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
 use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::rollback_oracle::must_wait_for_leak_budget;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
-use crate::session::protocol::bound_settings;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;

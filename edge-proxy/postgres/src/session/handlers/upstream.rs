@@ -6,20 +6,20 @@ use std::sync::Arc;
 use writ_enforcement::EndReason;
 use writ_model::Timestamp;
 
-use super::partial_frames::subtract_up_to;
-use super::pending::PendingReply;
-use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::Gate;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::Probe;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{FrameAction, PostgresUsage, fail_copy_in_if_over_limit};
+use crate::session::limits::metering::{FrameAction, fail_copy_in_if_over_limit};
 use crate::session::masking::rollback_oracle::charge_suspended_portal_guesses;
 use crate::session::masking::server_messages::{forward_notice, redact_setting, send_frame_parts};
 use crate::session::protocol::ProtocolState;
+use crate::session::protocol::partial_frames::subtract_up_to;
+use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::replies::{CopyInState, TransactionStatus, send_to_client};
 use crate::session::running::record_statement_outcome;
-use crate::session::{REPLY_BYTES_MAX, ReplyHandler, Session, StepContext};
+use crate::session::{PostgresUsage, REPLY_BYTES_MAX, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
 
 /// An encoded ParseComplete message.
@@ -584,10 +584,4 @@ fn forward_byte_range_to_client(
         usage.bytes_to_client += bytes.len() as u64;
         cx.out.to_client.extend_from_slice(bytes);
     }
-}
-
-#[inline]
-pub(crate) fn send_to_client(usage: &mut PostgresUsage, whole: &[u8], cx: &mut StepContext<'_>) {
-    usage.bytes_to_client += whole.len() as u64;
-    cx.out.to_client.extend_from_slice(whole);
 }

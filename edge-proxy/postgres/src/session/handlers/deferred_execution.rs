@@ -13,8 +13,8 @@ use writ_model::{StatementFacts, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
+use crate::session::handlers::bound_settings;
 use crate::session::masking::screening::ScreeningState;
-use crate::session::protocol::bound_settings;
 use crate::session::protocol::prepared_names::{Portal, PreparedNames};
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{Session, StatementDecider, StepContext};

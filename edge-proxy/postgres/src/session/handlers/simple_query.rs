@@ -11,15 +11,14 @@ use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::ddl_race::is_approved_ddl_under_locks;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::limits::approved_rows;
-use crate::session::limits::metering::{
-    is_exposed_to_ddl_race, is_multi_statement_ending_tx, why_limits_unenforceable,
-};
+use crate::session::limits::metering::{is_exposed_to_ddl_race, why_limits_unenforceable};
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::screened_write_back;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::write;

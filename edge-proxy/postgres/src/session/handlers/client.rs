@@ -8,18 +8,18 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{StatementFacts, StatementKind};
 
-use super::pending::PendingReply;
-use super::replies::{CopyInState, TransactionStatus};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::freshness::probe::has_temporary_relations;
+use crate::session::handlers::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::limits::indirect_data::finish_or_fail_copy_in;
 use crate::session::login_change::{self, LoginState};
 use crate::session::pipeline::send_failing_substitute;
 use crate::session::protocol::ProtocolState;
+use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
+use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::{
     BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_REPLIES_MAX, PREPARES_PER_NAME_MAX,
     PostgresEnforcer, RequestHandler, STATEMENT_BYTES_MAX, Session, StatementDecider, StepContext,

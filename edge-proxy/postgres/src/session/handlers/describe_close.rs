@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
 
-use super::client::MessageOutcome;
-use super::pending::{DescribeTarget, PendingReply};
 use crate::gate::Gate;
+use crate::session::handlers::client::MessageOutcome;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
+use crate::session::protocol::pending::{DescribeTarget, PendingReply};
 use crate::session::{RequestHandler, Session, StepContext};
 use crate::wire::frame;
 

@@ -3,13 +3,15 @@
 use writ_enforcement::DiagnosticMessage;
 
 use crate::gate::Gate;
+use crate::session::freshness::FreshnessTracker;
 use crate::session::limits::indirect_data::truncate_error_fields;
 use crate::session::masking::mask_notices::masked_row_rejected_error;
 use crate::session::masking::server_messages::redact_diagnostic_fields;
+use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
-use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::CopyInState;
-use crate::session::running::record_statement_outcome;
+use crate::session::running::{RunningStatement, record_statement_outcome};
 use crate::session::{ReplyHandler, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
@@ -160,5 +162,46 @@ impl ProtocolState {
             gate.note_row_quoted((&schema, &table), cx.now);
         }
         is_hidden
+    }
+
+    /// Removes the messages that the server skips after an error, up to the next Sync, and reverts
+    /// them in reverse order. Returns the statements among them in their original order.
+    pub(crate) fn skip_to_sync(
+        &mut self,
+        freshness: &mut FreshnessTracker,
+        lease: &mut ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> Vec<RunningStatement> {
+        let end = self
+            .replies
+            .pending
+            .iter()
+            .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
+            .unwrap_or(self.replies.pending.len());
+        self.replies.block.is_open_in_series = false;
+        self.replies.skipping_to_sync = end == self.replies.pending.len();
+        // A reading of row counts is skipped with its statement.
+        freshness.probe.take_if(|probe| probe.counts_rows());
+        let (mut runs, mut skips_query) = (Vec::new(), false);
+        for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
+            if let Some(undo) = pending.undo_record_mut() {
+                let undo = std::mem::replace(undo, UndoRecord::Nothing);
+                if let Some(name) = undo.statement() {
+                    lease.mark_statement_name_unknown(name);
+                }
+                self.prepared.undo(undo, &mut self.replies.pending);
+            }
+            skips_query |= matches!(pending, PendingReply::Query(_));
+            runs.extend(pending.into_running());
+        }
+        if skips_query && self.replies.skipping_to_sync {
+            // One of the edge's own messages failed before a Query. The client waits for
+            // ReadyForQuery and will not send Sync.
+            write::empty_frame(b'S', cx.out.control_buffer());
+            self.replies.pending.push_back(PendingReply::Sync);
+            self.replies.skipping_to_sync = false;
+        }
+        runs.reverse();
+        runs
     }
 }

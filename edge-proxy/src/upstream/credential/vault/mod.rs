@@ -10,9 +10,7 @@ use reqwest::header::HeaderValue;
 use writ_model::credential::VaultRef;
 use writ_node::http_client::{self, ProxyUse};
 
-use super::credential::store::{
-    self, SecretCache, SecretLifetime, StoreAnswer, StoreError, StoredLogin,
-};
+use super::store::{self, SecretCache, SecretLifetime, StoreAnswer, StoreError, StoredLogin};
 
 /// The settings for connecting to Vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
