@@ -1,4 +1,4 @@
-"""Malformed packets, oversized statements and a port that is in use."""
+"""Malformed packets, oversized statements, an empty database and a port that is in use."""
 
 import os
 import socket
@@ -47,6 +47,14 @@ def test_a_refused_database_url_does_not_claim_the_directory(dev):
         url = f"postgresql://app:secret@localhost/shop?sslmode={mode}"
         done = dev.run([dev.binary, "dev", "--data-dir", directory, "--port-base", str(reserve_ports()), "--database-url", url], check=False)
         assert done.returncode == 2 and error in done.stderr, done.stderr
+
+
+def test_writ_dev_starts_on_a_database_without_tables(dev, new_dev):
+    dev.as_superuser("CREATE DATABASE empty")
+    other = new_dev().start("--database-url", dev.url("DIRECT").replace("/shop", "/empty"))
+    assert other.psql("DEVELOPER", "SELECT current_database()").stdout == "empty\n"
+    other.stop()
+    dev.as_superuser("DROP DATABASE empty WITH (FORCE)")
 
 
 def test_writ_dev_fails_and_names_a_port_that_is_in_use(dev):

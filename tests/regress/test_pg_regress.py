@@ -69,8 +69,6 @@ class Server:
         for name, value in [("lc_messages", "C"), ("lc_monetary", "C"), ("lc_numeric", "C"), ("lc_time", "C"), ("bytea_output", "hex"),
                             ("timezone_abbreviations", "Default")]:
             self.sql("postgres", f"ALTER DATABASE regression SET {name} TO '{value}'")
-        # `writ dev` waits until it has classified columns, of which a new database has none.
-        self.sql("regression", "CREATE TABLE classified_first (a int)")
 
     def sql(self, database, text):
         run(["psql", f"postgresql://{PRINCIPAL}@127.0.0.1:{self.port}/{database}", "-X", "-q", "-v", "ON_ERROR_STOP=1", "-c", text])
@@ -87,7 +85,6 @@ def start_edge(dev, server, grpc_python):
         dev.kill("EDGE", signal.SIGTERM)
         dev.spawn("edge-process", os.path.abspath(EDGE), "edge", "--config", dev.dir / "edge.toml")
         until("the other edge", lambda: dev.psql("ADMIN", "SELECT 1", check=False).returncode == 0, 120, interval=0.2)
-    server.sql("regression", "DROP TABLE classified_first")
     dev.run([grpc_python, HERE / "apply_policies.py", ROOT / "proto", HERE / "policies"], WRIT_TOKEN=dev.env["WRIT_TOKEN_ADMIN"])
 
 
@@ -177,7 +174,6 @@ def test_regression_tests_print_the_same_through_the_edge(request, new_dev, sour
     for number, name in enumerate(["direct", "edge"]):
         servers.append(Server(dev, name, dev.spare_port(number)))
         request.addfinalizer(servers[-1].stop)
-    servers[0].sql("regression", "DROP TABLE classified_first")
     direct, said = regress(dev, sources, "direct", "127.0.0.1", servers[0].port, {"PGSSLMODE": "disable"})
     passed = len(re.findall(r"\.\.\. ok", said))
     print(f"directly: {len(direct)} tests, {passed} as expected by PostgreSQL")

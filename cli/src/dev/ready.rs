@@ -76,6 +76,16 @@ pub(super) async fn check_columns_classified(
     }
 }
 
+/// Returns true if the database behind the edge `target` has a table with a column. The edge reports no
+/// classification for any other database.
+pub(super) async fn has_tables(target: &PgTarget) -> Result<bool> {
+    const SQL: &str = "SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
+        AND relpersistence <> 't' AND relnatts > 0 LIMIT 1";
+    let client = pg_client::connect(target, PeerRole::Edge).await?;
+    let rows = client.query(SQL, &[]).await;
+    Ok(!rows.map_err(|e| Failure::other(pg_client::format_error(&e)))?.is_empty())
+}
+
 /// Succeeds if `target` executes a statement.
 pub(super) async fn check_accepts_queries(target: &PgTarget, role: PeerRole) -> Result<()> {
     let client = pg_client::connect(target, role).await?;

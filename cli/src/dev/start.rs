@@ -169,22 +169,19 @@ async fn start_services(
     state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
     planes.start(dir, Plane::Edge).await?;
     print_progress(&format!("edge: classifying the columns of {database}"));
-    ready::poll_until(
-        "the edge",
-        || planes.check_running(dir),
-        || ready::check_columns_classified(admin.clone(), database.clone()),
-    )
-    .await?;
-    ready::poll_until(
-        "the edge",
-        || planes.check_running(dir),
-        || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge),
-    )
-    .await?;
-
     let targets = SampleTargets { dir, settings, database: &database, tokens: &tokens };
     // The roles of the other sample principals may not exist yet.
     let (administrator, auditor) = (targets.edge_target("ADMIN")?, targets.lake_target("AUDITOR")?);
+    let has_tables = || ready::has_tables(&administrator);
+    if settings.database_url.is_none()
+        || ready::poll_until("the edge", || planes.check_running(dir), has_tables).await?
+    {
+        let classified = || ready::check_columns_classified(admin.clone(), database.clone());
+        ready::poll_until("the edge", || planes.check_running(dir), classified).await?;
+    }
+    let current = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge);
+    ready::poll_until("the edge", || planes.check_running(dir), current).await?;
+
     let edge = || ready::check_accepts_queries(&administrator, PeerRole::Edge);
     ready::poll_until("the edge", || planes.check_running(dir), edge).await?;
     if settings.database_url.is_none() {
