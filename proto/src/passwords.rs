@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn password_verifiers_round_trip_and_wrong_lengths_or_counts_are_rejected() {
+    fn password_verifiers_round_trip_unless_malformed_or_too_many() {
         let good = wire_passwords(SALT_BYTES, KEY_BYTES, PASSWORDS_MAX);
         let (id, passwords) = from_wire(good.clone()).expect("converted");
         assert_eq!(to_wire(&id, &passwords), good);

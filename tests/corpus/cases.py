@@ -260,7 +260,7 @@ class Corpus:
         runs = self.both(targets, case, mode)
         self.clean(case, self.servers[:2])
         if case.changes:
-            self.tell_edge()
+            self.reload_edge_catalog()
         result = Result(case, mode, who)
         result.judge(runs, self.planted, self.oid_limit)
         return result
@@ -273,7 +273,7 @@ class Corpus:
         result.judge(runs, self.planted, self.oid_limit)
         return result
 
-    def tell_edge(self):
+    def reload_edge_catalog(self):
         """Makes the edge reload its catalog after a direct clean-up, by querying an unknown table."""
         for name in NAMES:
             wire = Wire(self.edge.url("DEVELOPER", name))

@@ -37,7 +37,7 @@ class Work:
             except (psycopg2.Error, AssertionError) as error:
                 self.failed.append(str(error))
 
-    def go_on(self):
+    def wait_for_more_statements(self):
         goal = len(self.done) + 100
         until("statements", lambda: self.failed or len(self.done) >= goal)
 
@@ -54,11 +54,11 @@ def test_killing_the_leader_fails_no_query_and_loses_no_write(dev):
     work, waited = Work(dev), []
     with ThreeNodeCluster(dev, "killed") as three:
         for _ in range(3):
-            work.go_on()
+            work.wait_for_more_statements()
             killed = three.leader()
             killed.end()
             waited.append(three.add())
-            work.go_on()
+            work.wait_for_more_statements()
             killed.start()
             three.are_well()
         print(f"writes after a kill took {', '.join(f'{seconds:.1f}' for seconds in waited)} s")
@@ -84,7 +84,7 @@ def test_a_rolling_upgrade_and_downgrade_fail_no_query_and_lose_no_write(dev):
                 # It leads nodes of both versions.
                 three.writ("cluster", "transfer", str(node.id))
                 three.add()
-                work.go_on()
+                work.wait_for_more_statements()
             three.all_is_there()
     work.end()
     assert dev.env["WRIT_PID_EDGE"] == edge and os.path.exists(f"/proc/{edge}"), "nobody touched the edge"

@@ -63,7 +63,7 @@ def test_a_lost_control_plane_is_restored_from_a_backup(dev):
     for worker in workers:
         worker.start()
 
-    def go_on():
+    def wait_for_more_statements():
         goal = len(done) + 100
         until("statements", lambda: failed or len(done) >= goal)
 
@@ -71,12 +71,12 @@ def test_a_lost_control_plane_is_restored_from_a_backup(dev):
         return subprocess.run([dev.binary, "cluster", "restore", backup, "--config", config], input=key, env=dev.env,
                               capture_output=True, text=True, timeout=60)
 
-    go_on()
+    wait_for_more_statements()
     refused = restore(made["recovery_key"])
     assert refused.returncode == 1 and "is not empty" in refused.stderr, refused
     dev.kill("CONTROL_PLANE")
     shutil.rmtree(data)
-    go_on()
+    wait_for_more_statements()
     refused = restore("writ-recovery-00000000-00")
     assert refused.returncode == 2 and "invalid recovery key" in refused.stderr, refused
     restored = restore(made["recovery_key"])
@@ -88,7 +88,7 @@ def test_a_lost_control_plane_is_restored_from_a_backup(dev):
         return next(e for e in edges if e["id"] == "edge-1")
 
     until("the edge to be back", lambda: edge()["state"] == "up to date", 60.0)
-    go_on()
+    wait_for_more_statements()
     # What the backup lacks came from the lake, where the log goes on as if nothing had happened.
     assert "user:late" in dev.writ("identities", "list", token="ADMIN").stdout
     dev.writ("identities", "add", "user:later", token="ADMIN")

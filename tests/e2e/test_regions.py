@@ -81,7 +81,7 @@ class Statements:
             except (psycopg2.Error, AssertionError) as error:
                 self.failed.append((edge, str(error)))
 
-    def go_on(self):
+    def wait_for_more_statements(self):
         goal = {edge: done + 10 for edge, done in self.done.items()}
         until("statements at every edge", lambda: self.failed or all(self.done[edge] >= goal[edge] for edge in EDGES))
         assert not self.failed, self.failed[:3]
@@ -99,7 +99,7 @@ def test_the_cluster_survives_a_region_outage_and_a_one_way_partition(new_dev):
     # `deploy/regions` starts the servers; the instance only provides the binary and a directory.
     with Lab(new_dev()) as lab:
         statements = Statements(lab)
-        statements.go_on()
+        statements.wait_for_more_statements()
         lost = lab.region_of_leader("east")
         left, other = (region for region in REGIONS if region != lost)
         lab.command("cut", lost)
@@ -107,7 +107,7 @@ def test_the_cluster_survives_a_region_outage_and_a_one_way_partition(new_dev):
         lab.writ(left, "identities", "add", "user:while-cut")
         print(f"{lost} led and was cut off: the next write took {time.monotonic() - began:.1f} s")
         assert lab.region_of_leader(other) != lost
-        statements.go_on()
+        statements.wait_for_more_statements()
         lab.command("heal")
         until("all edges to follow", lambda: lab.all_follow(lost), 30)
         assert "user:while-cut" in lab.writ(lost, "identities", "list")
@@ -115,7 +115,7 @@ def test_the_cluster_survives_a_region_outage_and_a_one_way_partition(new_dev):
         deaf = next(region for region in REGIONS if region != leading)
         lab.command("cut", f"{leading}-to-{deaf}")
         lab.writ(leading, "identities", "add", "user:one-way")
-        statements.go_on()
+        statements.wait_for_more_statements()
         lab.command("heal")
         until("all edges to follow", lambda: lab.all_follow(deaf), 30)
         statements.end()

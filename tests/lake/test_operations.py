@@ -103,7 +103,7 @@ def busy(processes):
     return sum(sum(map(int, pathlib.Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13])) for it in processes)
 
 
-def what_nobody_waits_for_ends_at(dev, workers, endless):
+def assert_timed_out_query_stops_on_workers(dev, workers, endless):
     before = busy(workers)
     with contextlib.suppress(psycopg2.errors.QueryCanceled):
         pytest.fail(f"an answer that takes days came: {ask(dev, 'WRIT_LAKE_URL', 'SET statement_timeout = 5000', endless)}")
@@ -127,11 +127,11 @@ def test_queries_on_workers_return_the_same_results_as_the_lake_alone(dev):
         return all(bytes_read(worker) > then + 10_000 for worker, then in zip(these, before))
 
     eventually("all three work", lambda: answered_by(workers))
-    what_nobody_waits_for_ends_at(dev, workers, JOIN)
+    assert_timed_out_query_stops_on_workers(dev, workers, JOIN)
     with contextlib.closing(psycopg2.connect(dev.env["WRIT_LAKE_URL"])) as beside:
         # It stays a question that they have.
         beside.cursor().execute("DECLARE c CURSOR FOR SELECT repeat(a.source, 500), b.seq FROM records a, records b, records c; FETCH c")
-        what_nobody_waits_for_ends_at(dev, workers, SEARCH)
+        assert_timed_out_query_stops_on_workers(dev, workers, SEARCH)
     assert "restarting the worker" in "".join(file.read_text() for file in dev.work.glob("worker-*.log")), "the control: it could not be interrupted"
     eventually("all three work again", lambda: answered_by(workers))
     workers.pop().kill()

@@ -22,7 +22,7 @@ CREATE TRIGGER smoke_told AFTER UPDATE ON customers FOR EACH ROW EXECUTE FUNCTIO
 """
 
 
-def told(connection, count):
+def take_notifications(connection, count):
     until("the notifications", lambda: (connection.poll(), len(connection.notifies) >= count)[1])
     payloads = [(n.channel, n.payload) for n in connection.notifies]
     connection.notifies.clear()
@@ -37,7 +37,7 @@ def test_notify_payloads_keep_ids_and_hide_masked_values(dev):
         for connection in listeners.values():
             connection.cursor().execute("LISTEN smoke_rows; LISTEN smoke_ids")
         dev.direct("UPDATE customers SET loyalty_tier = loyalty_tier WHERE id = 7")
-        seen = {who: told(connection, 6) for who, connection in listeners.items()}
+        seen = {who: take_notifications(connection, 6) for who, connection in listeners.items()}
         for who in ["DEVELOPER", "AGENT"]:
             text = "\n".join(payload for _, payload in seen[who])
             for secret in secrets:

@@ -33,19 +33,19 @@ def dev(new_dev):
 
 
 def test_the_roles_protect_the_database_without_the_edges_checks(dev):
-    def said(who, query):
+    def psql_output(who, query):
         done = dev.psql(who, query, check=False)
         return done.stdout + done.stderr
 
     for who in ("ANALYST", "DEVELOPER", "AGENT"):
-        assert said(who, "SELECT count(id) FROM customers") == "500\n"
+        assert psql_output(who, "SELECT count(id) FROM customers") == "500\n"
         for query in READS + CHANGES:
             # Writ's own refusals name a rule.
-            assert re.search("permission denied|must be owner|must have admin|read-only", said(who, query)), (who, query)
-            assert "rule=" not in said(who, query), (who, query)
-        said(who, "GRANT SELECT ON customers TO PUBLIC")
+            assert re.search("permission denied|must be owner|must have admin|read-only", psql_output(who, query)), (who, query)
+            assert "rule=" not in psql_output(who, query), (who, query)
+        psql_output(who, "GRANT SELECT ON customers TO PUBLIC")
     assert dev.direct("SELECT has_column_privilege('public', 'customers', 'ssn', 'SELECT')") == "f"
 
     # Control: the edge really forwards the statement. It cannot revoke a grant to PUBLIC.
     dev.direct("GRANT SELECT (ssn) ON customers TO PUBLIC")
-    assert re.search(SSN_LINE, said("DEVELOPER", "SELECT ssn FROM customers LIMIT 1"), re.M)
+    assert re.search(SSN_LINE, psql_output("DEVELOPER", "SELECT ssn FROM customers LIMIT 1"), re.M)

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn concurrent_statements_are_limited_per_person() {
+    async fn statement_over_the_per_person_limit_waits_for_a_slot() {
         let people = Arc::new(QuotaRegistry::default());
         let (one, two) = (people.quota_for("user:erin"), people.quota_for("user:erin"));
         let mut running = Vec::new();

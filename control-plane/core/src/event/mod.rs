@@ -185,7 +185,7 @@ pub enum Event {
         columns: Vec<ColumnClassification>,
         /// True if `columns` continues the previous event's list. A large database needs several
         /// events.
-        #[serde(default, skip_serializing_if = "is_first")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         continued: bool,
     },
     ClassificationOverridden {
@@ -546,7 +546,7 @@ pub enum Event {
         reason: String,
         /// The number of further refusals of the same principal that were not logged, to prevent
         /// flooding.
-        #[serde(default, skip_serializing_if = "is_none")]
+        #[serde(default, skip_serializing_if = "is_zero")]
         unnamed: u64,
     },
     /// Later events may use features of this log level. Older versions stop here and report which
@@ -559,13 +559,6 @@ pub enum Event {
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
-fn is_none(count: &u64) -> bool {
+fn is_zero(count: &u64) -> bool {
     *count == 0
-}
-
-/// Returns true if `continued` is omitted, so that a single-event report serializes as it did
-/// before reports could be split.
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
-fn is_first(continued: &bool) -> bool {
-    !continued
 }
