@@ -56,12 +56,12 @@ struct Wanted {
     /// The length of each SQL text, in bytes.
     text: usize,
     /// The factor by which checkpoints and the removal of merged files are sped up.
-    faster: u32,
+    speedup: u32,
     /// The number of batches that may await their commit while the next is generated. With 0, each
     /// batch is committed separately.
-    waiting: usize,
+    pending_batches_max: usize,
     /// True if the derived tables are built during ingest.
-    derives: bool,
+    derives_tables: bool,
 }
 
 impl Wanted {
@@ -73,9 +73,9 @@ impl Wanted {
             sources: 5,
             batch: 500,
             text: 80,
-            faster: 1,
-            waiting: 64,
-            derives: true,
+            speedup: 1,
+            pending_batches_max: 64,
+            derives_tables: true,
         };
         while let Some(option) = arguments.next() {
             let value: u64 = arguments.next().ok_or(format!("{option} needs a number"))?.parse()?;
@@ -84,9 +84,9 @@ impl Wanted {
                 "--sources" => wanted.sources = value.max(1),
                 "--batch" => wanted.batch = value.max(1),
                 "--text" => wanted.text = usize::try_from(value)?,
-                "--faster" => wanted.faster = u32::try_from(value)?.max(1),
-                "--derive" => wanted.derives = value > 0,
-                "--waiting" => wanted.waiting = usize::try_from(value)?,
+                "--faster" => wanted.speedup = u32::try_from(value)?.max(1),
+                "--derive" => wanted.derives_tables = value > 0,
+                "--waiting" => wanted.pending_batches_max = usize::try_from(value)?,
                 _ => return Err(format!("{option} is not known").into()),
             }
         }
@@ -301,7 +301,7 @@ async fn fill_lake(ingest: &IngestHandle, wanted: &Wanted) -> Result<(), Error> 
                 break;
             }
             waiting.push_back(ingest.submit(&source.name, None, framed).await?);
-            if waiting.len() > wanted.waiting
+            if waiting.len() > wanted.pending_batches_max
                 && let Some(first) = waiting.pop_front()
             {
                 first.wait_for_commit().await?;
@@ -362,10 +362,10 @@ async fn main() -> Result<(), Error> {
     let (tables, key) =
         (wanted.directory.join("tables"), wanted.directory.join("keys/checkpoint.key"));
     let mut config = StorageConfig::new(tables, key);
-    config.intervals.checkpoint /= wanted.faster;
-    config.replaced_file_ttl /= wanted.faster;
-    config.derives_tables = wanted.derives;
-    if wanted.waiting == 0 {
+    config.intervals.checkpoint /= wanted.speedup;
+    config.replaced_file_ttl /= wanted.speedup;
+    config.derives_tables = wanted.derives_tables;
+    if wanted.pending_batches_max == 0 {
         config.intervals.commit = Duration::ZERO;
     }
     let begin = Instant::now();

@@ -254,9 +254,9 @@ impl RunningLake {
     ) {
         let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
         let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
-        let (end_sessions, _) = broadcast::channel(END_SESSION_QUEUE_MAX);
+        let (revocations, _) = broadcast::channel(END_SESSION_QUEUE_MAX);
         let commands = std::mem::replace(&mut self.follower.commands, mpsc::channel(1).1);
-        self.spawn_until_stopped(end_sessions_on_command(commands, end_sessions.clone()));
+        self.spawn_until_stopped(end_sessions_on_command(commands, revocations.clone()));
         let identity = self.follower.identity.clone();
         self.tasks.spawn(tls::apply_certificate_renewals(
             identity,
@@ -275,7 +275,7 @@ impl RunningLake {
         let connector = Arc::new(connector);
         let (tls, stop, usage) = (sql_tls_seen, self.stop.clone(), Arc::clone(&self.usage));
         let ports =
-            PgPorts { connector, authenticator, recorder, clock, tls, end_sessions, stop, usage };
+            PgPorts { connector, authenticator, recorder, clock, tls, revocations, stop, usage };
         self.tasks.spawn(writ_lake_pg_server::serve(sql_listener, ports));
         self.tasks.close();
     }

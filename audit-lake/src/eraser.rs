@@ -181,7 +181,7 @@ impl Eraser {
     /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
     /// auditors.
     pub fn erase(self, reason: &str, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
-        let Self { storage, filter: of, now, files, first_derived, counts } = self;
+        let Self { storage, filter, now, files, first_derived, counts } = self;
         let LockedStorage { directory, key, mirror, opened, checkpoint, lock: _lock } = storage;
         let (mut table, position) = (opened.table, opened.position);
         let Some(first_derived) = first_derived else { return Ok(()) };
@@ -189,8 +189,8 @@ impl Eraser {
         let erasure = ErasureOrder {
             lake,
             records,
-            of,
-            found: counts.erasable,
+            filter,
+            erasable_count: counts.erasable,
             reason: reason.to_owned(),
             at: now,
         }

@@ -77,7 +77,7 @@ pub(crate) async fn bootstrap(
     keys.apply_rotations(&state)?;
     // C8: with several nodes, `writ cluster finalize` stores it.
     if state.last.0 > 0
-        && state.remembered.rule.is_none()
+        && state.user_history.rule.is_none()
         && leader.cluster_view().borrow().is_single_node()
     {
         leader.submit(ActorName::System, ClusterCommand::StoreAdministratorRule.into()).await?;

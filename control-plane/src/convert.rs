@@ -293,7 +293,7 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
         column,
         tag,
         reason,
-        allow_missing_column: ahead,
+        allow_missing_column: allow_unknown,
     } = wire;
     let column = parse_column_ref(schema, relation, column)?;
     let tag = if tag.is_empty() { None } else { Some(parse_id("tag", &tag)?) };
@@ -302,7 +302,7 @@ fn parse_tag_override(wire: v1::OverrideClassification) -> Result<Command, Statu
         column,
         tag,
         reason,
-        ahead,
+        allow_unknown,
     }))
 }
 

@@ -24,7 +24,7 @@ const LISTED_COLUMNS_MAX: usize = 20;
 /// held until it is approved.
 fn parse_pre_approval(
     statements: &[u8],
-    footing: &[u8],
+    dependencies: &[u8],
 ) -> Result<Option<Box<PreApproval>>, Status> {
     let digests = |name: &str, bytes: &[u8]| {
         DigestList::from_bytes(bytes)
@@ -33,8 +33,9 @@ fn parse_pre_approval(
     if statements.is_empty() {
         return Ok(None);
     }
-    let (statements, footing) = (digests("statements", statements)?, digests("footing", footing)?);
-    Ok(Some(Box::new(PreApproval { statements, footing })))
+    let (statements, dependencies) =
+        (digests("statements", statements)?, digests("footing", dependencies)?);
+    Ok(Some(Box::new(PreApproval { statements, dependencies })))
 }
 
 // The value is between 0 and 2^53, so no bit is lost.
@@ -81,8 +82,8 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         rules: parse_ids("rules", &wire.rules)?,
         epoch: Epoch(wire.epoch),
         binding_digest: parse_digest(&wire.binding_digest)?,
-        joint_digest: parse_joint_digest(&wire.joint_digest)?,
-        ahead: parse_pre_approval(&wire.statement_digests, &wire.dependency_digests)?,
+        merge_digest: parse_joint_digest(&wire.joint_digest)?,
+        pre_approval: parse_pre_approval(&wire.statement_digests, &wire.dependency_digests)?,
         step_up: wire.step_up,
         table_rows: wire.table_rows,
         objects: wire.objects,
@@ -133,7 +134,7 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         rules: to_strings(&request.rules),
         epoch: request.epoch.0,
         binding_digest: request.binding_digest.0.to_vec(),
-        joint_digest: request.joint_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
+        joint_digest: request.merge_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
         // Approvers read the SQL. Edges receive the digests separately.
         statement_digests: Vec::new(),
         dependency_digests: Vec::new(),
@@ -187,7 +188,7 @@ fn approved_change_to_proto((approval, ahead): (&Approval, &PreApproval)) -> v1:
         principal: approval.request.principal.to_string(),
         database: approval.request.database.to_string(),
         statements: ahead.statements.to_bytes(),
-        footing: ahead.footing.to_bytes(),
+        footing: ahead.dependencies.to_bytes(),
         used: approval.used_statement_positions().into_iter().collect(),
         usable_until_micros: approval.expires_at.0,
     }
@@ -226,7 +227,7 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         }
     });
     let mut request = request_to_proto(&approval.request);
-    request.rows_estimate = approval.seats.max_row_estimate().map(rows_to_f64);
+    request.rows_estimate = approval.waiters.max_row_estimate().map(rows_to_f64);
     v1::Approval {
         id: approval.id.to_string(),
         request: Some(request),
@@ -235,9 +236,9 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         requested_at_micros: approval.requested_at.0,
         expires_at_micros: approval.expires_at.0,
         ended_reason: approval.ended_reason.clone(),
-        sessions_waiting: count_to_u32(approval.seats.count_with_status(ApprovalStatus::Pending)),
-        sessions_joined: count_to_u32(approval.seats.joined_count()),
-        sessions_executed: count_to_u32(approval.seats.count_with_status(ApprovalStatus::Used)),
+        sessions_waiting: count_to_u32(approval.waiters.count_with_status(ApprovalStatus::Pending)),
+        sessions_joined: count_to_u32(approval.waiters.joined_count()),
+        sessions_executed: count_to_u32(approval.waiters.count_with_status(ApprovalStatus::Used)),
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
         confirmer: approval.request.confirmer().map(ToString::to_string).unwrap_or_default(),
         confirmed_at_micros: approval.confirmed_at.unwrap_or_default().0,
@@ -286,13 +287,13 @@ fn config_change_to_proto(approval: &Approval, change: &ConfigChange) -> v1::Con
 
 /// Converts an approval, including each of its sessions.
 pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approval {
-    let sessions = approval.seats.iter().map(|seat| v1::WaitingSession {
-        session: seat.who.session.to_string(),
-        edge: seat.who.edge.to_string(),
-        client_address: seat.who.client_address.clone(),
-        application_name: seat.who.application_name.clone(),
+    let sessions = approval.waiters.iter().map(|seat| v1::WaitingSession {
+        session: seat.session.session.to_string(),
+        edge: seat.session.edge.to_string(),
+        client_address: seat.session.client_address.clone(),
+        application_name: seat.session.application_name.clone(),
         status: status_to_proto(seat.status).into(),
-        requested_at_micros: seat.asked_at.0,
+        requested_at_micros: seat.requested_at.0,
     });
     let wire = approval_to_proto(approval);
     let config = approval.request.config.as_deref().map(|it| config_change_to_proto(approval, it));
@@ -313,11 +314,11 @@ pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approv
 pub(crate) fn session_approval_to_proto(approval: &Approval, seat: &Waiter) -> v1::Approval {
     v1::Approval {
         request: Some(
-            request_to_proto(&seat.who.to_request(&approval.request))
+            request_to_proto(&seat.session.to_request(&approval.request))
                 .with_impact(approval.request.impact.as_deref()),
         ),
         status: status_to_proto(seat.status).into(),
-        requested_at_micros: seat.asked_at.0,
+        requested_at_micros: seat.requested_at.0,
         ended_reason: strip_reason_prefix(seat.status, &seat.ended_reason).to_owned(),
         ..approval_to_proto(approval)
     }

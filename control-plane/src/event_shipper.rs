@@ -255,7 +255,7 @@ impl EventShipper {
         &mut self,
         lake: &mut LakeIngestClient,
     ) -> Result<(), String> {
-        let own = base_stream_name(self.connector.identity.recorded_as);
+        let own = base_stream_name(self.connector.identity.founder_id);
         let mut other = None;
         let mut found = false;
         for number in 1..=STREAMS_MAX {

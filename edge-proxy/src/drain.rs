@@ -36,7 +36,8 @@ const EDGE_REMOVED_HINT: &str =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainDirective {
     /// The principal that gave the order.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub ordered_by: String,
     /// The stated reason. It may be empty.
     pub reason: String,
 }
@@ -67,11 +68,11 @@ impl DrainController {
         let file = data_dir.join(DRAIN_STATE_FILE);
         // Only a drain writes this file, so an unparsable one counts as drained. The control plane
         // soon sends the real state.
-        let unknown = || DrainDirective { by: "unknown".to_owned(), reason: String::new() };
+        let unknown = || DrainDirective { ordered_by: "unknown".to_owned(), reason: String::new() };
         let directive = read_file(&file)?
             .map(|bytes| serde_json::from_slice(&bytes).unwrap_or_else(|_| unknown()));
-        if let Some(DrainDirective { by, .. }) = &directive {
-            tracing::warn!(%by, "this edge is drained; run `writ edges resume` to accept sessions again");
+        if let Some(DrainDirective { ordered_by, .. }) = &directive {
+            tracing::warn!(%ordered_by, "this edge is drained; run `writ edges resume` to accept sessions again");
         }
         let (state, _) = watch::channel(DrainStatus { directive, ..DrainStatus::default() });
         Ok(Self { file, sessions, state, deadline: Mutex::default() })
@@ -79,11 +80,11 @@ impl DrainController {
 
     /// Applies a drain or resume order from the control plane.
     pub fn apply_drain_or_resume(self: &Arc<Self>, said: v1::Drain) {
-        let v1::Drain { draining, ends_in_ms, by, reason } = said;
+        let v1::Drain { draining, ends_in_ms, by: ordered_by, reason } = said;
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
-        let order = draining.then_some(DrainDirective { by, reason });
+        let order = draining.then_some(DrainDirective { ordered_by, reason });
         if let Err(error) = self.save_directive(order.as_ref()) {
             tracing::error!(%error, "could not save the drain state; the change will be lost on restart");
         }
@@ -125,7 +126,7 @@ impl DrainController {
     /// restarts with a new join token.
     pub fn handle_removal_from_fleet(&self, removal: NodeRemoval) {
         let killed = Arc::new(TerminationNotice {
-            by: "the control plane".to_owned(),
+            ended_by: "the control plane".to_owned(),
             reason: format!("this edge is out of service: {removal}"),
             event: Some(removal.event),
             next_step: EDGE_REMOVED_HINT,

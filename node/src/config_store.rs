@@ -34,22 +34,22 @@ pub enum StoreError {
         expected: String,
     },
     /// The configuration is older than the current one (E5).
-    #[error("epoch {found} is older than the current epoch {held}")]
+    #[error("epoch {found} is older than the current epoch {current}")]
     Older {
         /// The offered epoch.
         found: u64,
         /// The current epoch.
-        held: u64,
+        current: u64,
     },
     /// The delta does not start from the current epoch.
     #[error(
-        "the delta starts from epoch {from}, but the current epoch is {held}; a snapshot is needed"
+        "the delta starts from epoch {from}, but the current epoch is {current}; a snapshot is needed"
     )]
     Gap {
         /// The epoch that the delta starts from.
         from: u64,
         /// The current epoch.
-        held: u64,
+        current: u64,
     },
     /// The resources do not match the signed root hash.
     #[error("the resources do not match the signed root hash of epoch {0}")]
@@ -269,7 +269,7 @@ impl ConfigStore {
     pub fn accept_delta(&mut self, delta: v1::Delta) -> Result<EdgeConfig, StoreError> {
         let v1::Delta { from_epoch, signed, upserts, removes } = delta;
         if from_epoch != self.epoch.0 {
-            return Err(StoreError::Gap { from: from_epoch, held: self.epoch.0 });
+            return Err(StoreError::Gap { from: from_epoch, current: self.epoch.0 });
         }
         let mut resources = ResourceMap::clone(&self.resources);
         for key in &removes {
@@ -306,7 +306,7 @@ impl ConfigStore {
         let statement = self.verify_for_environment(&signed)?;
         // E5: an edge never goes back to an older epoch.
         if statement.epoch < self.epoch.0 {
-            return Err(StoreError::Older { found: statement.epoch, held: self.epoch.0 });
+            return Err(StoreError::Older { found: statement.epoch, current: self.epoch.0 });
         }
         if statement.root
             != root_hash_from_digests(resources.iter().map(|(key, its)| (&**key, its.digest)))
@@ -314,7 +314,7 @@ impl ConfigStore {
             return Err(StoreError::Root(statement.epoch));
         }
         let mut config = config_from_resources(Epoch(statement.epoch), &resources)?;
-        config.names_lakes = statement.names_lakes;
+        config.lists_lakes = statement.names_lakes;
         self.epoch = Epoch(statement.epoch);
         self.resources = Arc::new(resources);
         self.signed = Some(signed);
@@ -393,7 +393,7 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             let id = |field| move |source| ConvertError::Id { field, source };
             let name = name.parse().map_err(id("node.name"))?;
             if let Some(key) = parse_node_key(&departed)? {
-                config.departed.insert((name, key));
+                config.departed_nodes.insert((name, key));
                 return Ok(());
             }
             let environment = (!environment.is_empty()).then(|| environment.parse()).transpose();
@@ -485,7 +485,7 @@ mod tests {
         assert_eq!(store.accept_snapshot(unsigned), Err(StoreError::Signature("k1".into())));
         assert_eq!(
             store.accept_snapshot(snapshot(4, &["a"])),
-            Err(StoreError::Older { found: 4, held: 5 })
+            Err(StoreError::Older { found: 4, current: 5 })
         );
         assert_eq!(store.epoch(), Epoch(5));
     }

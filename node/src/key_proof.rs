@@ -33,7 +33,7 @@ pub enum ProofPurpose {
 struct ProofClaims {
     /// The purpose. This claim distinguishes proofs from tokens.
     #[serde(rename = "proves")]
-    proves: ProofPurpose,
+    purpose: ProofPurpose,
     sub: PrincipalId,
     iat: i64,
 }
@@ -48,7 +48,7 @@ pub fn sign(
 ) -> Result<String, TokenError> {
     let mut header = Header::new(Algorithm::EdDSA);
     header.kid = Some(key_id.to_owned());
-    let claims = ProofClaims { proves: purpose, sub: principal.clone(), iat: now.seconds() };
+    let claims = ProofClaims { purpose, sub: principal.clone(), iat: now.seconds() };
     jsonwebtoken::encode(&header, &claims, &EncodingKey::from_ed_der(pkcs8))
         .map_err(|_| TokenError::Malformed)
 }
@@ -89,7 +89,7 @@ pub fn verified_subject(
     let key = DecodingKey::from_ed_der(&key.ed25519_public);
     let claims = jsonwebtoken::decode::<ProofClaims>(proof, &key, &rules);
     let claims = claims.map_err(|_| TokenError::Signature)?.claims;
-    if claims.proves != purpose {
+    if claims.purpose != purpose {
         return Err(TokenError::Signature);
     }
     let age = now.seconds().saturating_sub(claims.iat);

@@ -92,8 +92,8 @@ pub struct TokenClaims {
     pub jti: String,
     /// The principal that requested the token, if it is not the subject. Revoking that principal's
     /// tokens also revokes this one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<PrincipalId>,
+    #[serde(rename = "by", default, skip_serializing_if = "Option::is_none")]
+    pub requested_by: Option<PrincipalId>,
     /// The number of times that these principals' tokens had been revoked when this token was
     /// issued.
     pub generation: u64,
@@ -123,7 +123,7 @@ impl TokenClaims {
             iat: now.seconds(),
             exp: expires_at.seconds(),
             jti: token_id,
-            by: by.map(|by| by.principal.id.clone()),
+            requested_by: by.map(|by| by.principal.id.clone()),
             generation: combined_token_generation(actor, by),
             authentication: None,
             delegation: None,
@@ -150,7 +150,7 @@ impl TokenClaims {
     fn actor_if_not_revoked(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
         let person = self.delegation.as_ref().and_then(Delegation::acts_for);
         let actor = resolve_delegated_actor(principals, &self.sub, person)?;
-        let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
+        let by = self.requested_by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.
         if self.generation != combined_token_generation(&actor, by.as_ref())
             || principals.is_revoked(&self.jti)
@@ -176,13 +176,13 @@ pub enum TokenError {
     Signature,
     /// The token is for a different audience.
     #[error(
-        "the token is for {found}, not for {asked}; `writ connect` and `writ audit sql` get the right one themselves, and `writ token issue --for {asked}` prints it"
+        "the token is for {found}, not for {expected}; `writ connect` and `writ audit sql` get the right one themselves, and `writ token issue --for {expected}` prints it"
     )]
     Audience {
         /// The token's audience.
         found: Audience,
         /// The service that the token was presented to.
-        asked: Audience,
+        expected: Audience,
     },
     /// The token has expired.
     #[error("the token expired {0} s ago; get a new one with `writ login`")]
@@ -240,7 +240,7 @@ impl VerifiedToken {
     /// Returns the principal that requested the token, if it is not the subject.
     #[must_use]
     pub fn issued_by(&self) -> Option<&PrincipalId> {
-        self.claims.by.as_ref()
+        self.claims.requested_by.as_ref()
     }
 
     /// Returns the facts of the login, if the token comes from a federated login.
@@ -334,7 +334,7 @@ impl TokenVerifier<'_> {
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
         if claims.aud != *asked {
-            return Err(TokenError::Audience { found: claims.aud, asked: asked.clone() });
+            return Err(TokenError::Audience { found: claims.aud, expected: asked.clone() });
         }
         let actor = claims.actor_if_valid(self.principals, now)?;
         Ok(VerifiedToken { claims, actor })
@@ -491,9 +491,12 @@ mod tests {
         let token = world.issue_token("user:dana", None, 60);
         let verifier = TokenVerifier::from(&world.config);
         assert!(verifier.verify(&token, &edge_audience("prod"), NOW).is_ok());
-        for asked in [Audience::ControlPlane, Audience::Lake, edge_audience("staging")] {
-            let refused = verifier.verify(&token, &asked, NOW);
-            assert_eq!(refused, Err(TokenError::Audience { found: edge_audience("prod"), asked }));
+        for expected in [Audience::ControlPlane, Audience::Lake, edge_audience("staging")] {
+            let refused = verifier.verify(&token, &expected, NOW);
+            assert_eq!(
+                refused,
+                Err(TokenError::Audience { found: edge_audience("prod"), expected })
+            );
         }
     }
 

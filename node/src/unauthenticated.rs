@@ -60,7 +60,7 @@ impl UnauthenticatedConnections {
 
     /// Registers a new connection. Evicts the oldest one if the limit is reached.
     pub fn register<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> EvictableConnection<S> {
-        let (evict, told) = oneshot::channel();
+        let (evict, close_signal) = oneshot::channel();
         let mut open = self.registry.lock();
         if open.connections.len() >= self.max
             && let Some((_, oldest)) = open.connections.pop_first()
@@ -72,12 +72,12 @@ impl UnauthenticatedConnections {
         let id = open.last_id;
         open.connections.insert(id, RegisteredConnection { address, evict });
         drop(open);
-        let until = Box::pin(tokio::time::sleep(self.timeout));
+        let timer = Box::pin(tokio::time::sleep(self.timeout));
         let renewed = (self.timeout_start == TimeoutStart::LastAnswer).then_some(self.timeout);
         let place = RegistrationGuard { connections: Arc::clone(self), id };
         EvictableConnection {
             stream,
-            deadline: ConnectionDeadline::Until { until, told, renewed },
+            deadline: ConnectionDeadline::Until { timer, close_signal, renewed },
             _registration: Some(place),
         }
     }
@@ -113,8 +113,8 @@ impl Drop for RegistrationGuard {
 enum ConnectionDeadline {
     Always,
     Until {
-        until: Pin<Box<Sleep>>,
-        told: oneshot::Receiver<()>,
+        timer: Pin<Box<Sleep>>,
+        close_signal: oneshot::Receiver<()>,
         /// The timeout to restart after each write, if any.
         renewed: Option<Duration>,
     },
@@ -123,11 +123,11 @@ enum ConnectionDeadline {
 
 impl ConnectionDeadline {
     fn poll_deadline(&mut self, cx: &mut Context<'_>) {
-        let Self::Until { until, told, .. } = self else { return };
-        match Pin::new(told).poll(cx) {
+        let Self::Until { timer, close_signal, .. } = self else { return };
+        match Pin::new(close_signal).poll(cx) {
             Poll::Ready(Err(_)) => *self = Self::Always,
             Poll::Ready(Ok(())) => *self = Self::Over,
-            Poll::Pending if until.as_mut().poll(cx).is_ready() => *self = Self::Over,
+            Poll::Pending if timer.as_mut().poll(cx).is_ready() => *self = Self::Over,
             Poll::Pending => {}
         }
     }
@@ -143,8 +143,8 @@ impl ConnectionDeadline {
     }
 
     fn extend_after_response(&mut self) {
-        if let Self::Until { until, renewed: Some(lasts), .. } = self {
-            until.as_mut().reset(Instant::now() + *lasts);
+        if let Self::Until { timer, renewed: Some(lasts), .. } = self {
+            timer.as_mut().reset(Instant::now() + *lasts);
         }
     }
 }

@@ -78,12 +78,12 @@ pub struct StatementContext {
     /// The start times of the transaction and of the statement, in microseconds since the Unix
     /// epoch.
     #[serde(rename = "began")]
-    pub began: (i64, i64),
+    pub start_times: (i64, i64),
     /// The session's settings, as (name, value).
     pub settings: Vec<(String, String)>,
     /// The session's identity.
     #[serde(rename = "who")]
-    pub who: SessionIdentity,
+    pub identity: SessionIdentity,
 }
 
 /// The attributes of a session that never change.

@@ -91,7 +91,7 @@ pub(crate) struct SqlChild {
     pub(crate) id: u32,
     child: tokio::process::Child,
     /// The child exits when this socket closes, including when this process is killed.
-    alive: UnixStream,
+    lifetime_socket: UnixStream,
 }
 
 impl ProcessLauncher {
@@ -125,7 +125,7 @@ impl ProcessLauncher {
         Ok(SqlChild {
             id: child.id().unwrap_or_default(),
             child,
-            alive: UnixStream::from_std(alive)?,
+            lifetime_socket: UnixStream::from_std(alive)?,
         })
     }
 }
@@ -141,7 +141,7 @@ impl SqlChild {
         let ended: ExitStatus = tokio::select! {
             () = stop.cancelled() => return self.child.kill().await,
             ended = self.child.wait() => ended?,
-            never = send_roster_updates(&mut self.alive, roster) => match never {},
+            never = send_roster_updates(&mut self.lifetime_socket, roster) => match never {},
         };
         Err(io::Error::other(format!("process {}: {ended}", self.id)))
     }

@@ -111,7 +111,7 @@ pub struct PgPorts {
     /// The TLS configuration. A new certificate applies from the next connection on.
     pub tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Announces principals whose sessions must end now.
-    pub end_sessions: broadcast::Sender<PrincipalId>,
+    pub revocations: broadcast::Sender<PrincipalId>,
     /// Cancelled when the lake stops.
     pub stop: CancellationToken,
     /// Open connections and usage counters.
@@ -254,7 +254,7 @@ async fn run_session(
         }
     };
     tracing::info!(%principal, %peer, "auditor connected");
-    let logouts = ports.end_sessions.subscribe().into();
+    let logouts = ports.revocations.subscribe().into();
     let watcher = SessionWatcher { ports, identity: &identity, peer, application, logouts };
     let mut session = ports.connector.connect(&identity.scope).await?;
     AuditorHeader::from_identity(&identity).write(&mut session).await?;

@@ -48,7 +48,7 @@ pub(super) struct QueryReport {
     binds: Vec<ReportedValue>,
     /// Set if the query tails the audit log.
     #[serde(skip)]
-    following: Option<TailPosition>,
+    tail_position: Option<TailPosition>,
 }
 
 /// A query that tails the audit log: a digest of the query without its position, and the position.
@@ -71,7 +71,7 @@ impl QueryReport {
             zone: zone.to_owned(),
             settings: Vec::new(),
             binds,
-            following: None,
+            tail_position: None,
         }
     }
 
@@ -81,7 +81,7 @@ impl QueryReport {
         settings: Vec<(String, String)>,
         following: Option<TailPosition>,
     ) {
-        (self.settings, self.following) = (settings, following);
+        (self.settings, self.tail_position) = (settings, following);
     }
 
     /// Returns the size in bytes.
@@ -196,7 +196,7 @@ impl QueryReporter {
 
 impl QueryReporterState {
     fn remember_unless_recently_reported(&mut self, asked: &QueryReport, now: Instant) -> bool {
-        let (text, from) = match &asked.following {
+        let (text, from) = match &asked.tail_position {
             Some(TailPosition(digest, from)) => (Ok(digest), *from),
             None => (Err(&asked.text), 0),
         };

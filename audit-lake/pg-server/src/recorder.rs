@@ -43,12 +43,13 @@ struct OwnChainEnd {
     /// Its chain hash, in hexadecimal.
     chain: String,
     /// True if the lake shut down cleanly after this record.
-    clean: bool,
+    #[serde(rename = "clean")]
+    is_clean_shutdown: bool,
 }
 
 impl OwnChainEnd {
     fn from_state(state: ChainState) -> Self {
-        Self { seq: state.seq, chain: hex::encode(state.chain.0), clean: false }
+        Self { seq: state.seq, chain: hex::encode(state.chain.0), is_clean_shutdown: false }
     }
 
     /// Returns the range of records that are missing if the lake's chain is at `state`.
@@ -80,14 +81,16 @@ impl OwnChainEndFile {
         let last = std::fs::read(&file).ok();
         let last = last.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A first start counts as following a clean shutdown.
-        let last = Lock::new(last.unwrap_or(OwnChainEnd { clean: true, ..OwnChainEnd::default() }));
+        let last = Lock::new(
+            last.unwrap_or(OwnChainEnd { is_clean_shutdown: true, ..OwnChainEnd::default() }),
+        );
         Arc::new(Self { file, last })
     }
 
     /// Marks a clean shutdown.
     pub fn mark_clean_shutdown(&self) {
         let last = self.last.lock().clone();
-        self.save_chain_end(OwnChainEnd { clean: true, ..last });
+        self.save_chain_end(OwnChainEnd { is_clean_shutdown: true, ..last });
     }
 
     fn save_chain_end(&self, end: OwnChainEnd) {
@@ -251,9 +254,13 @@ impl LakeRecorder {
         }
         let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
         // A chain that was written on another machine is not known to have ended cleanly.
-        let clean = self.previous_end.clean && (self.previous_end.seq > 0 || state.seq == 0);
-        let mut bodies =
-            vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
+        let was_clean_shutdown =
+            self.previous_end.is_clean_shutdown && (self.previous_end.seq > 0 || state.seq == 0);
+        let mut bodies = vec![RecordBody::SourceStarted(SourceStarted {
+            version,
+            environment,
+            was_clean_shutdown,
+        })];
         let mut end = self.chain_end_file.last.lock();
         if let Some(gap) = end.missing_record_range(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");

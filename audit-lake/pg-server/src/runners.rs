@@ -61,7 +61,7 @@ pub(crate) struct RunnerPool {
     roster: watch::Receiver<WorkerRoster>,
     ledger: ResourceLedger,
     slots: Mutex<[Option<RunnerSlot>; RUNNERS_MAX]>,
-    leased: Notify,
+    lease_signal: Notify,
 }
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ struct RunnerSlot {
     /// The number of leases that each person holds.
     people: HashMap<String, usize>,
     /// The time at which it last became leased or free.
-    since: Instant,
+    changed_at: Instant,
 }
 
 #[derive(Debug)]
@@ -80,7 +80,7 @@ struct RunnerProcess {
     /// Cancelled once the runner is serving, or has failed to start.
     started: CancellationToken,
     kill: CancellationToken,
-    ended: CancellationToken,
+    exited: CancellationToken,
     /// The most recent memory measurement.
     sizes: Mutex<ResidentSizes>,
     cause: OnceLock<KillReason>,
@@ -133,8 +133,8 @@ impl RunnerPool {
         spill: PathBuf,
         roster: watch::Receiver<WorkerRoster>,
     ) -> io::Result<Arc<Self>> {
-        let (ledger, (slots, leased)) = (ResourceLedger::new()?, Default::default());
-        let all = Arc::new(Self { launcher, spill, roster, ledger, slots, leased });
+        let (ledger, (slots, lease_signal)) = (ResourceLedger::new()?, Default::default());
+        let all = Arc::new(Self { launcher, spill, roster, ledger, slots, lease_signal });
         all.spawn_runner(&mut *all.slots.lock()).transpose()?;
         Ok(all)
     }
@@ -158,10 +158,10 @@ impl RunnerPool {
         };
         let place = place.ok_or(io::ErrorKind::NotFound)?;
         if place.people.is_empty() {
-            place.since = Instant::now();
+            place.changed_at = Instant::now();
         }
         *place.people.entry(person.to_owned()).or_default() += 1;
-        self.leased.notify_one();
+        self.lease_signal.notify_one();
         Ok(RunnerLease {
             pool: Arc::clone(self),
             runner: Arc::clone(&place.runner),
@@ -182,8 +182,8 @@ impl RunnerPool {
             let _none = ensure_private_directory(&spill);
             let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(at));
             let process = self.launcher.start(listener, &spill, account)?;
-            let (id, (started, kill, ended, sizes, cause)) = (process.id, Default::default());
-            let runner = RunnerProcess { id, socket, started, kill, ended, sizes, cause };
+            let (id, (started, kill, exited, sizes, cause)) = (process.id, Default::default());
+            let runner = RunnerProcess { id, socket, started, kill, exited, sizes, cause };
             let runner = Arc::new(runner);
             tokio::spawn(Arc::clone(self).supervise_runner(
                 at,
@@ -191,7 +191,8 @@ impl RunnerPool {
                 process,
                 spill,
             ));
-            places[at] = Some(RunnerSlot { runner, people: HashMap::new(), since: Instant::now() });
+            places[at] =
+                Some(RunnerSlot { runner, people: HashMap::new(), changed_at: Instant::now() });
             Ok(at)
         };
         Some(start())
@@ -222,7 +223,7 @@ impl RunnerPool {
         self.ledger.clear_slot(at);
         let _removed = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(spill)).await;
         self.slots.lock()[at] = None;
-        runner.ended.cancel();
+        runner.exited.cancel();
     }
 
     /// Enforces the memory and disk limits and sizes the pool, forever. `account` is this process's
@@ -234,7 +235,7 @@ impl RunnerPool {
             let all = self.enforce_memory_limit(account, &mut had_room);
             if !self.resize_pool(all) {
                 let _either =
-                    tokio::time::timeout(IDLE_CHECK_INTERVAL, self.leased.notified()).await;
+                    tokio::time::timeout(IDLE_CHECK_INTERVAL, self.lease_signal.notified()).await;
                 had_room = Instant::now();
             }
             tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
@@ -310,12 +311,14 @@ impl RunnerPool {
         let mut places = self.slots.lock();
         let alive = || places.iter().flatten().filter(|place| place.is_alive());
         for free in alive().filter(|place| place.is_alive_and_unleased()).skip(1) {
-            if free.since.elapsed() > RUNNER_IDLE_TIME_MAX {
+            if free.changed_at.elapsed() > RUNNER_IDLE_TIME_MAX {
                 free.runner.kill.cancel();
             }
         }
-        let longest =
-            alive().filter(|it| !it.is_alive_and_unleased()).map(|it| it.since.elapsed()).max();
+        let longest = alive()
+            .filter(|it| !it.is_alive_and_unleased())
+            .map(|it| it.changed_at.elapsed())
+            .max();
         let is_wanted = longest.is_some_and(|taken| taken > SPARE_RUNNER_START_DELAY)
             && all < RESIDENT_BYTES_MAX / 2
             && !alive().any(RunnerSlot::is_alive_and_unleased);
@@ -343,7 +346,7 @@ impl RunnerLease {
     /// pool had already killed it.
     pub(crate) async fn kill_and_reap_lost_runner(&self) -> Option<KillReason> {
         self.runner.kill.cancel();
-        self.runner.ended.cancelled().await;
+        self.runner.exited.cancelled().await;
         self.runner.cause.get().copied()
     }
 
@@ -366,7 +369,7 @@ impl RunnerLease {
             tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
         }
         self.with_runner_slot(|place| place.kill(KillReason::Stubborn));
-        self.runner.ended.cancelled().await;
+        self.runner.exited.cancelled().await;
     }
 
     /// Calls `look` on the runner's slot. Returns `None` if the runner has exited.
@@ -384,7 +387,7 @@ impl Drop for RunnerLease {
                 *leases > 0
             });
             if place.people.is_empty() {
-                place.since = Instant::now();
+                place.changed_at = Instant::now();
             }
         });
     }

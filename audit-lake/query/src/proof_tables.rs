@@ -51,7 +51,7 @@ fn retirement_proof_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRo
 fn erasure_proof_rows(lake: &dyn LakeView) -> std::result::Result<Vec<ProofRow>, StoreError> {
     let proof = |erasure: SignedErasure| ProofRow {
         at: erasure.order.at,
-        records: Some(erasure.order.found),
+        records: Some(erasure.order.erasable_count),
         rule: erasure.order.to_string(),
         signed: erasure.to_json().to_string(),
     };

@@ -129,7 +129,7 @@ impl SelectedFiles {
             path: file.path.clone(),
             size_bytes: file.size_bytes,
             rows: file.count,
-            long_values: file.long,
+            long_values: file.long_values,
             columns: columns::column_count(file.schema),
         };
         let files = files.into_iter().map(scanned).collect();
@@ -139,12 +139,8 @@ impl SelectedFiles {
     fn from_derived_table(derived: &DerivedManifest, table: DerivedTable, least: u64) -> Self {
         let files =
             derived.table_files_newest_first(table, least).into_iter().filter(|file| file.rows > 0);
-        let scanned = |&DerivedFile { ref path, size_bytes, rows, long, sha256: _ }| ScanFile {
-            path: path.clone(),
-            size_bytes,
-            rows,
-            long_values: long,
-            columns: usize::MAX,
+        let scanned = |&DerivedFile { ref path, size_bytes, rows, long_values, sha256: _ }| {
+            ScanFile { path: path.clone(), size_bytes, rows, long_values, columns: usize::MAX }
         };
         Self { url: DERIVED_URL, files: files.map(scanned).collect(), index_range: None }
     }

@@ -294,9 +294,9 @@ impl SqlEngine {
             (self.unrestricted_session().await?, writ_lake_pg_dialect::now_micros());
         let scene = StatementContext {
             zone: PgTimeZone::UTC,
-            began: (now, now),
+            start_times: (now, now),
             settings: Vec::new(),
-            who: SessionIdentity::default(),
+            identity: SessionIdentity::default(),
         };
         let planned = writ_lake_pg_dialect::plan_read_only_query(
             tokens::parse_query(sql)?,

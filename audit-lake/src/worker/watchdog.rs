@@ -23,7 +23,7 @@ pub(super) struct StuckWorkDetector(Arc<Mutex<Vec<AbandonedWork>>>);
 
 struct AbandonedWork {
     end: BoxFuture<'static, ()>,
-    since: Instant,
+    abandoned_at: Instant,
     /// The process's CPU time when the request ended.
     cpu_time_at_end: Duration,
 }
@@ -38,7 +38,7 @@ impl StuckWorkDetector {
         let end = async move { work.end_and_wait_for_tasks().await }.boxed();
         self.0.lock().push(AbandonedWork {
             end,
-            since: Instant::now(),
+            abandoned_at: Instant::now(),
             cpu_time_at_end: process_cpu_time(),
         });
         self.has_overdue_abandoned_work();
@@ -48,7 +48,7 @@ impl StuckWorkDetector {
         let mut all = self.0.lock();
         all.retain_mut(|it| (&mut it.end).now_or_never().is_none());
         all.iter().any(|it| {
-            it.since.elapsed() > CANCEL_GRACE_PERIOD
+            it.abandoned_at.elapsed() > CANCEL_GRACE_PERIOD
                 && process_cpu_time() >= it.cpu_time_at_end + STUCK_CPU_TIME_MIN
         })
     }

@@ -59,9 +59,10 @@ pub struct ErasureOrder {
     pub records: u64,
     /// The filter that selects the records.
     #[serde(rename = "of")]
-    pub of: ErasureFilter,
+    pub filter: ErasureFilter,
     /// The number of selected records that had text or values to erase at that time.
-    pub found: u64,
+    #[serde(rename = "found")]
+    pub erasable_count: u64,
     /// The reason given for the erasure.
     pub reason: String,
     /// The time when the order was made.
@@ -71,7 +72,7 @@ pub struct ErasureOrder {
 impl ErasureOrder {
     /// Returns true if the order covers this record, which is at lake index `index`.
     pub fn covers(&self, index: u64, record: &Record) -> bool {
-        index < self.records && self.of.matches(record)
+        index < self.records && self.filter.matches(record)
     }
 
     fn bytes_to_sign(&self) -> Vec<u8> {
@@ -87,7 +88,7 @@ impl ErasureOrder {
 
 impl fmt::Display for ErasureOrder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ErasureFilter { principal, environment, statement, before } = &self.of;
+        let ErasureFilter { principal, environment, statement, before } = &self.filter;
         f.write_str("texts and values")?;
         statement.iter().try_for_each(|it| write!(f, " of statement {it}"))?;
         principal.iter().try_for_each(|it| write!(f, " of {it}"))?;

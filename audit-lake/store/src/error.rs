@@ -29,7 +29,7 @@ pub enum IngestError {
     },
     /// A record's bytes contain a different source or sequence number than its frame.
     #[error(
-        "source {source_name}, record {seq}: its bytes contain source `{said_source}`, record {said_seq}; ship it under that source and number"
+        "source {source_name}, record {seq}: its bytes contain source `{claimed_source}`, record {claimed_seq}; ship it under that source and number"
     )]
     Mislabelled {
         /// The source that shipped it.
@@ -37,9 +37,9 @@ pub enum IngestError {
         /// The sequence number in the frame.
         seq: u64,
         /// The source in the record's bytes.
-        said_source: String,
+        claimed_source: String,
         /// The sequence number in the record's bytes.
-        said_seq: u64,
+        claimed_seq: u64,
     },
     /// A control event or a lake query record came from a source that may not send it.
     #[error(
@@ -53,7 +53,7 @@ pub enum IngestError {
     },
     /// A record of an environment that the source does not serve.
     #[error(
-        "source {source_name} serves {serves}, but record {seq} belongs to {said}: an edge may ship records only for the environment it is enrolled in; to move an edge, give it an empty data directory"
+        "source {source_name} serves {enrolled}, but record {seq} belongs to {claimed}: an edge may ship records only for the environment it is enrolled in; to move an edge, give it an empty data directory"
     )]
     NotItsEnvironment {
         /// The source's name.
@@ -61,9 +61,9 @@ pub enum IngestError {
         /// The record's sequence number.
         seq: u64,
         /// The environment in the record.
-        said: String,
+        claimed: String,
         /// The environment for which the source is enrolled.
-        serves: EnvironmentName,
+        enrolled: EnvironmentName,
     },
     /// A node has started too many new streams while the lake was unreachable.
     #[error(

@@ -140,9 +140,12 @@ impl LakeState {
                 let from = files.partition_point(|file| file.first < added.file.first);
                 files.splice(from..from + replaced.len(), [added.file.clone()]);
             }
-            TableChange::Retire { retirement, left, replaced } => {
+            TableChange::Retire { retirement, remainder, replaced } => {
                 *self.retirement.write() = Some(retirement.clone());
-                files.splice(..replaced.len(), left.iter().map(|left| left.file.clone()));
+                files.splice(
+                    ..replaced.len(),
+                    remainder.iter().map(|remainder| remainder.file.clone()),
+                );
             }
             TableChange::Columns { .. } | TableChange::Erase { .. } => {}
         }

@@ -283,7 +283,7 @@ pub(crate) async fn run_token_command(
             Ok(CommandOutcome::Done)
         }
         TokenCommand::List => list_tokens(settings).await,
-        TokenCommand::Revoke { id, all } => revoke_tokens(settings, id, all).await,
+        TokenCommand::Revoke { id, all } => revoke_by_id_or_principal(settings, id, all).await,
     }
 }
 
@@ -320,7 +320,11 @@ async fn list_tokens(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-async fn revoke_tokens(settings: &ClientSettings, id: String, all: bool) -> Result<CommandOutcome> {
+async fn revoke_by_id_or_principal(
+    settings: &ClientSettings,
+    id: String,
+    all: bool,
+) -> Result<CommandOutcome> {
     let (what, command) = match all {
         true => (
             format!("all tokens of {id} are revoked, and their sessions ended"),

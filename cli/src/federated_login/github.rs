@@ -21,7 +21,7 @@ pub(crate) struct JobTokenSource {
     url: url::Url,
     bearer: Secret<String>,
     /// `WRIT_WORKLOAD_TOKEN`, which is used until it expires.
-    given_token: Option<Secret<String>>,
+    static_token: Option<Secret<String>>,
 }
 
 impl JobTokenSource {
@@ -38,7 +38,7 @@ impl JobTokenSource {
         Some(Self {
             url,
             bearer: Secret::new(variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?),
-            given_token: given.map(Secret::new),
+            static_token: given.map(Secret::new),
         })
     }
 
@@ -47,7 +47,7 @@ impl JobTokenSource {
             decode_jwt_payload::<Value>(token).and_then(|it| it["exp"].as_i64())
                 > Some(now_micros() / 1_000_000 + JWT_REMAINING_SECONDS_MIN)
         };
-        if let Some(given) = self.given_token.as_ref().map(Secret::expose).filter(lasts) {
+        if let Some(given) = self.static_token.as_ref().map(Secret::expose).filter(lasts) {
             return Ok(given.clone());
         }
         let fetch = async {

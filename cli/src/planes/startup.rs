@@ -203,7 +203,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
             keep_sessions: Duration::from_secs(file.keep_sessions_seconds),
             flush_timeout: Duration::from_secs(file.flush_seconds),
         },
-        watching: writ_edge_proxy::database::WatchSettings {
+        watch_settings: writ_edge_proxy::database::WatchSettings {
             census_every: Duration::from_secs(file.census_seconds),
             idle_after: file.database_idle_seconds.map(Duration::from_secs),
             always_watched: file.always_watched,

@@ -69,7 +69,7 @@ pub(crate) struct TestOutcome {
 pub(crate) struct PackResults {
     /// The mismatches between the records and the signed checkpoints.
     #[serde(rename = "doubts")]
-    pub(crate) doubts: Vec<String>,
+    pub(crate) mismatches: Vec<String>,
     /// The reasons why the audit log may be incomplete.
     pub(crate) incomplete: Vec<String>,
     pub(crate) tests: Vec<TestOutcome>,

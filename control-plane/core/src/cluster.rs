@@ -35,11 +35,12 @@ pub enum ClusterCommand {
         hash: EventHash,
         expires_at: Timestamp,
     },
-    /// Adds an invited node. `above` is the highest node id known to the Raft log.
+    /// Adds an invited node. `highest_node_id` is the highest node id known to the Raft log.
     JoinNode {
         hash: EventHash,
         address: String,
-        above: u64,
+        #[serde(rename = "above")]
+        highest_node_id: u64,
     },
     RemoveNode {
         id: u64,
@@ -107,7 +108,7 @@ pub(crate) fn decide(
             let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
             Ok(raised.into_iter().chain([invited]).collect())
         }
-        ClusterCommand::JoinNode { hash, address, above } => {
+        ClusterCommand::JoinNode { hash, address, highest_node_id } => {
             require_system_caller(actor)?;
             let ends = nodes.invitations.get(hash);
             let ends = ends.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
@@ -120,7 +121,7 @@ pub(crate) fn decide(
                     "invalid address `{address}`; expected host:port"
                 )));
             }
-            let id = nodes.last.max(*above).saturating_add(1);
+            let id = nodes.last.max(*highest_node_id).saturating_add(1);
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])
         }
         ClusterCommand::RemoveNode { id } => {

@@ -42,8 +42,8 @@ impl ControlState {
             nodes: Self::allowed_peers(&self.nodes, environment)
                 .map(|(name, node)| (name.clone(), node))
                 .collect(),
-            departed: Self::recently_departed_nodes(&self.departures),
-            names_lakes: true,
+            departed_nodes: Self::recently_departed_nodes(&self.departed_nodes),
+            lists_lakes: true,
             ..EdgeConfig::default()
         };
         let Some(environment) = environment else {

@@ -75,7 +75,8 @@ pub(crate) fn require_group_member<'a>(
     actor: &'a ActorName,
     groups: &[&str],
 ) -> Result<&'a PrincipalId, Refusal> {
-    let forbidden = || Refusal::Forbidden { actor: actor.to_string(), needs: groups.join(" or ") };
+    let forbidden =
+        || Refusal::Forbidden { actor: actor.to_string(), required: groups.join(" or ") };
     let ActorName::Principal(id) = actor else { return Err(forbidden()) };
     state.resolve_actor_chain(id)?;
     if state.is_member(id, groups) { Ok(id) } else { Err(forbidden()) }
@@ -88,7 +89,7 @@ pub(crate) fn require_node_caller<'a, 's>(
 ) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
     let forbidden = || Refusal::Forbidden {
         actor: actor.to_string(),
-        needs: "the fleet; enrol this node again with `writ join-token`".to_owned(),
+        required: "the fleet; enrol this node again with `writ join-token`".to_owned(),
     };
     let ActorName::Node(name) = actor else { return Err(forbidden()) };
     let node = state.nodes.get(name).ok_or_else(forbidden)?;
@@ -105,8 +106,8 @@ pub(crate) fn require_edge_caller<'a, 's>(
     match node.kind {
         NodeKind::Edge => Ok((name, node)),
         NodeKind::Lake => {
-            let needs = "the fleet as an edge, and this node is a lake".to_owned();
-            Err(Refusal::Forbidden { actor: actor.to_string(), needs })
+            let required = "the fleet as an edge, and this node is a lake".to_owned();
+            Err(Refusal::Forbidden { actor: actor.to_string(), required })
         }
     }
 }
@@ -115,7 +116,7 @@ pub(crate) fn require_system_caller(actor: &ActorName) -> Result<(), Refusal> {
     if *actor == ActorName::System {
         return Ok(());
     }
-    Err(Refusal::Forbidden { actor: actor.to_string(), needs: "the control plane".to_owned() })
+    Err(Refusal::Forbidden { actor: actor.to_string(), required: "the control plane".to_owned() })
 }
 
 pub(crate) fn check_length(what: &str, text: &str) -> Result<(), Refusal> {
@@ -130,7 +131,7 @@ pub(crate) fn check_length(what: &str, text: &str) -> Result<(), Refusal> {
 
 /// Returns the event that raises the log level and names this version as the minimum.
 pub(crate) fn level_raised_event(level: u32) -> Event {
-    Event::LevelRaised { level, needs: env!("CARGO_PKG_VERSION").to_owned() }
+    Event::LevelRaised { level, required_version: env!("CARGO_PKG_VERSION").to_owned() }
 }
 
 /// Numbers `events` and chains them to the end of `state`'s log.
@@ -151,7 +152,7 @@ pub fn chain_events(
     let events: Vec<Event> = raised.into_iter().chain(events).collect();
     let changes = events.iter().any(Event::changes_configuration);
     let passed = events.iter().filter_map(|event| match event {
-        Event::EpochPassed { held, .. } => Some(*held),
+        Event::EpochPassed { node_epoch, .. } => Some(*node_epoch),
         _ => None,
     });
     let before = passed.fold(state.epoch, Epoch::max);

@@ -81,12 +81,12 @@ pub enum ChainError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NewerLogError {
     /// A `LevelRaised` event demands a newer version.
-    #[error("from event {event} on it needs Writ {needs} or later; start that version")]
+    #[error("from event {event} on it needs Writ {required_version} or later; start that version")]
     Level {
         /// The first event that is too new.
         event: u64,
         /// The version that wrote it.
-        needs: String,
+        required_version: String,
     },
     /// An event matches its hash but does not parse.
     #[error("this version cannot read event {event} ({reason}); start the version that ran last")]
@@ -223,7 +223,7 @@ impl RecordedEvent<'_> {
     ) -> Option<(String, Epoch)> {
         let event: &RawValue = serde_json::from_str(self.payload_json).ok()?;
         let passed = match serde_json::from_str(self.payload_json) {
-            Ok(Event::EpochPassed { held, .. }) => held,
+            Ok(Event::EpochPassed { node_epoch, .. }) => node_epoch,
             _ => before,
         };
         // A command either keeps the epoch or starts the next one.

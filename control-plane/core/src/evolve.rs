@@ -92,8 +92,8 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
             approvals::apply_session_joined(state, at, id, session)
         }
         Event::ApprovalLeft { .. } => approvals::apply_session_left(state, envelope),
-        Event::ApprovalMoved { id, to, first_seat } => {
-            approvals::apply_sessions_moved(state, id, to, *first_seat)
+        Event::ApprovalMoved { id, to, first_waiter } => {
+            approvals::apply_sessions_moved(state, id, to, *first_waiter)
         }
         Event::ApprovalVoted { id, vote } => approvals::apply_voted(state, id, vote),
         Event::ApprovalGranted { id, usable_until } => {
@@ -121,8 +121,8 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
 
 fn evolve_classification(state: &mut ControlState, event: &Event) {
     match event {
-        Event::ClassificationDetected { database, columns, continued } => {
-            classifications::apply_detected(state, database, columns, *continued);
+        Event::ClassificationDetected { database, columns, is_continuation } => {
+            classifications::apply_detected(state, database, columns, *is_continuation);
         }
         Event::ClassificationOverridden { database, classification } => {
             classifications::apply_overridden(state, database, classification);

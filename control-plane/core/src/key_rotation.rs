@@ -95,7 +95,7 @@ impl ControlState {
         now: Timestamp,
         login_valid: DurationMs,
     ) -> DurationMs {
-        let issued = self.credentials.tokens.given.values();
+        let issued = self.credentials.tokens.outstanding.values();
         let remaining = issued.map(|issued| issued.token.expires_at.since(now));
         remaining.fold(login_valid, DurationMs::max).clamp(OVERLAP_MIN, OVERLAP_MAX)
     }

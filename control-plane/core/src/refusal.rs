@@ -21,12 +21,12 @@ pub enum RefusalKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The caller lacks permission.
-    #[error("{actor} may not do this; it requires membership in {needs}")]
+    #[error("{actor} may not do this; it requires membership in {required}")]
     Forbidden {
         /// The caller.
         actor: String,
         /// The required groups, or another phrase that completes "it requires membership in".
-        needs: String,
+        required: String,
     },
     /// C4: this person may not vote on this request.
     #[error("{0} may not vote on this request: {1}")]
@@ -35,10 +35,10 @@ pub enum Refusal {
     #[error("only {0} may confirm this request, because the agent acts for them")]
     NotTheConfirmer(String),
     /// The named object does not exist.
-    #[error("there is no {what} `{name}`; run `{list}` to see which exist")]
+    #[error("there is no {kind} `{name}`; run `{list}` to see which exist")]
     NotFound {
         /// The kind of object.
-        what: &'static str,
+        kind: &'static str,
         /// Its name.
         name: String,
         /// The CLI command that lists such objects.
@@ -46,7 +46,7 @@ pub enum Refusal {
     },
     /// No edge has seen the column.
     #[error(
-        "{database} has no column {column}; {near}To classify a column that does not exist yet, add --ahead"
+        "{database} has no column {column}; {suggestion}To classify a column that does not exist yet, add --ahead"
     )]
     NoColumn {
         /// The column name as given.
@@ -54,15 +54,15 @@ pub enum Refusal {
         /// The database.
         database: String,
         /// A "did you mean" suggestion, or empty.
-        near: String,
+        suggestion: String,
     },
     /// The tag is unknown, but close to a known one.
-    #[error("unknown tag {tag}; did you mean {near}? To use it anyway, add --ahead")]
+    #[error("unknown tag {tag}; did you mean {suggestion}? To use it anyway, add --ahead")]
     NoTag {
         /// The tag as given.
         tag: String,
         /// The tag that was probably meant.
-        near: String,
+        suggestion: String,
     },
     /// The principal cannot act.
     #[error(transparent)]
@@ -74,14 +74,14 @@ pub enum Refusal {
     #[error("{0}")]
     Conflict(String),
     /// The approval's status does not allow the command.
-    #[error("approval {id} is {status}{why}; {next}")]
+    #[error("approval {id} is {status}{reason}; {next}")]
     ApprovalState {
         /// The approval's id.
         id: String,
         /// Its status.
         status: &'static str,
         /// The reason why it ended, in parentheses after a space. Empty if there is none.
-        why: String,
+        reason: String,
         /// The suggested next step.
         next: &'static str,
     },

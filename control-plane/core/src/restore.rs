@@ -38,13 +38,14 @@ pub struct LostEvents {
     /// The latest event that a node has proved it knows, or 0 if no node has reported yet.
     pub event: EventSeq,
     /// The time at which the loss was detected.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub detected_at: Timestamp,
 }
 
 impl LostEvents {
     /// Returns `self` if nodes may still report newer events at `at`.
     fn if_within_report_window(self, at: Timestamp) -> Option<Self> {
-        (at < self.since.plus(NODE_REPORT_WINDOW)).then_some(self)
+        (at < self.detected_at.plus(NODE_REPORT_WINDOW)).then_some(self)
     }
 }
 
@@ -139,13 +140,13 @@ pub(crate) fn apply_log_restored(state: &mut ControlState, at: Timestamp) {
     // These invitations may have been used since the backup.
     state.log.nodes.invitations = PersistentMap::default();
     state.log.node_ahead = None;
-    state.log.lost = Some(LostEvents { event: EventSeq(0), since: at });
+    state.log.lost = Some(LostEvents { event: EventSeq(0), detected_at: at });
 }
 
 /// Applies an `EpochPassed` event: a node proved that it knows later events.
 pub(crate) fn apply_epoch_passed(state: &mut ControlState, at: Timestamp, event: Option<EventSeq>) {
     // Earlier versions did not record the event.
     let Some(event) = event else { return };
-    let lost = recently_lost_events(state, at).unwrap_or(LostEvents { event, since: at });
+    let lost = recently_lost_events(state, at).unwrap_or(LostEvents { event, detected_at: at });
     state.log.lost = Some(LostEvents { event: lost.event.max(event), ..lost });
 }

@@ -85,7 +85,7 @@ pub struct ControlState {
     pub credentials: CredentialRegistry,
     /// The past status of users, for the two-administrator rule.
     #[serde(rename = "remembered", default)]
-    pub remembered: UserHistory,
+    pub user_history: UserHistory,
     /// All groups.
     pub groups: CopyOnWrite<BTreeSet<GroupName>>,
     /// All environments.
@@ -105,8 +105,8 @@ pub struct ControlState {
     /// Enrolled nodes.
     pub nodes: PersistentMap<EdgeId, FleetNode>,
     /// Nodes that were removed or replaced.
-    #[serde(default)]
-    pub departures: DepartedNodes,
+    #[serde(rename = "departures", default)]
+    pub departed_nodes: DepartedNodes,
     /// Metadata about the log.
     #[serde(default)]
     pub log: LogStatus,
@@ -135,11 +135,11 @@ impl ControlState {
         if envelope.previous_hash() != self.last_hash || !envelope.has_valid_hash() {
             return Err(ChainError::Hash(envelope.seq.0));
         }
-        if let Event::LevelRaised { level, needs } = &envelope.event
+        if let Event::LevelRaised { level, required_version } = &envelope.event
             && *level > LATEST_FORMAT_LEVEL
         {
-            let (event, needs) = (envelope.seq.0, needs.clone());
-            return Err(ChainError::Newer(NewerLogError::Level { event, needs }));
+            let (event, required_version) = (envelope.seq.0, required_version.clone());
+            return Err(ChainError::Newer(NewerLogError::Level { event, required_version }));
         }
         evolve(self, envelope);
         self.last = envelope.seq;
@@ -177,12 +177,12 @@ impl ControlState {
         near: Option<&ApprovalId>,
     ) -> Option<(&Approval, &Waiter)> {
         let near = near.and_then(|id| self.approvals.get(id));
-        let find = |approval: &'_ Approval| approval.seats.find(edge, key).is_some();
+        let find = |approval: &'_ Approval| approval.waiters.find(edge, key).is_some();
         let approval = near.filter(|a| find(a)).or_else(|| {
             // An empty key can match only in `near`.
             (!key.is_empty()).then(|| self.approvals.values().find(|a| find(a))).flatten()
         })?;
-        approval.seats.find(edge, key).map(|seat| (approval, seat))
+        approval.waiters.find(edge, key).map(|seat| (approval, seat))
     }
 
     /// Returns the time at which the next approval expires.

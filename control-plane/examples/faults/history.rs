@@ -9,8 +9,8 @@ use std::time::Duration;
 pub(crate) struct Told {
     /// The user that was added, or `None` for a read.
     pub(crate) added: Option<String>,
-    pub(crate) asked: Duration,
-    pub(crate) heard: Duration,
+    pub(crate) sent_at: Duration,
+    pub(crate) answered_at: Duration,
     /// The last event number in the reply.
     pub(crate) event: u64,
     pub(crate) epoch: u64,
@@ -34,12 +34,12 @@ pub(crate) fn find_violations(history: &[Told], log: &BTreeMap<String, Vec<u64>>
     }
     // A request sent after a reply was received must see at least that reply's event and epoch.
     let mut by_heard: Vec<&Told> = history.iter().collect();
-    by_heard.sort_by_key(|told| told.heard);
+    by_heard.sort_by_key(|told| told.answered_at);
     let mut by_asked = by_heard.clone();
-    by_asked.sort_by_key(|told| told.asked);
+    by_asked.sort_by_key(|told| told.sent_at);
     let (mut event, mut epoch, mut heard) = (0, 0, by_heard.into_iter().peekable());
     for told in by_asked {
-        while let Some(before) = heard.next_if(|before| before.heard < told.asked) {
+        while let Some(before) = heard.next_if(|before| before.answered_at < told.sent_at) {
             (event, epoch) = (event.max(before.event), epoch.max(before.epoch));
         }
         if told.event < event || told.epoch < epoch {

@@ -69,10 +69,10 @@ struct ClusterUnderTest {
     links: SimulatedNetwork,
     clients: ClientFactory,
     durability: Durability,
-    begun: Instant,
+    started_at: Instant,
     history: Arc<Mutex<Vec<Told>>>,
     /// Requests that were applied twice.
-    twice: Arc<Mutex<Vec<String>>>,
+    applied_twice: Arc<Mutex<Vec<String>>>,
     /// Users whose addition was reported to the client as not applied.
     refused: Arc<Mutex<Vec<String>>>,
 }
@@ -100,9 +100,10 @@ impl ClusterUnderTest {
             node.start(&links, durability)?;
         }
         let clients = clients.with_nodes(&nodes);
-        let (history, twice, refused) = (Arc::default(), Arc::default(), Arc::default());
-        let begun = Instant::now();
-        let cluster = Self { nodes, links, clients, durability, begun, history, twice, refused };
+        let (history, applied_twice, refused) = (Arc::default(), Arc::default(), Arc::default());
+        let started_at = Instant::now();
+        let cluster =
+            Self { nodes, links, clients, durability, started_at, history, applied_twice, refused };
         cluster.wait_for_recovery().await?;
         Ok(cluster)
     }
@@ -111,8 +112,8 @@ impl ClusterUnderTest {
     fn start_load(&self, clients: usize, stop: &Arc<AtomicBool>) -> JoinSet<()> {
         let mut work = JoinSet::new();
         for client in 0..clients {
-            let (mut admin, begun) = (self.clients.admin(client), self.begun);
-            let (history, twice) = (Arc::clone(&self.history), Arc::clone(&self.twice));
+            let (mut admin, begun) = (self.clients.admin(client), self.started_at);
+            let (history, twice) = (Arc::clone(&self.history), Arc::clone(&self.applied_twice));
             let (refused, stop) = (Arc::clone(&self.refused), Arc::clone(stop));
             work.spawn(async move {
                 for number in 0.. {
@@ -122,15 +123,21 @@ impl ClusterUnderTest {
                     let pause = rand::random_range(0..=PAUSE_MS_MAX);
                     tokio::time::sleep(Duration::from_millis(pause)).await;
                     let name = (number % 4 != 3).then(|| format!("user:c{client}n{number}"));
-                    let asked = begun.elapsed();
+                    let sent_at = begun.elapsed();
                     let told = match &name {
                         Some(name) => clients::add_user(&mut admin, name).await,
                         None => clients::read_log_position(&mut admin).await,
                     };
-                    let heard = begun.elapsed();
+                    let answered_at = begun.elapsed();
                     match told {
                         Ok((event, epoch)) => {
-                            history.lock().push(Told { added: name, asked, heard, event, epoch });
+                            history.lock().push(Told {
+                                added: name,
+                                sent_at,
+                                answered_at,
+                                event,
+                                epoch,
+                            });
                         }
                         // Each name is added only once, and a retry must get the first attempt's
                         // reply. A conflict means that it was applied twice.
@@ -169,16 +176,17 @@ impl ClusterUnderTest {
     /// Waits until a write that starts from now on is acknowledged, and returns the time that this
     /// took.
     async fn time_next_write(&self) -> Result<Duration> {
-        let from = self.begun.elapsed();
+        let from = self.started_at.elapsed();
         loop {
-            let heard =
-                |told: &Told| (told.asked >= from && told.added.is_some()).then_some(told.heard);
+            let heard = |told: &Told| {
+                (told.sent_at >= from && told.added.is_some()).then_some(told.answered_at)
+            };
             if let Some(heard) =
                 self.history.lock().iter().rev().take(1_000).filter_map(heard).min()
             {
                 return Ok(heard.saturating_sub(from));
             }
-            if self.begun.elapsed() > from + RECOVERY_TIMEOUT {
+            if self.started_at.elapsed() > from + RECOVERY_TIMEOUT {
                 return Err("nothing is acknowledged any more".into());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -367,14 +375,14 @@ async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<Str
     let log = cluster.clients.principal_add_events().await?;
     let history = std::mem::take(&mut *cluster.history.lock());
     found.extend(find_violations(&history, &log));
-    found.extend(cluster.twice.lock().drain(..));
+    found.extend(cluster.applied_twice.lock().drain(..));
     let refused = std::mem::take(&mut *cluster.refused.lock());
     let added = refused.iter().filter(|name| log.contains_key(*name));
     found.extend(added.map(|name| format!("{name} was refused, and is there")));
     if durability == Durability::Synced {
         cluster.compare_logs()?;
     }
-    let seconds = cluster.begun.elapsed().as_secs_f64();
+    let seconds = cluster.started_at.elapsed().as_secs_f64();
     println!(
         "{} answers in {seconds:.0} s and {} rounds; {} faults",
         history.len(),
@@ -408,7 +416,7 @@ async fn measure_with_delay(takes: Duration, clients: usize, lasts: Duration) ->
         let told = history.iter().filter(|told| told.added.is_some() == writes);
         println!(
             "| {name} | {} |",
-            format_latencies(told.map(|told| told.heard - told.asked).collect())
+            format_latencies(told.map(|told| told.answered_at - told.sent_at).collect())
         );
     }
     let leader = cluster.clients.leader().await?;

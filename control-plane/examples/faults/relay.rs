@@ -27,20 +27,24 @@ type BlockedLinks = BTreeSet<(u64, u64)>;
 /// The links between all nodes.
 #[derive(Clone)]
 pub(crate) struct SimulatedNetwork {
-    cut: watch::Sender<BlockedLinks>,
+    blocked_links: watch::Sender<BlockedLinks>,
     /// The process id of each node, used to identify the source of a connection.
     processes: Arc<Mutex<Vec<(u64, u32)>>>,
     /// The one-way delay between nodes.
-    takes: Duration,
+    delay: Duration,
 }
 
 impl SimulatedNetwork {
-    pub(crate) fn new(takes: Duration) -> Self {
-        Self { cut: watch::Sender::new(BlockedLinks::new()), processes: Arc::default(), takes }
+    pub(crate) fn new(delay: Duration) -> Self {
+        Self {
+            blocked_links: watch::Sender::new(BlockedLinks::new()),
+            processes: Arc::default(),
+            delay,
+        }
     }
 
     pub(crate) fn set_cut_links(&self, cut: impl IntoIterator<Item = (u64, u64)>) {
-        self.cut.send_replace(cut.into_iter().collect());
+        self.blocked_links.send_replace(cut.into_iter().collect());
     }
 
     pub(crate) fn register_process(&self, node: u64, process: u32) {
@@ -91,7 +95,7 @@ impl SimulatedNetwork {
         mut to: OwnedWriteHalf,
     ) {
         let (on_the_way, mut arriving) = mpsc::channel(CHUNKS_ON_THE_WAY);
-        let takes = self.takes;
+        let takes = self.delay;
         let send = async move {
             let mut chunk = vec![0; CHUNK_BYTES];
             while let Ok(read @ 1..) = from.read(&mut chunk).await {
@@ -101,7 +105,7 @@ impl SimulatedNetwork {
                 }
             }
         };
-        let mut cut = self.cut.subscribe();
+        let mut cut = self.blocked_links.subscribe();
         let arrive = async move {
             while let Some((at, bytes)) = arriving.recv().await {
                 tokio::time::sleep_until(at).await;

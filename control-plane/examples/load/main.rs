@@ -55,7 +55,7 @@ const ENTRY_EVENTS: usize = 5_000;
 struct ControlPlaneProcess {
     process: Child,
     url: String,
-    started_in: Duration,
+    startup_time: Duration,
 }
 
 impl ControlPlaneProcess {
@@ -73,7 +73,7 @@ impl ControlPlaneProcess {
         let mut url = String::new();
         BufReader::new(output).read_line(&mut url)?;
         let url = url.trim().to_owned();
-        Ok(Self { process, url, started_in: begun.elapsed() })
+        Ok(Self { process, url, startup_time: begun.elapsed() })
     }
 
     /// Stops the process by closing its stdin.
@@ -314,7 +314,8 @@ async fn grow_log(dir: &Path) -> Result<()> {
         };
         let numbers = now.last.0..now.last.0 + ENTRY_EVENTS as u64;
         let events = chain_events(&now, &submission, numbers.map(event).collect::<Result<_>>()?)?;
-        raft.client_write(EventBatch { after: now.last, events, answered: Vec::new() }).await?;
+        raft.client_write(EventBatch { after: now.last, events, dedup_entries: Vec::new() })
+            .await?;
     }
     raft.shutdown().await?;
     Ok(())
@@ -354,7 +355,7 @@ async fn run() -> Result<()> {
         let plane = ControlPlaneProcess::start(dir, 0)?;
         println!(
             "{start} start with {LONG_LOG_EVENTS} events: {:.1} s",
-            plane.started_in.as_secs_f64()
+            plane.startup_time.as_secs_f64()
         );
         plane.stop()?;
     }

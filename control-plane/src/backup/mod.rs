@@ -49,12 +49,12 @@ pub enum BackupError {
     #[error("the event log is corrupt or was modified: {0}; no backup was written")]
     Log(String),
     /// The control plane stopped before it had sent the whole log.
-    #[error("the control plane sent {got} events of {all}; try again")]
+    #[error("the control plane sent {received_seq} events of {last_seq}; try again")]
     Incomplete {
         /// The last event received.
-        got: u64,
+        received_seq: u64,
         /// The last event in the log.
-        all: u64,
+        last_seq: u64,
     },
     /// The restore would overwrite existing data.
     #[error(
@@ -243,11 +243,11 @@ impl BackupWriter {
     /// Completes the backup, which must end at event `last`, and makes it durable. Returns the
     /// recovery key if a new one was generated. That key is stored nowhere else.
     pub fn finish(mut self, last: EventSeq) -> Result<Option<RecoveryKey>, BackupError> {
-        let (got, all) = (self.last.seq().0, last.0);
-        if got != all {
-            return Err(BackupError::Incomplete { got, all });
+        let (received_seq, last_seq) = (self.last.seq().0, last.0);
+        if received_seq != last_seq {
+            return Err(BackupError::Incomplete { received_seq, last_seq });
         }
-        self.write_part(&BackupPart { end: all, ..BackupPart::default() })?;
+        self.write_part(&BackupPart { end: last_seq, ..BackupPart::default() })?;
         let Self { path, sealer, recovery_key, .. } = self;
         let file = sealer.into_file().into_inner().map_err(io::Error::from);
         match file.and_then(|file| file.persist_replacing(&path)) {

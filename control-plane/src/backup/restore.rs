@@ -222,7 +222,7 @@ pub async fn restore(
     if let Some(lake) = lake {
         let end = LogEnd { links: last, epoch: state.epoch };
         let identity =
-            MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
+            MemberIdentity { id: lake.node_id, log: String::new(), founder_id: lake.node_id };
         let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
         let taken = recover_events(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };

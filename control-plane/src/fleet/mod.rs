@@ -324,7 +324,11 @@ impl FleetTracker {
                 certificate_expires_at_micros: node.certificate_expires_at.0,
                 software_version: said.software_version,
                 draining: said.heartbeat.draining,
-                drained_by: node.drain.as_ref().map(|d| d.by.to_string()).unwrap_or_default(),
+                drained_by: node
+                    .drain
+                    .as_ref()
+                    .map(|d| d.started_by.to_string())
+                    .unwrap_or_default(),
                 drain_reason: node.drain.as_ref().map(|d| d.reason.clone()).unwrap_or_default(),
                 drain_deadline_micros: node.drain.as_ref().map_or(0, |d| d.deadline.0),
                 diverged: said.heartbeat.diverged,

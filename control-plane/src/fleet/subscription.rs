@@ -225,15 +225,19 @@ impl Subscription {
     }
 
     /// Returns false if the node's newer configuration must wait until an operator declares a restore.
-    async fn can_adopt_config(&self, held: HeldConfigVersion) -> bool {
+    async fn can_adopt_config(&self, node_version: HeldConfigVersion) -> bool {
         let (node, is_declared) =
             (&self.subscriber.name, is_restore_declared(&self.data_dir, self.leader.now()));
-        let command = fleet::FleetCommand::NoteNodeAhead { node: node.clone(), held, is_declared };
+        let command =
+            fleet::FleetCommand::NoteNodeAhead { node: node.clone(), node_version, is_declared };
         if let Err(error) = self.leader.submit(ActorName::System, command.into()).await {
             tracing::warn!(%node, %error, "could not record that a node is ahead of the log");
         }
-        let waits =
-            restore::needs_restore_declaration(&self.leader.state(), self.leader.log_time(), held);
+        let waits = restore::needs_restore_declaration(
+            &self.leader.state(),
+            self.leader.log_time(),
+            node_version,
+        );
         if waits {
             tracing::error!(%node, "{}", restore::UNDECLARED_RESTORE_REASON);
         }
@@ -425,23 +429,23 @@ impl Subscription {
     /// node has already caused this.
     ///
     /// E5: a node never goes back, so it would reject every set until the log caught up with its
-    /// epoch. C6: any access that `known` does not grant is revoked at the same time.
+    /// epoch. C6: any access that `node_config` does not grant is revoked at the same time.
     async fn advance_epoch_past(
         &self,
-        held: HeldConfigVersion,
-        known: Option<Box<EdgeConfig>>,
+        node_version: HeldConfigVersion,
+        node_config: Option<Box<EdgeConfig>>,
     ) -> bool {
         let actor = ActorName::Node(self.subscriber.name.clone());
-        let command = Command::Fleet(fleet::FleetCommand::PassEpoch { held, known });
+        let command = Command::Fleet(fleet::FleetCommand::PassEpoch { node_version, node_config });
         let passed = self.leader.submit(actor, command).await;
-        let (node, held) = (&self.subscriber.name, held.epoch);
+        let (node, node_version) = (&self.subscriber.name, node_version.epoch);
         match passed {
             Ok(passed) if passed.events.is_empty() => return false,
             Ok(_) => {
-                tracing::error!(%node, %held, "this control plane's log is older than its nodes' configuration: it was restored from a copy, and later changes are lost; review identities, databases and policies");
+                tracing::error!(%node, %node_version, "this control plane's log is older than its nodes' configuration: it was restored from a copy, and later changes are lost; review identities, databases and policies");
             }
             Err(error) => {
-                tracing::error!(%node, %held, %error, "could not advance the log past a node's epoch; the node will receive no configuration until it reconnects");
+                tracing::error!(%node, %node_version, %error, "could not advance the log past a node's epoch; the node will receive no configuration until it reconnects");
             }
         }
         true
@@ -491,10 +495,10 @@ impl Subscription {
         }
         let message = match &node.drain {
             None => v1::Drain::default(),
-            Some(NodeDrain { by, deadline, reason }) => v1::Drain {
+            Some(NodeDrain { started_by, deadline, reason }) => v1::Drain {
                 draining: true,
                 ends_in_ms: deadline.since(self.leader.now()).0,
-                by: by.to_string(),
+                by: started_by.to_string(),
                 reason: reason.clone(),
             },
         };

@@ -28,7 +28,7 @@ pub(crate) fn can_view_approval(state: &ControlState, actor: &Actor, approval: &
     let readers: &[&str] = if request.config.is_some() { &READERS } else { &APPROVAL_READERS };
     state.is_member(id, readers)
         || request.principal == *id
-        || approval.involved.contains(id)
+        || approval.excluded_voters.contains(id)
         || state.is_member(id, &request.approver_groups())
         || request.template.as_ref().is_some_and(|template| template.is_usable_by(actor))
 }
@@ -38,7 +38,7 @@ pub(crate) fn can_view_approval(state: &ControlState, actor: &Actor, approval: &
 pub(crate) fn is_listed_for(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
     let (id, request) = (&actor.principal.id, &approval.request);
     match approval.is_unconfirmed() {
-        true => request.principal == *id || approval.involved.contains(id),
+        true => request.principal == *id || approval.excluded_voters.contains(id),
         false => can_view_approval(state, actor, approval),
     }
 }
@@ -55,15 +55,15 @@ pub(crate) fn delegation_session_approvals(
         Some(&request.environment) == environment
             && request.delegation.as_ref().is_some_and(|it| it.id.as_str() == wanted.delegation)
     });
-    let seats = of_delegation.flat_map(|it| it.seats.iter().map(move |seat| (it, seat)));
-    let seats = seats.filter(|(_, seat)| seat.who.session.as_str() == wanted.session);
+    let seats = of_delegation.flat_map(|it| it.waiters.iter().map(move |seat| (it, seat)));
+    let seats = seats.filter(|(_, seat)| seat.session.session.as_str() == wanted.session);
     let mut found = Vec::new();
     for (approval, seat) in seats {
         let mut wire = session_approval_to_proto(approval, seat);
         let request = wire.request.get_or_insert_default();
         (request.statement_text, request.bind_summary, request.columns) = Default::default();
         wire.sessions
-            .push(v1::WaitingSession { edge: seat.who.edge.to_string(), ..Default::default() });
+            .push(v1::WaitingSession { edge: seat.session.edge.to_string(), ..Default::default() });
         found.push(wire);
     }
     found.sort_by_key(|approval| approval.requested_at_micros);
@@ -200,7 +200,7 @@ impl AdminHandler {
         approval: &Approval,
         wire: v1::Approval,
     ) -> v1::Approval {
-        let rows_estimate = approval.seats.max_row_estimate();
+        let rows_estimate = approval.waiters.max_row_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
         let check = || {
             state.check_voter_eligible(&caller.actor_name(), self.leader.log_time(), approval).err()
@@ -214,7 +214,7 @@ impl AdminHandler {
         let replaced = state.templates_replaced_by(approval).next().filter(|_| is_open);
         let replacing =
             replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
-        let requesters = [&request.principal].into_iter().chain(&approval.involved);
+        let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);
         v1::Approval {
             credential_holders: requesters
                 .flat_map(|it| state.describe_credential_holders(it, at))

@@ -183,9 +183,13 @@ impl ClusterService for ClusterHandler {
         let v1::JoinClusterRequest { join_token, address, recipient } = request.into_inner();
         let hash = EventHash::digest(join_token.trim().as_bytes());
         let nodes = self.leader.cluster_view().borrow().nodes.clone();
-        let above = nodes.keys().last().copied().unwrap_or(self.identity.id);
+        let highest_node_id = nodes.keys().last().copied().unwrap_or(self.identity.id);
         let join = || {
-            let join = cluster::ClusterCommand::JoinNode { hash, address: address.clone(), above };
+            let join = cluster::ClusterCommand::JoinNode {
+                hash,
+                address: address.clone(),
+                highest_node_id,
+            };
             self.leader.submit(ActorName::System, Command::Cluster(join))
         };
         // Without a valid token only a retry can succeed, so find that out before doing any work.
@@ -216,7 +220,7 @@ impl ClusterService for ClusterHandler {
             .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
         self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
-        let (log, recorded_as) = (self.identity.log.clone(), self.identity.recorded_as);
+        let (log, recorded_as) = (self.identity.log.clone(), self.identity.founder_id);
         Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
     }
 

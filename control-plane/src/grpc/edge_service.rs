@@ -264,7 +264,7 @@ impl EdgeService for EdgeHandler {
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
         let name = auth::calling_node(&request)?.name;
         let wire = request.into_inner();
-        let (change, place, places_after) =
+        let (change, position, following_count) =
             (wire.change_id.clone(), wire.position, wire.following_statements);
         let request = Box::new(convert_approvals::parse_approval_request(wire)?);
         let command = if change.is_empty() {
@@ -277,8 +277,8 @@ impl EdgeService for EdgeHandler {
             let change = convert::parse_id("change", &change)?;
             Command::Approvals(approvals::ApprovalCommand::RunOfChange {
                 change,
-                place,
-                places_after,
+                position,
+                following_count,
                 request: request.clone(),
             })
         };
@@ -321,15 +321,20 @@ impl EdgeService for EdgeHandler {
         let name = auth::calling_node(&request)?.name;
         // E5: the digest covers the basis of the grant, so the current epoch does not matter.
         let using = request.into_inner();
-        let v1::UseGrantRequest { id, binding_digest, epoch: _, idempotency_key: key, end_is_told } =
-            using;
+        let v1::UseGrantRequest {
+            id,
+            binding_digest,
+            epoch: _,
+            idempotency_key: key,
+            end_is_told: reports_finish,
+        } = using;
         let id = self.session_approval_id(&name, &id, &key)?;
         let binding_digest = convert::parse_digest(&binding_digest)?;
         let command = Command::Approvals(approvals::ApprovalCommand::UseGrant {
             id: id.clone(),
             key,
             binding_digest,
-            end_is_told,
+            reports_finish,
         });
         self.submit(name, command).await?;
         let state = self.leader.state();

@@ -29,18 +29,18 @@ impl AdminHandler {
             given.token.expires_at > now && (all || state.can_manage_token(reader, given))
         };
         let wire = |given: &OutstandingToken| {
-            let OutstandingToken { token, by, at } = given;
+            let OutstandingToken { token, issued_by, at } = given;
             let IssuedToken { id, principal, audience, expires_at, delegation: _ } = token;
             v1::IssuedToken {
                 id: id.clone(),
                 principal: principal.to_string(),
                 audience: audience.clone(),
-                issued_by: by.to_string(),
+                issued_by: issued_by.to_string(),
                 issued_at_micros: at.0,
                 expires_at_micros: expires_at.0,
             }
         };
-        state.credentials.tokens.given.values().filter(is_seen).map(wire).collect()
+        state.credentials.tokens.outstanding.values().filter(is_seen).map(wire).collect()
     }
 
     /// Issues a token if the caller is permitted to. Only a token for a service may outlive the
@@ -118,7 +118,7 @@ impl AdminHandler {
         let issued = given.ok_or_else(|| Status::internal("no token was issued"))?;
         // Use the current state, so that a retry cannot revive a token that has since been revoked.
         let state = self.leader.state();
-        if !state.credentials.tokens.given.contains_key(&issued.id) {
+        if !state.credentials.tokens.outstanding.contains_key(&issued.id) {
             return Err(Status::failed_precondition(
                 "the token issued for this request is no longer valid; request a new one",
             ));
@@ -137,7 +137,7 @@ impl AdminHandler {
         claims: &TokenClaims,
     ) -> Result<String, TokenError> {
         let keys = self.keys.current_key_set();
-        match claims.by.is_some() && claims.sub.kind() == PrincipalKind::Service {
+        match claims.requested_by.is_some() && claims.sub.kind() == PrincipalKind::Service {
             true => sign_claims(&keys.current.token, claims),
             false => {
                 sign_claims(keys.token_key(caller.key_id()).ok_or(TokenError::Signature)?, claims)

@@ -133,7 +133,7 @@ pub(crate) fn stream_approvals(
             }
             let mut news = Vec::new();
             for approval in now.approvals.values().filter(|a| visible(&now, a)) {
-                let waiting = approval.seats.count_with_status(ApprovalStatus::Pending);
+                let waiting = approval.waiters.count_with_status(ApprovalStatus::Pending);
                 // When many sessions join, report each doubling of their number rather than each
                 // session.
                 let many = waiting.checked_ilog2().unwrap_or_default();

@@ -79,7 +79,7 @@ impl DecidedBatch {
     fn previous_result(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
         if let Some((scope, digest)) = split_dedup_key(request) {
             let applied = remembered.dedup.key_starting_with(scope);
-            let earlier = self.batch.answered.iter().map(|it| &it.request).chain(&applied);
+            let earlier = self.batch.dedup_entries.iter().map(|it| &it.request).chain(&applied);
             if earlier
                 .filter_map(|it| split_dedup_key(it))
                 .any(|it| it.0 == scope && it.1 != digest)
@@ -107,11 +107,11 @@ pub(crate) struct OutcomeLookup {
 impl OutcomeLookup {
     /// Returns the outcome of `request` if it has already been applied.
     fn outcome(&self, request: &str) -> Option<CommandOutcome> {
-        let DedupEntry { events, last, epoch, awaited, .. } = self.dedup.get(request)?;
+        let DedupEntry { events, last, epoch, approval, .. } = self.dedup.get(request)?;
         let first = EventSeq(last.0.saturating_sub(events as u64).saturating_add(1));
         let events = self.store.read_events(first, events).ok()?;
         let events = events.into_iter().map(|envelope| envelope.event.clone()).collect();
-        Some(CommandOutcome { events, last, epoch, awaited_approval: awaited })
+        Some(CommandOutcome { events, last, epoch, awaited_approval: approval })
     }
 }
 
@@ -184,7 +184,7 @@ fn decide_batch(
     (clock, remembered, known_to_all): (&LogClock, &OutcomeLookup, &PeerFeatureLevel),
     waiting: &mut VecDeque<QueuedCommand>,
 ) -> DecidedBatch {
-    let batch = EventBatch { after: state.last, events: Vec::new(), answered: Vec::new() };
+    let batch = EventBatch { after: state.last, events: Vec::new(), dedup_entries: Vec::new() };
     let mut decided =
         DecidedBatch { batch, head: state, commands: Vec::new(), independent_count: 0 };
     let mut bytes = 0;
@@ -213,12 +213,12 @@ fn decide_batch(
                 // A client may retry much later, when a command that changed nothing would change something.
                 let request =
                     request.filter(|it| !events.is_empty() || split_dedup_key(it).is_some());
-                decided.batch.answered.extend(request.map(|request| DedupEntry {
+                decided.batch.dedup_entries.extend(request.map(|request| DedupEntry {
                     request,
                     events: outcome.events.len(),
                     last: outcome.last,
                     epoch: outcome.epoch,
-                    awaited: outcome.awaited_approval.clone(),
+                    approval: outcome.awaited_approval.clone(),
                 }));
                 decided.batch.events.extend(events);
                 decided.head = head;
@@ -278,7 +278,7 @@ impl BatchWriter {
         is_last: bool,
     ) -> Option<Vec<QueuedCommand>> {
         let DecidedBatch { batch, head, commands, independent_count } = decided;
-        let written = match batch.events.is_empty() && batch.answered.is_empty() {
+        let written = match batch.events.is_empty() && batch.dedup_entries.is_empty() {
             true => Ok(ApplyOutcome::Done),
             false => {
                 self.prepared.put(head);

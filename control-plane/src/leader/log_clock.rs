@@ -13,18 +13,18 @@ use writ_node::Clock;
 /// therefore use the system clock; otherwise nobody could log in to fix the problem.
 pub(crate) struct LogClock {
     clock: Clock,
-    seen: Mutex<(Timestamp, Instant)>,
+    last_reading: Mutex<(Timestamp, Instant)>,
 }
 
 impl LogClock {
     pub(super) fn new(clock: Clock) -> Self {
-        Self { clock, seen: Mutex::new((Timestamp::default(), Instant::now())) }
+        Self { clock, last_reading: Mutex::new((Timestamp::default(), Instant::now())) }
     }
 
     /// Returns the current log time, given that the last event was written at `last`.
     pub(crate) fn time(&self, last: Timestamp) -> Timestamp {
         let now = (self.clock)();
-        let mut seen = self.seen.lock();
+        let mut seen = self.last_reading.lock();
         if last > seen.0 {
             *seen = (last, Instant::now());
         }

@@ -20,8 +20,8 @@ const NAME_BYTES_MAX: usize = 80;
 /// The refusals of one principal in the current window.
 #[derive(Debug)]
 struct RefusalWindow {
-    since: Timestamp,
-    recorded: u32,
+    started_at: Timestamp,
+    recorded_count: u32,
     suppressed: u64,
 }
 
@@ -66,17 +66,19 @@ impl RefusalRateLimiter {
         at: Timestamp,
     ) -> Option<Command> {
         let mut all = self.0.lock();
-        all.retain(|_, lately| lately.suppressed > 0 || lately.since.plus(RATE_LIMIT_WINDOW) > at);
-        let new = || RefusalWindow { since: at, recorded: 0, suppressed: 0 };
+        all.retain(|_, lately| {
+            lately.suppressed > 0 || lately.started_at.plus(RATE_LIMIT_WINDOW) > at
+        });
+        let new = || RefusalWindow { started_at: at, recorded_count: 0, suppressed: 0 };
         let lately = all.entry(who.to_owned()).or_insert_with(new);
-        if lately.since.plus(RATE_LIMIT_WINDOW) <= at {
-            (lately.since, lately.recorded) = (at, 0);
+        if lately.started_at.plus(RATE_LIMIT_WINDOW) <= at {
+            (lately.started_at, lately.recorded_count) = (at, 0);
         }
-        if lately.recorded >= REFUSALS_PER_WINDOW_MAX {
+        if lately.recorded_count >= REFUSALS_PER_WINDOW_MAX {
             lately.suppressed += 1;
             return None;
         }
-        lately.recorded += 1;
+        lately.recorded_count += 1;
         let unnamed = std::mem::take(&mut lately.suppressed);
         Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))
     }

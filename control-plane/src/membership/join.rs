@@ -62,7 +62,7 @@ impl PendingJoin {
         target.write_keys(&decrypt_keys(&key, keys)?)?;
         let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG_DIR), Durability::Synced);
         let store = store.map_err(BackupError::Store)?;
-        let own = MemberIdentity { id: *id, log: log.clone(), recorded_as: *recorded_as };
+        let own = MemberIdentity { id: *id, log: log.clone(), founder_id: *recorded_as };
         own.save_to_data_dir(&data_dir, &store).map_err(StartError::from)?;
         drop(store);
         target.finish()?;

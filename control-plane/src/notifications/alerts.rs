@@ -44,7 +44,7 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
                 gap_alerts.insert(edge.clone(), now);
                 commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at });
             }
-            match known.silent.contains(name) {
+            match known.silent_edges.contains(name) {
                 true if is_heard => commands.push(NotificationCommand::ReportRecovery { edge }),
                 // A drained edge is expected to stop.
                 false if is_overdue && !is_heard && node.drain.is_none() => {

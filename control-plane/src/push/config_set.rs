@@ -260,7 +260,7 @@ impl ConfigSet {
 
 /// Encodes resources, and reuses the unchanged ones from the previous set.
 struct ResourceEncoder<'a> {
-    before: Option<&'a ConfigSet>,
+    previous: Option<&'a ConfigSet>,
     resources: BTreeMap<Arc<str>, EncodedResource>,
 }
 
@@ -282,7 +282,7 @@ impl ResourceEncoder<'_> {
     ) {
         let is_same =
             |before: &&ConfigSet| then(&before.state).is_some_and(|then| std::ptr::eq(then, now));
-        let known = self.before.filter(is_same);
+        let known = self.previous.filter(is_same);
         match known.and_then(|before| before.resources.get_key_value(key.as_str())) {
             Some((key, resource)) => {
                 self.resources.insert(Arc::clone(key), resource.clone());
@@ -296,9 +296,9 @@ fn encode_resources(
     keys: &ControlPlaneKeys,
     environment: Option<&EnvironmentName>,
     state: &ControlState,
-    before: Option<&ConfigSet>,
+    previous: Option<&ConfigSet>,
 ) -> BTreeMap<Arc<str>, EncodedResource> {
-    let mut all = ResourceEncoder { before, resources: BTreeMap::new() };
+    let mut all = ResourceEncoder { previous, resources: BTreeMap::new() };
     for (id, principal) in state.principals.iter() {
         let key = format!("principal/{id}");
         all.put_or_reuse(
@@ -371,7 +371,7 @@ fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
             v1::EnrolledNode { name: name.to_string(), key, environment, departed: Vec::new() };
         all.put(format!("node/{name}"), Kind::Node(node));
     }
-    for (name, key) in &config.departed {
+    for (name, key) in &config.departed_nodes {
         let node = v1::EnrolledNode {
             name: name.to_string(),
             key: PLACEHOLDER_KEY_DIGEST.to_vec(),

@@ -40,7 +40,7 @@ pub(crate) struct ConfigFeed {
     /// The state at the last update, for detecting changes.
     nodes: PersistentMap<EdgeId, FleetNode>,
     approvals: PersistentMap<ApprovalId, Approval>,
-    departures: DepartedNodes,
+    departed_nodes: DepartedNodes,
     /// True if the nodes listed in the set differ from the current ones.
     outdated: bool,
     /// True if the feed has been without subscribers since the set was built.
@@ -74,10 +74,10 @@ impl ConfigFeed {
             self.outdated |= !told.eq(ControlState::allowed_peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
         }
-        if !self.departures.ptr_eq(&state.departures) {
-            self.outdated |= ControlState::recently_departed_nodes(&self.departures)
-                != ControlState::recently_departed_nodes(&state.departures);
-            self.departures = state.departures.clone();
+        if !self.departed_nodes.ptr_eq(&state.departed_nodes) {
+            self.outdated |= ControlState::recently_departed_nodes(&self.departed_nodes)
+                != ControlState::recently_departed_nodes(&state.departed_nodes);
+            self.departed_nodes = state.departed_nodes.clone();
         }
         if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
@@ -95,8 +95,8 @@ impl ConfigFeed {
     fn replace_config_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
         let named = ControlState::allowed_peers(&set.state().nodes, environment);
         self.outdated = !named.eq(ControlState::allowed_peers(&self.nodes, environment))
-            || ControlState::recently_departed_nodes(&set.state().departures)
-                != ControlState::recently_departed_nodes(&self.departures);
+            || ControlState::recently_departed_nodes(&set.state().departed_nodes)
+                != ControlState::recently_departed_nodes(&self.departed_nodes);
         (self.set, self.is_idle) = (Some(set), false);
     }
 

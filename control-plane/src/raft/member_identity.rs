@@ -33,13 +33,14 @@ pub(crate) struct MemberIdentity {
     pub(crate) log: String,
     /// The id of the node that created the log. The lake stores the control plane's events under
     /// that node's name.
-    pub(crate) recorded_as: u64,
+    #[serde(rename = "recorded_as")]
+    pub(crate) founder_id: u64,
 }
 
 impl MemberIdentity {
     /// Returns true if this node created the log.
     pub(crate) fn is_founding_node(&self) -> bool {
-        self.id == self.recorded_as
+        self.id == self.founder_id
     }
 
     /// Loads the identity of the node in `data_dir`. If there is no log yet, creates the first node
@@ -58,7 +59,7 @@ impl MemberIdentity {
             Some(text) => serde_json::from_slice(&text).map_err(|e| failed(e.into()))?,
             None if is_there => return Err(OpenError::Forgetful(data_dir.to_owned())),
             None => {
-                let own = Self { id, log: ids.new_secret("log"), recorded_as: id };
+                let own = Self { id, log: ids.new_secret("log"), founder_id: id };
                 own.save_to_store(store).map_err(failed)?;
                 own
             }

@@ -53,8 +53,8 @@ pub struct EventBatch {
     /// The events that follow `after`.
     pub events: Vec<EventEnvelope>,
     /// The results of the retryable requests in this batch, for deduplication.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub answered: Vec<DedupEntry>,
+    #[serde(rename = "answered", default, skip_serializing_if = "Vec::is_empty")]
+    pub dedup_entries: Vec<DedupEntry>,
 }
 
 impl fmt::Display for EventBatch {

@@ -88,7 +88,7 @@ impl PeerConnector {
     pub(crate) fn lake_channel(&self, address: &str) -> Result<Channel, String> {
         let trusted = &self.keys.current_key_set().trusted_pem;
         Ok(self
-            .build_mtls_endpoint(self.identity.recorded_as, address, PeerRole::Lake, trusted)?
+            .build_mtls_endpoint(self.identity.founder_id, address, PeerRole::Lake, trusted)?
             .connect_lazy())
     }
 

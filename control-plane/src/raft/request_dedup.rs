@@ -25,8 +25,8 @@ pub struct DedupEntry {
     /// The epoch after the command.
     pub epoch: Epoch,
     /// The request for a second administrator's approval that the command made or found.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub awaited: Option<ApprovalId>,
+    #[serde(rename = "awaited", default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<ApprovalId>,
 }
 
 /// A bounded cache of the most recent command results.

@@ -161,7 +161,7 @@ impl EventStateMachine {
             }
         }
         batch.events.iter().try_for_each(|envelope| self.store.put_event(write, envelope))?;
-        self.dedup.add(&batch.answered);
+        self.dedup.add(&batch.dedup_entries);
         Ok(ApplyOutcome::Done)
     }
 
@@ -303,7 +303,7 @@ fn read_dedup_entries(store: &RaftStore, applied: Option<LogId>) -> io::Result<V
             break;
         }
         if let EntryPayload::Normal(batch) = codec::decode_entry(&bytes)?.payload {
-            answers.extend(batch.answered);
+            answers.extend(batch.dedup_entries);
         }
     }
     Ok(answers)

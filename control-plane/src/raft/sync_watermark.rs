@@ -15,7 +15,7 @@ const WATERMARK_FILE: &str = "synced";
 #[derive(Debug)]
 pub(super) struct SyncWatermark {
     file: File,
-    upto: Mutex<u64>,
+    synced_index: Mutex<u64>,
 }
 
 /// Encodes the number followed by its complement, so that a torn write is detected.
@@ -42,13 +42,13 @@ impl SyncWatermark {
         let mut options = OpenOptions::new();
         let file =
             options.write(true).create(true).truncate(false).open(store.join(WATERMARK_FILE))?;
-        Ok(Self { file, upto: Mutex::new(read_watermark(store).unwrap_or(0)) })
+        Ok(Self { file, synced_index: Mutex::new(read_watermark(store).unwrap_or(0)) })
     }
 
     /// Records that all writes up to `upto` are durable, before they are acknowledged. The file
     /// itself is not synced: after a power failure it may be too low, but never too high.
     pub(super) fn advance(&self, upto: u64) -> io::Result<()> {
-        let mut known = self.upto.lock();
+        let mut known = self.synced_index.lock();
         if upto > *known {
             self.file.write_all_at(&encode(upto), 0)?;
             *known = upto;

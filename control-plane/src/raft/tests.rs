@@ -46,8 +46,11 @@ async fn the_store_passes_openrafts_suite() {
 
 fn entry(index: u64) -> RaftEntry {
     let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 1, node_id: 1 };
-    let batch =
-        EventBatch { after: writ_model::EventSeq(index), events: Vec::new(), answered: Vec::new() };
+    let batch = EventBatch {
+        after: writ_model::EventSeq(index),
+        events: Vec::new(),
+        dedup_entries: Vec::new(),
+    };
     RaftEntry { log_id: LogId { leader_id, index }, payload: EntryPayload::Normal(batch) }
 }
 
@@ -168,7 +171,7 @@ fn network(dir: &Path) -> PeerNetwork {
     let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::production();
     let keys =
         ControlPlaneKeys::load_or_generate(&dir.join("keys"), clock(), &random).expect("keys");
-    let identity = MemberIdentity { id: 1, log: "one".to_owned(), recorded_as: 1 };
+    let identity = MemberIdentity { id: 1, log: "one".to_owned(), founder_id: 1 };
     PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, identity })
 }
 
@@ -200,7 +203,7 @@ fn add_group_batch(state: &ControlState, name: &str) -> EventBatch {
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue), // only who and when are used
     };
     let events = chain_events(state, &submission, vec![event]).expect("sealed");
-    EventBatch { after: state.last, events, answered: Vec::new() }
+    EventBatch { after: state.last, events, dedup_entries: Vec::new() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -290,7 +293,7 @@ async fn log_with_a_newer_level_fails_to_open_and_names_the_required_version() {
         at: Timestamp(1),
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
-    let raised = |level| Event::LevelRaised { level, needs: "7.1".to_owned() };
+    let raised = |level| Event::LevelRaised { level, required_version: "7.1".to_owned() };
     let open = |level| {
         let sealed = chain_events(&ControlState::default(), &submission, vec![raised(level)])
             .expect("sealed");

@@ -144,13 +144,13 @@ pub(crate) struct Node {
     port: u16,
     id: u64,
     /// The offset of the node's clock, in microseconds.
-    pub(crate) ahead: Arc<AtomicI64>,
+    pub(crate) clock_offset_us: Arc<AtomicI64>,
 }
 
 impl Node {
     pub(crate) async fn start(&mut self) -> Result<(), StartError> {
         let config = ControlPlaneConfig::loopback(self.dir.path().join("control"), self.port);
-        let (right, ahead) = (ports().clock, Arc::clone(&self.ahead));
+        let (right, ahead) = (ports().clock, Arc::clone(&self.clock_offset_us));
         let clock = Arc::new(move || Timestamp(right().0 + ahead.load(Ordering::Relaxed)));
         self.running = Some(start(config, ControlPlanePorts { clock, ..ports() }).await?);
         Ok(())
@@ -198,7 +198,7 @@ impl Three {
         let (first, its) = (self.first_url(), self.world.dir.path().join("control"));
         let place = dir.path().join("control");
         let id = self.clients.join(&first, &its, (&place, port)).await;
-        let mut node = Node { dir, running: None, port, id, ahead: Arc::default() };
+        let mut node = Node { dir, running: None, port, id, clock_offset_us: Arc::default() };
         node.start().await.expect("started");
         self.others.push(node);
         id
@@ -341,8 +341,13 @@ async fn node_started_from_a_cloned_disk_stops_itself() {
     let from = three.others[0].dir.path().join("control");
     copy_dir(&from, &place);
     three.others[0].start().await.expect("started again");
-    let mut double =
-        Node { dir: copy, running: None, port: free_port(), id: 2, ahead: Arc::default() };
+    let mut double = Node {
+        dir: copy,
+        running: None,
+        port: free_port(),
+        id: 2,
+        clock_offset_us: Arc::default(),
+    };
     double.start().await.expect("it finds out later");
     let stopped = double.running.as_ref().expect("started").wait();
     tokio::time::timeout(PATIENCE, stopped).await.expect("it stops");
@@ -415,17 +420,17 @@ async fn node_with_a_skewed_clock_is_reported_and_cannot_lead() {
     };
     // It starts so, and has the log all the same.
     three.others[0].stop().await;
-    three.others[0].ahead.store(HOUR_MICROS, Ordering::Relaxed);
+    three.others[0].clock_offset_us.store(HOUR_MICROS, Ordering::Relaxed);
     three.others[0].start().await.expect("started again");
     named(1).await;
     submit(&mut clients.admin(&urls[1]), policies("// by 2")).await.expect("it passes it on");
     eventually(|| async { lead().await.err().filter(|e| e.message().contains("clock")) }).await;
     // Control: set right, it leads.
-    three.others[0].ahead.store(0, Ordering::Relaxed);
+    three.others[0].clock_offset_us.store(0, Ordering::Relaxed);
     eventually(|| async { lead().await.ok() }).await;
     eventually(|| async { clients.leader(&urls[2..]).await.filter(|leader| *leader == 2) }).await;
     // It goes wrong while it leads.
-    three.others[0].ahead.store(-HOUR_MICROS, Ordering::Relaxed);
+    three.others[0].clock_offset_us.store(-HOUR_MICROS, Ordering::Relaxed);
     named(-1).await;
     submit(&mut clients.admin(&urls[1]), policies("// after it")).await.expect("another leads");
 }

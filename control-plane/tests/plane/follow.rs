@@ -103,7 +103,7 @@ async fn rejected_config_is_reported_and_the_next_one_is_applied() {
     .await;
     assert_eq!(status.reject_reason, "rule 3 names an unknown tag");
     assert_eq!(status.epoch_acknowledged, before.epoch.0);
-    assert_eq!(edge.followed.config.borrow().epoch, before.epoch, "the old one stays in force");
+    assert_eq!(edge.follower.config.borrow().epoch, before.epoch, "the old one stays in force");
     *edge.reject.lock() = None;
     let healed = world.run(policies("forbid(principal, action, resource);")).await;
     let config = edge.wait_until(|c| c.epoch.0 >= healed.epoch).await;
@@ -122,7 +122,7 @@ async fn disabling_a_user_tells_edges_to_end_their_sessions() {
     let dana = "user:dana".parse().expect("id");
     let told = async {
         loop {
-            let command = edge.followed.commands.recv().await;
+            let command = edge.follower.commands.recv().await;
             // Whether it is drained is said first, and what was approved ahead.
             if !matches!(command, Some(NodeCommand::Drain(_) | NodeCommand::Changes(_))) {
                 return command;
@@ -186,7 +186,7 @@ async fn edge_receives_a_keepalive_at_least_every_five_seconds() {
     world.add_shop().await;
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.epoch.0 > 0).await;
-    let heard = &mut edge.followed.last_contact;
+    let heard = &mut edge.follower.last_contact;
     let first = tokio::time::timeout(PATIENCE, heard.wait_for(|heard| heard.at.0 > 0)).await;
     first.expect("in time").expect("alive");
     for _ in 0..2 {
@@ -249,7 +249,7 @@ async fn edge_can_renew_its_certificate_until_it_is_removed() {
 
 /// An edge that counts the configurations that it receives.
 struct Counted {
-    followed: FollowerHandle,
+    follower: FollowerHandle,
     applied: Arc<AtomicUsize>,
 }
 
@@ -263,13 +263,13 @@ impl Counted {
         };
         let heartbeat = Arc::new(v1::EdgeHeartbeat::default);
         let ports = FollowPorts { clock, apply: Arc::new(apply), heartbeat };
-        Self { followed: start_follower(config, identity, ports).expect("following"), applied }
+        Self { follower: start_follower(config, identity, ports).expect("following"), applied }
     }
 
     /// Waits until the edge has heard from the control plane `times` times, and returns the number
     /// of configurations applied.
     async fn configs_after_contacts(&mut self, times: usize) -> usize {
-        let heard = &mut self.followed.last_contact;
+        let heard = &mut self.follower.last_contact;
         let told = async {
             for _ in 0..times {
                 heard.changed().await.expect("followed");
@@ -306,7 +306,7 @@ async fn edge_stays_connected_when_its_disk_writes_fail() {
         std::fs::create_dir(&beside).expect("made");
         let mut edge = Counted::start(config, identity, clock);
         assert_eq!(edge.configs_after_contacts(4).await, 1, "{name}");
-        assert!(edge.followed.config.borrow().epoch.0 > 0, "in force all the same");
+        assert!(edge.follower.config.borrow().epoch.0 > 0, "in force all the same");
         std::fs::remove_dir(&beside).expect("removed");
         eventually(|| async { path.with_extension("pb").is_file().then_some(()) }).await;
     }
@@ -322,7 +322,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
     let hours = DurationMs::from_seconds(16 * 3_600);
     let first = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
     let before = eventually(|| async {
-        let heard = first.followed.last_contact.borrow().at;
+        let heard = first.follower.last_contact.borrow().at;
         let kept = config.data_dir.join("heard.pb").exists();
         (heard > Timestamp(0) && kept).then_some(heard)
     })
@@ -331,7 +331,7 @@ async fn edge_keeps_its_last_contact_time_across_a_restart() {
     world.running.shutdown().await;
     let heard = |config: &NodeConfig| {
         let again = Counted::start(config.clone(), identity.clone(), clock_ahead(hours));
-        again.followed.last_contact.borrow().at
+        again.follower.last_contact.borrow().at
     };
     assert!(before.since(heard(&config)) < DurationMs(60_000));
     std::fs::remove_file(config.data_dir.join("heard.pb")).expect("kept");
@@ -404,7 +404,7 @@ async fn reconnecting_edge_does_not_reapply_an_unchanged_config() {
         edges.edges.into_iter().find(|e| e.epoch_acknowledged > 0)
     })
     .await;
-    assert_eq!(status.epoch_acknowledged, edge.followed.config.borrow().epoch.0);
+    assert_eq!(status.epoch_acknowledged, edge.follower.config.borrow().epoch.0);
 }
 
 /// C6: a lake's certificate stays valid for weeks after the lake is removed.
@@ -417,8 +417,8 @@ async fn edges_learn_of_lake_enrolment_and_removal() {
     let lake = world.node_config("lake-1", v1::NodeKind::Lake).await;
     enroll_or_load(&lake).await.expect("enrolled");
     let with = edge.wait_until(|c| c.nodes.len() == 1).await;
-    assert!(with.names_lakes);
+    assert!(with.lists_lakes);
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "lake-1".into() })).await;
     let without = edge.wait_until(|c| c.nodes.is_empty()).await;
-    assert_eq!((without.names_lakes, without.epoch), (true, with.epoch), "no new epoch");
+    assert_eq!((without.lists_lakes, without.epoch), (true, with.epoch), "no new epoch");
 }

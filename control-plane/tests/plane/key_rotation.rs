@@ -90,8 +90,8 @@ async fn a_removed_node_cannot_act_as_a_member_after_a_rotation() {
 async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
     let world = World::new().await;
     world.add_shop().await;
-    let Edge { config, identity, followed, .. } = world.edge("edge-1").await;
-    drop(followed);
+    let Edge { config, identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
     let url = world.running.url("localhost");
     let mut clients = Clients { ca: world.running.ca_file.clone(), token: world.admin_token() };
     eventually(|| async {
@@ -109,7 +109,7 @@ async fn an_edge_that_was_down_for_three_rotations_renews_its_certificate() {
 
     let old_ca = identity.ca_pem.clone();
     let mut edge = Edge::start(config, identity);
-    let renewed = edge.followed.identity.wait_for(|identity| identity.key_version == 4);
+    let renewed = edge.follower.identity.wait_for(|identity| identity.key_version == 4);
     let ca_pem = renewed.await.expect("it runs").ca_pem.clone();
     assert!(!ca_pem.contains(&old_ca), "the edge still trusts the first CA");
     assert_eq!(ca_pem, std::fs::read_to_string(&world.running.ca_file).expect("the CA"));
@@ -171,7 +171,7 @@ async fn claim_epoch(world: &World, edge: &Edge, epoch: u64) {
     let hello =
         v1::edge_to_control::Message::Hello(v1::EdgeHello { epoch, held, ..Default::default() });
     let channel =
-        edge.followed.identity.borrow().channel(&edge.config.control_plane, PeerRole::ControlPlane);
+        edge.follower.identity.borrow().channel(&edge.config.control_plane, PeerRole::ControlPlane);
     let messages = tokio_stream::once(v1::EdgeToControl { message: Some(hello) })
         .chain(tokio_stream::pending());
     let mut client = v1::edge_service_client::EdgeServiceClient::new(channel.expect("a channel"));
@@ -198,7 +198,7 @@ async fn a_retired_key_signs_no_configuration_even_after_a_restore() {
     rotate(&clients, &url).await.expect("rotated");
     clients.token = world.invite_and_redeem("user:admin").await.token;
     clients.cluster(&url).retire_keys(v1::Empty {}).await.expect("retired");
-    edge.followed.identity.wait_for(|it| it.key_version == 2).await.expect("it runs");
+    edge.follower.identity.wait_for(|it| it.key_version == 2).await.expect("it runs");
     claim_epoch(&world, &edge, 2_000).await;
     let epoch = clients.status(&url).await.epoch;
     assert!(epoch < 2_000);

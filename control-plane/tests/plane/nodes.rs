@@ -54,8 +54,8 @@ fn expire_certificate(world: &World, name: &str, identity: &mut NodeIdentity) {
 async fn node_certificate_is_still_accepted_after_19_days_offline() {
     let world = World::new().await;
     world.add_shop().await;
-    let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
-    drop(followed);
+    let Edge { config, mut identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
     let serves = |identity: &NodeIdentity| {
         let channel = identity.channel(&config.control_plane, PeerRole::ControlPlane);
         let mut client = EdgeServiceClient::new(channel.expect("a channel"));
@@ -72,12 +72,12 @@ async fn node_certificate_is_still_accepted_after_19_days_offline() {
 async fn node_renews_an_expired_certificate_with_the_same_key() {
     let world = World::new().await;
     world.add_shop().await;
-    let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
-    drop(followed);
+    let Edge { config, mut identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
     expire_certificate(&world, "edge-1", &mut identity);
     let key = identity.key_pem.clone();
     let mut edge = Edge::start(config, identity);
-    let fresh = edge.followed.identity.wait_for(|i| i.expires_at > (ports().clock)());
+    let fresh = edge.follower.identity.wait_for(|i| i.expires_at > (ports().clock)());
     let fresh = tokio::time::timeout(PATIENCE, fresh).await.expect("in time").expect("renewed");
     assert_eq!(fresh.key_pem, key, "its name is bound to that");
 }
@@ -86,15 +86,15 @@ async fn node_renews_an_expired_certificate_with_the_same_key() {
 async fn a_restart_does_not_postpone_the_renewal_of_a_certificate() {
     let world = World::new().await;
     world.add_shop().await;
-    let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
-    drop(followed);
+    let Edge { config, mut identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
     // The follower renews before it connects, so a confirmed contact follows its decision.
     let is_renewed = async |identity: &NodeIdentity| {
         let started = (ports().clock)();
         let mut edge = Edge::start(config.clone(), identity.clone());
-        let contact = edge.followed.last_contact.wait_for(|heard| heard.at > started);
+        let contact = edge.follower.last_contact.wait_for(|heard| heard.at > started);
         tokio::time::timeout(PATIENCE, contact).await.expect("in time").expect("connected");
-        edge.followed.identity.borrow().expires_at > identity.expires_at
+        edge.follower.identity.borrow().expires_at > identity.expires_at
     };
     age_certificate(&world, "edge-1", &mut identity, DurationMs(19 * DAY.0));
     assert!(!is_renewed(&identity).await, "control: more than a third of its lifetime is left");
@@ -124,8 +124,8 @@ async fn without_a_certificate_only_the_enrolled_key_renews() {
 async fn node_re_enrols_with_a_new_join_token_and_ignores_a_used_or_invalid_one() {
     let world = World::new().await;
     world.add_shop().await;
-    let Edge { mut config, identity, followed, .. } = world.edge("edge-1").await;
-    drop(followed);
+    let Edge { mut config, identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
     assert_eq!(enroll_or_load(&config).await.expect("kept"), identity, "it was used already");
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
     config.join_token = Some("hunter2".into());
@@ -173,7 +173,7 @@ async fn valid_certificate_cannot_be_renewed_for_a_different_key() {
     }
     edge.client().renew(renew(&own, "edge-1")).await.expect("control: its own");
     edge.wait_until(|c| c.databases.len() == 1).await;
-    assert!(edge.followed.removed.borrow().is_none());
+    assert!(edge.follower.removed.borrow().is_none());
 }
 
 fn usage_report(counts: &[(&str, i64, u64)]) -> v1::UsageReport {
@@ -191,7 +191,7 @@ fn usage_report(counts: &[(&str, i64, u64)]) -> v1::UsageReport {
 async fn next_usage_counts(edge: &mut Edge) -> Vec<(String, u64)> {
     let next = async {
         loop {
-            let command = edge.followed.commands.recv().await.expect("followed");
+            let command = edge.follower.commands.recv().await.expect("followed");
             if let NodeCommand::Usage(report) = command {
                 return report
                     .counts
@@ -215,7 +215,7 @@ async fn lake_cannot_make_edge_calls_and_an_edge_reports_only_its_own_usage() {
     let mut edge = world.edge("edge-1").await;
     edge.wait_until(|c| c.databases.len() == 1).await;
     // A lake knows of no databases, sessions or approvals, whatever it says.
-    lake.followed
+    lake.follower
         .replies
         .send_usage(usage_report(&[("lake-1/s-1", 0, 900), ("edge-1/s-9", 0, 900)]));
     let mut client = lake.client();
@@ -237,13 +237,13 @@ async fn lake_cannot_make_edge_calls_and_an_edge_reports_only_its_own_usage() {
     }
     // An edge says what it counted, and not what others did, or what is to come.
     let counts = [("edge-1/s-1", 0, 5), ("edge-2/s-1", 0, 900), ("edge-1/s-1", 4, 1 << 63)];
-    edge.followed.replies.send_usage(usage_report(&counts));
+    edge.follower.replies.send_usage(usage_report(&counts));
     assert_eq!(next_usage_counts(&mut edge).await, [("edge-1/s-1".to_owned(), 5)]);
 }
 
 /// Waits for the node's removal notice.
 async fn wait_for_removal(edge: &mut Edge) -> NodeRemoval {
-    let removed = edge.followed.removed.wait_for(Option::is_some);
+    let removed = edge.follower.removed.wait_for(Option::is_some);
     let removed = tokio::time::timeout(PATIENCE, removed).await.expect("in time").expect("told");
     removed.expect("removed")
 }
@@ -271,20 +271,20 @@ async fn removed_node_drops_its_config_until_it_re_enrols_with_a_new_token() {
     );
     assert!(!holds_configuration(&edge));
     // A restart serves nobody either, and does not ask for that.
-    let Edge { mut config, identity, followed, .. } = edge;
-    drop(followed);
+    let Edge { mut config, identity, follower, .. } = edge;
+    drop(follower);
     let World { dir, running } = world;
     let port = running.address.port();
     running.shutdown().await;
     let edge = Edge::start(config.clone(), identity);
-    assert!(edge.followed.removed.borrow().is_some(), "before it hears anything");
-    assert_eq!(edge.followed.config.borrow().epoch.0, 0);
+    assert!(edge.follower.removed.borrow().is_some(), "before it hears anything");
+    assert_eq!(edge.follower.config.borrow().epoch.0, 0);
     // Control: one that was not removed goes on without its control plane.
-    let Edge { config: others, identity, followed, .. } = other;
-    drop(followed);
+    let Edge { config: others, identity, follower, .. } = other;
+    drop(follower);
     let other = Edge::start(others, identity);
-    assert!(other.followed.removed.borrow().is_none());
-    assert_eq!(other.followed.config.borrow().databases.len(), 1);
+    assert!(other.follower.removed.borrow().is_none());
+    assert_eq!(other.follower.config.borrow().databases.len(), 1);
     drop(edge);
     let running = World::start(&dir, port, None).await.expect("started again");
     let world = World { dir, running };
@@ -292,15 +292,15 @@ async fn removed_node_drops_its_config_until_it_re_enrols_with_a_new_token() {
     let identity = enroll_or_load(&config).await.expect("enrolled");
     let mut edge = Edge::start(config, identity);
     edge.wait_until(|c| c.databases.len() == 1).await;
-    assert!(edge.followed.removed.borrow().is_none());
+    assert!(edge.follower.removed.borrow().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_replaced_while_offline_learns_of_it_on_reconnect() {
     let world = World::new().await;
     world.add_shop().await;
-    let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
-    drop(followed);
+    let Edge { config, mut identity, follower, .. } = world.edge("edge-1").await;
+    drop(follower);
     let mut other = world.node_config("edge-1", v1::NodeKind::Edge).await;
     other.data_dir = world.dir.path().join("other");
     other.join_token = Some(world.join_token_for(v1::NodeKind::Edge, "prod", "edge-1").await);
@@ -315,7 +315,7 @@ async fn node_replaced_while_offline_learns_of_it_on_reconnect() {
     assert!(wait_for_removal(&mut edge).await.replaced);
     let mut replacement = Edge::start(other, new);
     replacement.wait_until(|c| c.databases.len() == 1).await;
-    assert!(replacement.followed.removed.borrow().is_none());
+    assert!(replacement.follower.removed.borrow().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -325,12 +325,12 @@ async fn node_ignores_a_removal_that_predates_its_enrolment() {
     let mut edge = world.edge("edge-1").await;
     world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
     wait_for_removal(&mut edge).await;
-    let Edge { config, mut identity, followed, .. } = edge;
-    drop(followed);
+    let Edge { config, mut identity, follower, .. } = edge;
+    drop(follower);
     // As if it had been let in again by an event that this control plane does not have (yet).
     let let_in = std::mem::replace(&mut identity.event, u64::MAX);
     let edge = Edge::start(config.clone(), identity.clone());
-    assert_eq!(*edge.followed.removed.borrow(), None);
+    assert_eq!(*edge.follower.removed.borrow(), None);
     assert!(!config.data_dir.join("removed.pb").exists(), "forgotten");
     drop(edge);
     identity.event = let_in;
@@ -408,8 +408,8 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     let two_days = DurationMs(2 * DAY.0);
     let clock = ports().clock;
     let later: Clock = std::sync::Arc::new(move || clock().plus(two_days));
-    let Edge { config, followed, .. } = edge;
-    drop(followed);
+    let Edge { config, follower, .. } = edge;
+    drop(follower);
     // It starts anew without anybody to ask.
     let identity = enroll_or_load(&config).await.expect("on its disk");
     assert!(
@@ -417,8 +417,8 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
             && !is_certificate_valid(&identity, later().plus(EDGE_CERTIFICATE_LIFETIME))
     );
     let mut edge = Edge::start_at(config, identity, later.clone());
-    assert_eq!(*edge.followed.config.borrow().clone(), *before, "it goes on with what it had");
-    let heard = edge.followed.last_contact.borrow().effective_time(later());
+    assert_eq!(*edge.follower.config.borrow().clone(), *before, "it goes on with what it had");
+    let heard = edge.follower.last_contact.borrow().effective_time(later());
     let silent = later().since(heard);
     assert!(silent.0.abs_diff(two_days.0) < 60_000, "{silent:?}: that is what its rule goes by");
 
@@ -428,6 +428,6 @@ async fn edge_survives_a_two_day_control_plane_outage_and_reconnects() {
     edge.wait_until(|c| c.policies.len() == 1).await;
     let is_young =
         |heard: &LastContact| later().since(heard.effective_time(later())) < DurationMs(60_000);
-    let heard = edge.followed.last_contact.wait_for(is_young);
+    let heard = edge.follower.last_contact.wait_for(is_young);
     tokio::time::timeout(PATIENCE, heard).await.expect("in time").expect("heard again");
 }

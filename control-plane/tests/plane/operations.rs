@@ -17,17 +17,17 @@ fn live_session(session: &str) -> v1::LiveSession {
 
 /// Answers as an edge with the session `s-1`, and forwards the commands that it receives to `told`.
 async fn run_fake_edge(mut edge: Edge, told: tokio::sync::mpsc::UnboundedSender<NodeCommand>) {
-    while let Some(command) = edge.followed.commands.recv().await {
+    while let Some(command) = edge.follower.commands.recv().await {
         match command.clone() {
             NodeCommand::ListSessions(v1::ListSessions { number, session, texts_of: _ }) => {
                 let there = session.is_empty() || session == "s-1";
                 let sessions = if there { vec![live_session("s-1")] } else { Vec::new() };
                 let answer = v1::LiveSessions { number, sessions, omitted_sessions: 0 };
-                edge.followed.replies.send_sessions(answer);
+                edge.follower.replies.send_sessions(answer);
             }
             NodeCommand::EndSession(order) => {
                 let ended = v1::SessionEnded { number: order.number, found: true };
-                edge.followed.replies.send_session_ended(ended);
+                edge.follower.replies.send_session_ended(ended);
             }
             // Said at each connection.
             _ => continue,
@@ -173,7 +173,7 @@ async fn session_list_reports_unresponsive_and_disconnected_edges() {
 async fn next_drain(edge: &mut Edge) -> v1::Drain {
     let drain = async {
         loop {
-            if let Some(NodeCommand::Drain(drain)) = edge.followed.commands.recv().await {
+            if let Some(NodeCommand::Drain(drain)) = edge.follower.commands.recv().await {
                 return drain;
             }
         }

@@ -40,7 +40,7 @@ async fn declared_restore_adopts_the_edges_revocations_and_passes_its_epoch() {
     })
     .await;
     let in_force = world.admin().show_policies(v1::Empty {}).await.expect("shown");
-    assert_eq!((in_force.get_ref().files.len(), edge.followed.config.borrow().epoch.0), (0, last));
+    assert_eq!((in_force.get_ref().files.len(), edge.follower.config.borrow().epoch.0), (0, last));
     declare_restore(&world.dir.path().join("control")).expect("declared");
     let dana = "user:dana".parse().expect("an id");
     let config = edge.wait_until(|config| config.principals[&dana].disabled).await;
@@ -79,8 +79,8 @@ async fn late_edge_restores_lost_revocations_even_after_its_epoch_was_passed() {
     edge.wait_until(|config| config.epoch.0 == last).await;
     let port = world.running.address.port();
     world.running.shutdown().await;
-    let Edge { config, identity, followed, .. } = edge;
-    drop(followed);
+    let Edge { config, identity, follower, .. } = edge;
+    drop(follower);
     let running = World::start(&old, port, None).await.expect("restored");
     let world = World { dir: old, running };
     declare_restore(&world.dir.path().join("control")).expect("declared");
@@ -107,13 +107,13 @@ async fn edge_does_not_refresh_its_last_contact_while_it_rejects_the_config() {
         edges.edges.into_iter().find(|edge| edge.epoch_rejected == refused)
     })
     .await;
-    let heard = &mut edge.followed.last_contact;
+    let heard = &mut edge.follower.last_contact;
     let silent_since: Timestamp = heard.borrow_and_update().at;
     // Longer than the control plane is ever silent.
     let next = tokio::time::timeout(Duration::from_secs(6), heard.changed()).await;
     assert!(next.is_err(), "heard since {silent_since:?}, and not obeyed");
     // It is asked again, and not only at the next change.
     *edge.reject.lock() = None;
-    let heard = edge.followed.last_contact.wait_for(|heard| heard.at > silent_since);
+    let heard = edge.follower.last_contact.wait_for(|heard| heard.at > silent_since);
     tokio::time::timeout(PATIENCE, heard).await.expect("in time").expect("heard again");
 }

@@ -392,7 +392,7 @@ async fn issued_token_can_be_listed_and_revoked_by_its_issuer() {
         let prod = "edge/prod".parse().expect("an audience");
         TokenVerifier::from(config).verify(&given[0], &prod, (ports().clock)())
     };
-    let before = verify(&edge.followed.config.borrow()).expect("control: it is good");
+    let before = verify(&edge.follower.config.borrow()).expect("control: it is good");
     world.with_token(&given[1]).who_am_i(v1::Empty {}).await.expect("control: this one too");
     for token in &tokens {
         let revoke = Command::RevokeToken(v1::RevokeToken { id: token.id.clone() });

@@ -256,7 +256,7 @@ pub(crate) async fn submit(
 pub(crate) struct Edge {
     pub(crate) config: NodeConfig,
     pub(crate) identity: NodeIdentity,
-    pub(crate) followed: FollowerHandle,
+    pub(crate) follower: FollowerHandle,
     /// If set, the edge rejects configurations with this reason.
     pub(crate) reject: Arc<Mutex<Option<String>>>,
     /// The reason why the lake no longer accepts the edge's records.
@@ -286,15 +286,15 @@ impl Edge {
                 ..v1::EdgeHeartbeat::default()
             }),
         };
-        let followed =
+        let follower =
             start_follower(config.clone(), identity.clone(), follow_ports).expect("following");
-        Self { config, identity, followed, reject, diverged }
+        Self { config, identity, follower, reject, diverged }
     }
 
     /// Simulates a restart of the edge.
     pub(crate) async fn restart(self) -> Self {
-        let Self { config, identity, followed, .. } = self;
-        drop(followed);
+        let Self { config, identity, follower, .. } = self;
+        drop(follower);
         Self::start(config, identity)
     }
 
@@ -303,7 +303,7 @@ impl Edge {
         &mut self,
         is_so: impl Fn(&EdgeConfig) -> bool,
     ) -> Arc<EdgeConfig> {
-        let config = &mut self.followed.config;
+        let config = &mut self.follower.config;
         let found = tokio::time::timeout(PATIENCE, config.wait_for(|c| is_so(c))).await;
         Arc::clone(&found.expect("in time").expect("followed"))
     }

@@ -25,18 +25,18 @@ pub struct ServerDatabase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerSessions {
     /// The database that the counts refer to.
-    pub place: ServerDatabase,
+    pub database: ServerDatabase,
     /// The total number of sessions according to `pg_stat_database`. `None` if the server does not
     /// count sessions, or if the edge process is exiting.
-    pub counted: Option<u64>,
+    pub server_count: Option<u64>,
     /// The time of the server's last statistics reset, if it reports one.
     pub counted_since: Option<Timestamp>,
     /// The start time of the edge process. Each process counts only its own connections.
     pub process_since: Timestamp,
     /// The number of connections that the process definitely opened before the server's count was
     /// read.
-    pub opened: u64,
-    /// `opened` plus the connections that the server may or may not have counted yet.
+    pub opened_count: u64,
+    /// `opened_count` plus the connections that the server may or may not have counted yet.
     pub opened_max: u64,
     /// True if the process will open no more connections.
     pub is_last: bool,
@@ -70,12 +70,12 @@ pub struct ServerRoles {
 
 impl fmt::Display for ServerSessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { place, counted, opened, .. } = self;
-        match counted {
-            Some(counted) => write!(f, "{} counted {counted} sessions", place.server)?,
-            None => write!(f, "{} was not asked for its count", place.server)?,
+        let Self { database, server_count, opened_count, .. } = self;
+        match server_count {
+            Some(server_count) => write!(f, "{} counted {server_count} sessions", database.server)?,
+            None => write!(f, "{} was not asked for its count", database.server)?,
         }
-        write!(f, "; this edge opened {opened} since it started")
+        write!(f, "; this edge opened {opened_count} since it started")
     }
 }
 

@@ -99,7 +99,7 @@ impl SignableContent for Checkpoint {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
         if reader.read_bytes(SIGNATURE_DOMAIN.len(), "checkpoint")? != SIGNATURE_DOMAIN {
-            return Err(DecodeError::Tag { what: "checkpoint", tag: 0 });
+            return Err(DecodeError::Tag { item: "checkpoint", tag: 0 });
         }
         let checkpoint = Self {
             lake: CanonicalCodec::take(&mut reader)?,

@@ -27,10 +27,10 @@ pub enum DecodeError {
     #[error("unknown record format version {0}; use a newer `writ`")]
     Version(u8),
     /// A tag is unknown.
-    #[error("{tag} is not a known `{what}`; the bytes are damaged or from a newer `writ`")]
+    #[error("{tag} is not a known `{item}`; the bytes are damaged or from a newer `writ`")]
     Tag {
         /// The name of the item being decoded.
-        what: &'static str,
+        item: &'static str,
         /// The tag found.
         tag: u64,
     },
@@ -183,7 +183,7 @@ impl CanonicalCodec for bool {
         match reader.read_byte("flag")? {
             0 => Ok(false),
             1 => Ok(true),
-            tag => Err(DecodeError::Tag { what: "flag", tag: u64::from(tag) }),
+            tag => Err(DecodeError::Tag { item: "flag", tag: u64::from(tag) }),
         }
     }
 }
@@ -338,7 +338,7 @@ macro_rules! wire_enum {
             ) -> Result<Self, $crate::codec::DecodeError> {
                 match reader.read_byte($what)? {
                     $( $tag => Ok(Self::$variant), )*
-                    tag => Err($crate::codec::DecodeError::Tag { what: $what, tag: u64::from(tag) }),
+                    tag => Err($crate::codec::DecodeError::Tag { item: $what, tag: u64::from(tag) }),
                 }
             }
         }

@@ -36,18 +36,18 @@ wire_struct!(StatementProfile {
 wire_struct!(Outcome { statement, sqlstate, rows, bytes_out, duration_us, cancelled, command_tag });
 wire_struct!(SessionClosed { session, reason, statements, duration_us });
 wire_struct!(ConnectionRefused { client_address, user, database, sqlstate, reason });
-wire_struct!(SourceStarted { version, environment, clean });
+wire_struct!(SourceStarted { version, environment, was_clean_shutdown });
 wire_struct!(RecordGap { first, last, reason });
 wire_struct!(ControlEvent { event_seq, kind, actor, payload, hash });
 wire_struct!(RetentionRule { days, legal_hold });
 wire_struct!(LakeQuery { principal, on_behalf_of, client_address, application_name, text, binds });
 wire_struct!(ServerDatabase { database, environment, server });
 wire_struct!(ServerSessions {
-    place,
-    counted,
+    database,
+    server_count,
     counted_since,
     process_since,
-    opened,
+    opened_count,
     opened_max,
     is_last,
 });
@@ -191,7 +191,7 @@ impl CanonicalCodec for TextValue {
                 sha256: CanonicalCodec::take(reader)?,
                 length: CanonicalCodec::take(reader)?,
             }),
-            tag => Err(DecodeError::Tag { what: "text value", tag: u64::from(tag) }),
+            tag => Err(DecodeError::Tag { item: "text value", tag: u64::from(tag) }),
         }
     }
 }
@@ -215,7 +215,7 @@ impl CanonicalCodec for BindValue {
             1 => Ok(Self::Null),
             2 => CanonicalCodec::take(reader).map(Self::Text),
             3 => CanonicalCodec::take(reader).map(Self::Binary),
-            tag => Err(DecodeError::Tag { what: "bind value", tag: u64::from(tag) }),
+            tag => Err(DecodeError::Tag { item: "bind value", tag: u64::from(tag) }),
         }
     }
 }
@@ -244,7 +244,7 @@ impl CanonicalCodec for BindValues {
             2 => take_list(reader).map(Self::Clear),
             3 => CanonicalCodec::take(reader).map(Self::Redacted),
             4 => CanonicalCodec::take(reader).map(Self::Sealed),
-            tag => Err(DecodeError::Tag { what: "bind values", tag: u64::from(tag) }),
+            tag => Err(DecodeError::Tag { item: "bind values", tag: u64::from(tag) }),
         }
     }
 }
@@ -399,7 +399,7 @@ impl Record {
         }
         if version != body.min_format_version() {
             // Each value has exactly one encoding.
-            return Err(DecodeError::Tag { what: "version of this kind", tag: u64::from(version) });
+            return Err(DecodeError::Tag { item: "version of this kind", tag: u64::from(version) });
         }
         reader.expect_end_of_input()?;
         Ok(Self { source, seq, at, body })
@@ -421,6 +421,6 @@ fn decode_body(kind: u8, reader: &mut CanonicalReader<'_>) -> Result<RecordBody,
         tag::RETENTION => CanonicalCodec::take(reader).map(RecordBody::Retention),
         tag::SERVER_SESSIONS => CanonicalCodec::take(reader).map(RecordBody::ServerSessions),
         tag::SERVER_ROLES => CanonicalCodec::take(reader).map(RecordBody::ServerRoles),
-        tag => Err(DecodeError::Tag { what: "record kind", tag: u64::from(tag) }),
+        tag => Err(DecodeError::Tag { item: "record kind", tag: u64::from(tag) }),
     }
 }

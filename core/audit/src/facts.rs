@@ -39,7 +39,7 @@ pub struct RecordedFacts {
     pub extent: WriteExtent,
     /// The maximum number of rows that foreign key cascades change for each changed row.
     #[serde(rename = "along")]
-    pub along: u32,
+    pub cascade_rows: u32,
     /// True if rows may be changed that no command tag counts.
     pub uncounted_changes: bool,
     /// The possible effects on the session.
@@ -110,7 +110,7 @@ wire_struct!(RecordedFacts {
     functions,
     opaque,
     extent,
-    along,
+    cascade_rows,
     uncounted_changes,
     session,
     defines,
@@ -152,11 +152,11 @@ impl RecordedFacts {
             defines,
             functions,
             extent,
-            along,
+            cascade_rows,
             opaque,
             session,
             uncounted_changes,
-            defined:
+            ddl:
                 DdlFacts { schemas, kinds: defined_kinds, replaces: _, code: _, moves: _, creates: _ },
             // No rule sees these. Their effects appear in `opaque` or are counted elsewhere.
             parameters: _,
@@ -183,7 +183,7 @@ impl RecordedFacts {
             functions: functions.iter().cloned().collect(),
             opaque: opaque.collect(),
             extent: *extent,
-            along: *along,
+            cascade_rows: *cascade_rows,
             uncounted_changes: *uncounted_changes,
             session: session.iter().copied().collect(),
             defines: defines.iter().cloned().collect(),
@@ -209,11 +209,11 @@ impl RecordedFacts {
             functions: self.functions.iter().cloned().collect(),
             opaque: opaque.collect::<Option<_>>()?,
             extent: self.extent,
-            along: self.along,
+            cascade_rows: self.cascade_rows,
             uncounted_changes: self.uncounted_changes,
             session: self.session.iter().copied().collect(),
             defines: self.defines.iter().cloned().collect(),
-            defined: DdlFacts {
+            ddl: DdlFacts {
                 schemas: self.defined_schemas.iter().cloned().collect(),
                 kinds: self.defined_kinds.iter().cloned().collect(),
                 ..DdlFacts::default()
@@ -275,7 +275,7 @@ pub struct EncodedInputs {
     pub(crate) inputs: Box<[u8]>,
     pub(crate) facts: Box<[u8]>,
     digest: FactsDigest,
-    written_in: AtomicU64,
+    written_period: AtomicU64,
 }
 
 impl PartialEq for EncodedInputs {
@@ -294,8 +294,8 @@ impl EncodedInputs {
         facts.put(&mut encoded);
         let digest = FactsDigest(Sha256::digest(&encoded).into());
         inputs(digest).put(&mut of_inputs);
-        let written_in = AtomicU64::new(0);
-        Self { inputs: of_inputs.into(), facts: encoded.into(), digest, written_in }
+        let written_period = AtomicU64::new(0);
+        Self { inputs: of_inputs.into(), facts: encoded.into(), digest, written_period }
     }
 
     /// Returns the digest of the facts.
@@ -307,12 +307,12 @@ impl EncodedInputs {
     /// Returns the period last passed to [`EncodedInputs::mark_written`], or 0 if there is none.
     #[must_use]
     pub fn written_period(&self) -> u64 {
-        self.written_in.load(Ordering::Relaxed)
+        self.written_period.load(Ordering::Relaxed)
     }
 
     /// Notes that the source wrote the facts in `period`, so that its intents may refer to them.
     pub fn mark_written(&self, period: u64) {
-        self.written_in.store(period, Ordering::Relaxed);
+        self.written_period.store(period, Ordering::Relaxed);
     }
 
     /// Returns the size in bytes, for cache accounting.

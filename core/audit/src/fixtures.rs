@@ -80,7 +80,7 @@ pub(crate) fn facts(defines: Vec<String>) -> RecordedFacts {
         functions: vec!["pg_catalog.now".into()],
         opaque: vec![],
         extent: WriteExtent::Filtered,
-        along: 3,
+        cascade_rows: 3,
         uncounted_changes: false,
         session: vec![SessionEffect::RowLocks],
         defines,
@@ -108,13 +108,13 @@ fn server() -> ServerDatabase {
     }
 }
 
-pub(crate) fn server_sessions(counted: Option<u64>, is_last: bool) -> ServerSessions {
+pub(crate) fn server_sessions(server_count: Option<u64>, is_last: bool) -> ServerSessions {
     ServerSessions {
-        place: server(),
-        counted,
-        counted_since: counted.map(|_| Timestamp(3)),
+        database: server(),
+        server_count,
+        counted_since: server_count.map(|_| Timestamp(3)),
         process_since: Timestamp(5),
-        opened: 12,
+        opened_count: 12,
         opened_max: 13,
         is_last,
     }
@@ -205,8 +205,8 @@ fn arb_body() -> impl Strategy<Value = RecordBody> {
             })
         ),
         arb_outcome().prop_map(RecordBody::Outcome),
-        (".*", any::<bool>()).prop_map(|(version, clean)| RecordBody::SourceStarted(
-            SourceStarted { version, environment: "prod".into(), clean }
+        (".*", any::<bool>()).prop_map(|(version, was_clean_shutdown)| RecordBody::SourceStarted(
+            SourceStarted { version, environment: "prod".into(), was_clean_shutdown }
         )),
         (any::<[u64; 2]>(), ".*").prop_map(|([first, last], reason)| RecordBody::Gap(RecordGap {
             first,

@@ -34,12 +34,12 @@ impl fmt::Display for MerkleHash {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MerkleError {
     /// The requested position is outside the tree.
-    #[error("the tree has {size} records; there is no proof for {asked}")]
+    #[error("the tree has {size} records; there is no proof for {requested}")]
     OutOfRange {
         /// The tree's size.
         size: u64,
         /// The requested index or size.
-        asked: u64,
+        requested: u64,
     },
     /// The proof has the wrong number of hashes.
     #[error("the proof has the wrong number of hashes for these tree sizes")]
@@ -92,7 +92,7 @@ fn split_leaves(leaves: &[MerkleHash]) -> (&[MerkleHash], &[MerkleHash]) {
 pub fn inclusion_proof(leaves: &[MerkleHash], index: u64) -> Result<Vec<MerkleHash>, MerkleError> {
     let size = leaves.len() as u64;
     if index >= size {
-        return Err(MerkleError::OutOfRange { size, asked: index });
+        return Err(MerkleError::OutOfRange { size, requested: index });
     }
     let (mut leaves, mut index) = (leaves, index);
     let mut proof = Vec::new();
@@ -121,7 +121,7 @@ pub fn verify_inclusion(
     root: MerkleHash,
 ) -> Result<(), MerkleError> {
     if index >= size {
-        return Err(MerkleError::OutOfRange { size, asked: index });
+        return Err(MerkleError::OutOfRange { size, requested: index });
     }
     let (mut at, mut last, mut hash) = (index, size - 1, leaf);
     let mut proof = proof.iter();
@@ -145,7 +145,7 @@ pub fn verify_inclusion(
 pub fn consistency_proof(leaves: &[MerkleHash], old: u64) -> Result<Vec<MerkleHash>, MerkleError> {
     let size = leaves.len() as u64;
     if old > size {
-        return Err(MerkleError::OutOfRange { size, asked: old });
+        return Err(MerkleError::OutOfRange { size, requested: old });
     }
     if old == 0 || old == size {
         return Ok(Vec::new());
@@ -183,7 +183,7 @@ pub fn verify_consistency(
     proof: &[MerkleHash],
 ) -> Result<(), MerkleError> {
     if old_size > new_size {
-        return Err(MerkleError::OutOfRange { size: new_size, asked: old_size });
+        return Err(MerkleError::OutOfRange { size: new_size, requested: old_size });
     }
     if old_size == 0 || old_size == new_size {
         if !proof.is_empty() {

@@ -142,7 +142,7 @@ impl RecordBody {
             Self::SourceStarted(body) => Some(body.environment.as_str()).filter(|e| !e.is_empty()),
             Self::SessionOpened(body) => Some(body.session.environment.as_str()),
             Self::Intent(body) => Some(body.session.environment.as_str()),
-            Self::ServerSessions(body) => Some(body.place.environment.as_str()),
+            Self::ServerSessions(body) => Some(body.database.environment.as_str()),
             Self::ServerRoles(body) => Some(body.target.environment.as_str()),
             Self::Gap(_)
             | Self::SessionClosed(_)
@@ -451,7 +451,7 @@ pub struct SourceStarted {
     /// The source's environment. Empty for the control plane.
     pub environment: String,
     /// True if the previous run shut down cleanly.
-    pub clean: bool,
+    pub was_clean_shutdown: bool,
 }
 
 /// A range of records that were lost before they could be shipped. Numbering resumes at this

@@ -86,7 +86,7 @@ fn unknown_versions_kinds_and_flags_are_refused() {
     assert_eq!(Record::decode(&version), Err(DecodeError::Version(RECORD_VERSION + 1)));
     let mut kind = bytes;
     kind[1] = 99;
-    assert_eq!(Record::decode(&kind), Err(DecodeError::Tag { what: "record kind", tag: 99 }));
+    assert_eq!(Record::decode(&kind), Err(DecodeError::Tag { item: "record kind", tag: 99 }));
     assert!(matches!(Record::decode(&[]), Err(DecodeError::Truncated(_))));
 }
 

@@ -42,7 +42,7 @@ impl SignableContent for Retirement {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = CanonicalReader::new(bytes);
         if reader.read_bytes(SIGNATURE_DOMAIN.len(), "retirement")? != SIGNATURE_DOMAIN {
-            return Err(DecodeError::Tag { what: "retirement", tag: 0 });
+            return Err(DecodeError::Tag { item: "retirement", tag: 0 });
         }
         let retirement = Self {
             lake: CanonicalCodec::take(&mut reader)?,

@@ -14,7 +14,7 @@ use writ_model::ColumnRef;
 #[derive(Default)]
 struct Score {
     columns: usize,
-    right: usize,
+    correct: usize,
     /// Columns that got a tag other than the expected one.
     false_tags: usize,
     /// Columns that did not get their expected tag.
@@ -29,7 +29,7 @@ impl Score {
         self.columns += 1;
         self.cells += cells;
         match (expected, given) {
-            (Some(expected), Some(given)) if expected == given => self.right += 1,
+            (Some(expected), Some(given)) if expected == given => self.correct += 1,
             (expected, given) => {
                 self.false_tags += usize::from(given.is_some());
                 self.missed += usize::from(expected.is_some());
@@ -45,9 +45,11 @@ impl Score {
     }
 
     fn format_row(&self) -> String {
-        let (precision, recall) =
-            (Self::fraction(self.right, self.false_tags), Self::fraction(self.right, self.missed));
-        let both = Self::fraction(2 * self.right, self.false_tags + self.missed);
+        let (precision, recall) = (
+            Self::fraction(self.correct, self.false_tags),
+            Self::fraction(self.correct, self.missed),
+        );
+        let both = Self::fraction(2 * self.correct, self.false_tags + self.missed);
         format!("{} | {precision:.3} | {recall:.3} | {both:.3}", self.columns)
     }
 }

@@ -185,12 +185,8 @@ pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
         {
             ColumnAssessment::Harmless(80, "network ranges, not host addresses")
         }
-        TypeClass::Network => {
-            category_assessment(DataCategory::Ip, 90, "the type holds IP addresses")
-        }
-        TypeClass::Hardware => {
-            category_assessment(DataCategory::Mac, 90, "the type holds MAC addresses")
-        }
+        TypeClass::Network => assessed_as(DataCategory::Ip, 90, "the type holds IP addresses"),
+        TypeClass::Hardware => assessed_as(DataCategory::Mac, 90, "the type holds MAC addresses"),
         TypeClass::Geometry => assess_geometry(hint, &sample.type_name, &values),
         TypeClass::Document => assess_document(hint, &values),
         TypeClass::Blob => match hint {
@@ -199,11 +195,7 @@ pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
             None if matches!(base_type_name(sample).as_str(), "bytea" | "tsvector")
                 || values.iter().any(|value| encoded::has_bytea_or_tsvector_text(value)) =>
             {
-                category_assessment(
-                    DataCategory::Unclassified,
-                    70,
-                    "values of this type cannot be decoded",
-                )
+                assessed_as(DataCategory::Unclassified, 70, "values of this type cannot be decoded")
             }
             None => detect_embedded_sensitive_data(&values)
                 .or_else(|| encoded::assess_encoded_parts(&values))
@@ -217,12 +209,12 @@ pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
     }
 }
 
-fn category_assessment(kind: DataCategory, confidence: u8, reason: &str) -> ColumnAssessment {
+fn assessed_as(kind: DataCategory, confidence: u8, reason: &str) -> ColumnAssessment {
     ColumnAssessment::Is(kind, confidence, reason.to_owned())
 }
 
 fn assessment_from_column_name(kind: DataCategory, confidence: u8) -> ColumnAssessment {
-    category_assessment(kind, confidence, "suggested by the column name")
+    assessed_as(kind, confidence, "suggested by the column name")
 }
 
 pub(crate) fn assessment_from_match_rate(
@@ -313,7 +305,7 @@ fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
     if found.contains(&DataCategory::Key)
         || values.iter().any(|v| formats::has_known_credential_format(v))
     {
-        return Some(category_assessment(
+        return Some(assessed_as(
             DataCategory::Key,
             85,
             "a sampled value contains a password, a key or a token",
@@ -324,7 +316,7 @@ fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
     let is_personal = found.contains(&DataCategory::FreeText)
         || called >= WORD_HEURISTIC_VALUES_MIN && called * 20 >= values.len();
     is_personal.then(|| {
-        category_assessment(
+        assessed_as(
             DataCategory::FreeText,
             80,
             "a sampled value contains an e-mail address, a telephone number or an account number",
@@ -463,7 +455,7 @@ fn assess_geometry(
     match hint {
         Some(DataCategory::Location) => assessment_from_column_name(DataCategory::Location, 85),
         _ if type_name != "point" => {
-            category_assessment(DataCategory::Location, 80, "the type holds geographic locations")
+            assessed_as(DataCategory::Location, 80, "the type holds geographic locations")
         }
         _ if found >= MATCH_PERCENT_MIN => assessment_from_match_rate(
             DataCategory::Location,

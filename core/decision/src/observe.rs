@@ -31,7 +31,7 @@ pub(crate) fn apply_observe_mode(
 ) -> Decision {
     if !request.policy.subject.actor.principal.is_in_observe_mode()
         || (!facts.opaque.is_empty() && request.masks.masks_non_system_column())
-        || !facts.defined.code.is_empty()
+        || !facts.ddl.code.is_empty()
     {
         return decision;
     }

@@ -13,7 +13,7 @@ use crate::request::DecisionRequest;
 impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.
     pub(crate) fn unmasking_rename_reason(&self, facts: &StatementFacts) -> Option<OpaqueReason> {
-        let mut moves = facts.defined.moves.iter();
+        let mut moves = facts.ddl.moves.iter();
         moves.find_map(|moved| self.explain_unmasking_by_rename(moved)).map(OpaqueReason::Rewrite)
     }
 

@@ -54,9 +54,9 @@ pub struct ReplayPolicies<'a> {
 #[derive(Debug, Clone)]
 pub struct ReplayInputs {
     /// The actor with its groups at that time.
-    pub actor_then: Actor,
+    pub past_actor: Actor,
     /// The actor with the groups that it has now, and the temporary ones that it had then.
-    pub actor_now: Actor,
+    pub current_actor: Actor,
     /// The request's context.
     pub context: RequestContext,
 }
@@ -256,19 +256,19 @@ impl RecordedDecision<'_> {
         inputs: &[ReplayInputs],
     ) -> Result<DecisionChanges, ReplayObstacle> {
         let mut agreed = None;
-        for ReplayInputs { actor_then, actor_now, context } in inputs {
-            let then = self.decide(policies.recorded, actor_then, context);
+        for ReplayInputs { past_actor, current_actor, context } in inputs {
+            let then = self.decide(policies.recorded, past_actor, context);
             if !self.agrees_with_policy_decision(&then.decision) {
                 continue;
             }
             let is_same =
-                std::ptr::eq(policies.recorded, policies.current) && actor_then == actor_now;
+                std::ptr::eq(policies.recorded, policies.current) && past_actor == current_actor;
             let before = if is_same {
                 then.clone()
             } else {
-                self.decide(policies.current, actor_now, context)
+                self.decide(policies.current, current_actor, context)
             };
-            let after = self.decide(policies.proposed, actor_now, context);
+            let after = self.decide(policies.proposed, current_actor, context);
             if self.is_opaque_due_to_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }

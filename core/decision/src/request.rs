@@ -53,7 +53,7 @@ pub struct DecisionOutcome {
     /// The number of values that the statement tests at once.
     pub guess_count: u32,
     /// True if the rows that the statement changes still count as guesses after they are committed.
-    pub frees_keys: bool,
+    pub leaks_after_commit: bool,
 }
 
 /// The effect of a statement's rewrite on its result.
@@ -205,7 +205,7 @@ impl DecisionRequest<'_> {
         DecisionOutcome {
             may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),
             guess_count: analysis.probed_value_count(catalog, masks).unwrap_or(1),
-            frees_keys: analysis.leaks_masked_keys(catalog, masks),
+            leaks_after_commit: analysis.leaks_masked_keys(catalog, masks),
             facts,
             decision,
             sqlstate,
@@ -258,7 +258,7 @@ impl DecisionOutcome {
             mask_write_backs: Vec::new(),
             may_leak_via_constraint: false,
             guess_count: 1,
-            frees_keys: false,
+            leaks_after_commit: false,
         }
     }
 }

@@ -28,7 +28,7 @@ pub fn is_conclusive(finding: &ColumnClassification) -> bool {
 pub struct KnownColumns {
     tags: HashMap<String, HashMap<String, BTreeMap<String, Option<Tag>>>>,
     /// Columns that an override marks as harmless.
-    cleared: HashSet<ColumnRef>,
+    harmless: HashSet<ColumnRef>,
     /// Columns that an override gives a tag.
     tagged_by_override: HashSet<ColumnRef>,
     /// Columns classified as harmless with low confidence, such as free text.
@@ -53,7 +53,7 @@ impl KnownColumns {
                 continue;
             }
             if entry.source == ClassificationSource::Override && entry.tag.is_none() {
-                known.cleared.insert(entry.column.clone());
+                known.harmless.insert(entry.column.clone());
             }
             if entry.source == ClassificationSource::Override && entry.tag.is_some() {
                 known.tagged_by_override.insert(entry.column.clone());
@@ -81,7 +81,7 @@ impl KnownColumns {
 
     /// Returns true if an override marks this column name as harmless.
     pub(crate) fn has_harmless_override(&self, column: &ColumnRef) -> bool {
-        self.cleared.contains(column)
+        self.harmless.contains(column)
     }
 
     /// Extends "harmless" overrides from partitioned tables to their partitions.
@@ -91,7 +91,7 @@ impl KnownColumns {
     /// reads the rows and policy decides on that read.
     #[must_use]
     pub fn extend_overrides_to_partitions(mut self, catalog: &Catalog) -> Self {
-        for cleared in self.cleared.clone() {
+        for cleared in self.harmless.clone() {
             let table = catalog.relation(&cleared.schema, &cleared.relation);
             let Some(table) = table.filter(|t| t.kind == RelationKind::PartitionedTable) else {
                 continue;
@@ -106,7 +106,7 @@ impl KnownColumns {
                 {
                     columns.insert(cleared.column.clone(), None);
                     self.low_confidence.remove(&here);
-                    self.cleared.insert(here);
+                    self.harmless.insert(here);
                 }
             }
         }
@@ -148,7 +148,7 @@ impl KnownColumns {
             });
             // A "harmless" override applies only to the column that had the name.
             if before.as_ref().is_none_or(|(before, _)| *before != here) {
-                self.cleared.remove(&here);
+                self.harmless.remove(&here);
             }
             self.low_confidence.remove(&here);
             let said = known.column_tags_of_relation(&relation.schema, &relation.name);
@@ -268,7 +268,7 @@ pub(crate) fn add_derived_columns(
         let before = more.len();
         for pair in &pairs {
             let Some(column) = resolve_column_name(catalog, pair.column) else { continue };
-            if known.cleared.contains(&column) {
+            if known.harmless.contains(&column) {
                 continue;
             }
             for tag in tags.get(&pair.from).cloned().unwrap_or_default() {
@@ -298,7 +298,7 @@ pub fn needs_result_screening(relation: &Relation, column: &Column, known: &Know
         column: column.name.clone(),
     };
     let doubtful = !columns.contains_key(&column.name) || known.low_confidence.contains(&name);
-    doubtful && can_hold_text(column.type_category) && !known.cleared.contains(&name)
+    doubtful && can_hold_text(column.type_category) && !known.harmless.contains(&name)
 }
 
 pub(super) fn resolve_source_column(catalog: &Catalog, column: &ColumnRef) -> Option<SourceColumn> {
@@ -533,7 +533,7 @@ mod tests {
         };
         let columns = [("id", 'N'), ("ssn", 'S'), ("hash", 'N'), ("again", 'N'), ("double", 'N')];
         let behind = ImplicitCode {
-            dependences: vec![pair(3, 2), pair(4, 3), pair(5, 1), pair(0, 2)],
+            dependencies: vec![pair(3, 2), pair(4, 3), pair(5, 1), pair(0, 2)],
             ..ImplicitCode::default()
         };
         let catalog = Catalog::new(150_000, vec![table("people", &columns)], vec![])

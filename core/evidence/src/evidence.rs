@@ -64,23 +64,23 @@ pub struct TestResult {
     pub status: TestStatus,
     /// The population size and the items found.
     #[serde(flatten)]
-    pub found: TestFindings,
+    pub findings: TestFindings,
     /// The user, time and object of each item, in the order of the items.
     pub details: Vec<ItemDetail>,
 }
 
 impl TestResult {
     fn new(check: &TestDefinition, tables: &PopulationTables, is_conclusive: bool) -> Self {
-        let found = check.run(tables);
+        let findings = check.run(tables);
         let status = match check.kind {
-            TestKind::Review if found.cases > 0 => TestStatus::ManualReview,
-            _ if !found.items.is_empty() => TestStatus::ExceptionsNoted,
+            TestKind::Review if findings.cases > 0 => TestStatus::ManualReview,
+            _ if !findings.items.is_empty() => TestStatus::ExceptionsNoted,
             _ if !is_conclusive => TestStatus::Inconclusive,
-            _ if found.cases == 0 => TestStatus::NotTested,
+            _ if findings.cases == 0 => TestStatus::NotTested,
             _ => TestStatus::NoExceptions,
         };
         let details =
-            details::collect_item_details(tables, check, &found.items).into_values().collect();
+            details::collect_item_details(tables, check, &findings.items).into_values().collect();
         let TestDefinition { id, kind, title, population, .. } = *check;
         Self {
             id,
@@ -89,7 +89,7 @@ impl TestResult {
             description: check.description(),
             population,
             status,
-            found,
+            findings,
             details,
         }
     }
@@ -110,10 +110,10 @@ pub struct SkippedTest {
     pub title: &'static str,
     /// The reason that the pack has no evidence.
     #[serde(rename = "why")]
-    pub why: &'static str,
+    pub reason: &'static str,
     /// The system that holds the evidence.
     #[serde(rename = "elsewhere")]
-    pub elsewhere: &'static str,
+    pub other_system: &'static str,
 }
 
 /// Connection totals over the days that could be reconciled.
@@ -162,7 +162,7 @@ pub struct Evidence {
 #[derive(Serialize)]
 struct ResultsFile<'e> {
     #[serde(rename = "doubts")]
-    doubts: Vec<String>,
+    mismatches: Vec<String>,
     incomplete: Vec<String>,
     not_proven: Vec<String>,
     tests: &'e [TestResult],
@@ -198,7 +198,7 @@ impl Evidence {
             && tables
                 .server_sessions
                 .iter()
-                .all(|row| checks::has_comparable_session_counts(row) && row.unsure == 0);
+                .all(|row| checks::has_comparable_session_counts(row) && row.uncertain == 0);
         let outcome = |check: &TestDefinition| {
             let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
             TestResult::new(check, &tables, has_evidence && integrity_errors.is_empty())
@@ -213,8 +213,8 @@ impl Evidence {
             CHECKS.iter().filter(|check| !can_run(check)).map(|check| SkippedTest {
                 id: check.id,
                 title: check.title,
-                why: "No termination list was provided",
-                elsewhere: "HR system; export again with --leavers FILE",
+                reason: "No termination list was provided",
+                other_system: "HR system; export again with --leavers FILE",
             });
         let skipped_tests = skipped_tests.collect();
         Self {
@@ -249,7 +249,7 @@ impl Evidence {
     /// Returns the total number of exceptions in control tests.
     #[must_use]
     pub fn exception_count(&self) -> usize {
-        self.results_of_kind(TestKind::Exception).map(|outcome| outcome.found.items.len()).sum()
+        self.results_of_kind(TestKind::Exception).map(|outcome| outcome.findings.items.len()).sum()
     }
 
     /// Returns the connection totals, or `None` if no day could be reconciled.
@@ -266,7 +266,7 @@ impl Evidence {
         told.clone().next().map(|_| ConnectionTotals {
             counted_by_server: sum(|row| row.counted_by_server),
             opened_by_edges: sum(|row| row.opened_by_edges),
-            unreconciled: sum(|row| Some(row.unsure)),
+            unreconciled: sum(|row| Some(row.uncertain)),
         })
     }
 
@@ -282,9 +282,9 @@ impl Evidence {
         let list = |names: &BTreeSet<String>, gap: &str| {
             (!names.is_empty()).then(|| format!("{gap} ({})", join_first_few(names)))
         };
-        let found = |id: &str, gap: &str| list(&self.result(id)?.found.items, gap);
+        let found = |id: &str, gap: &str| list(&self.result(id)?.findings.items, gap);
         let count = |count: u64, gap: &str| (count > 0).then(|| format!("{gap} ({count})"));
-        let open = self.result("outcome-known").map_or(0, |test| test.found.items.len() as u64);
+        let open = self.result("outcome-known").map_or(0, |test| test.findings.items.len() as u64);
         let unsure = self.connection_totals().map_or(0, |counts| counts.unreconciled);
         let missing = [
             gone,
@@ -376,7 +376,7 @@ impl Evidence {
 
     fn write_results(&self, out: &mut dyn Write) -> io::Result<()> {
         let results = ResultsFile {
-            doubts: self.integrity_errors.iter().map(ToString::to_string).collect(),
+            mismatches: self.integrity_errors.iter().map(ToString::to_string).collect(),
             incomplete: self.completeness_gaps(),
             not_proven: self.describe_redactions(),
             tests: &self.results,

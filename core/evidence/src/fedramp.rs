@@ -20,7 +20,7 @@ pub(crate) fn write_document(
     name: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let controls = &evidence.options.framework.controls().shown;
+    let controls = &evidence.options.framework.controls().covered;
     if name == DAILY_VALUES_FILE {
         return write_daily_results(evidence, controls, out);
     }
@@ -49,7 +49,7 @@ fn write_daily_results(
 }
 
 fn format_test_result(outcome: &TestResult) -> String {
-    format!("{}: population {}; {}", outcome.id, outcome.found.cases, test_result_text(outcome))
+    format!("{}: population {}; {}", outcome.id, outcome.findings.cases, test_result_text(outcome))
 }
 
 fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
@@ -94,7 +94,7 @@ fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
 
 /// Returns an evidence entry. It has a location only if the pack has a publication URL.
 fn evidence_entry(evidence: &Evidence, what: &str, file: &str) -> Value {
-    let updated = evidence.options.made_at.start_of_day().short();
+    let updated = evidence.options.exported_at.start_of_day().short();
     let mut proof = json!({
         "evidenceType": "Audit Record",
         "evidenceDescription": what,

@@ -26,7 +26,8 @@ pub struct ControlCatalog {
     /// The framework's name.
     pub title: String,
     /// Controls for which the audit log provides evidence.
-    pub shown: Vec<Control>,
+    #[serde(rename = "shown")]
+    pub covered: Vec<Control>,
     /// Controls that are out of scope.
     pub not_shown: Vec<OutOfScopeControl>,
 }
@@ -51,8 +52,8 @@ pub struct Control {
     #[serde(default)]
     pub objectives: Vec<String>,
     /// The number of objectives that they do not address.
-    #[serde(default)]
-    pub others: u32,
+    #[serde(rename = "others", default)]
+    pub unaddressed: u32,
 }
 
 /// A control whose evidence is in another system.
@@ -63,10 +64,10 @@ pub struct OutOfScopeControl {
     pub id: String,
     /// The reason that the pack has no evidence.
     #[serde(rename = "why", default)]
-    pub why: String,
+    pub reason: String,
     /// The system that holds the evidence.
     #[serde(rename = "elsewhere", default)]
-    pub elsewhere: String,
+    pub other_system: String,
 }
 
 static CONTROLS: LazyLock<BTreeMap<Framework, ControlCatalog>> = LazyLock::new(|| {
@@ -74,7 +75,7 @@ static CONTROLS: LazyLock<BTreeMap<Framework, ControlCatalog>> = LazyLock::new(|
     serde_json::from_str(include_str!("../data/documents/controls.json")).unwrap_or_default()
 });
 static EMPTY_CATALOG: ControlCatalog =
-    ControlCatalog { title: String::new(), shown: Vec::new(), not_shown: Vec::new() };
+    ControlCatalog { title: String::new(), covered: Vec::new(), not_shown: Vec::new() };
 
 impl Framework {
     /// Returns the framework's controls.
@@ -95,8 +96,8 @@ mod tests {
             [(Framework::Soc2, 9), (Framework::Nist80053, 32), (Framework::Fedramp, 12)]
         {
             let controls = framework.controls();
-            assert_eq!(controls.shown.len(), count, "{framework:?}");
-            for test in controls.shown.iter().flat_map(|control| &control.tests) {
+            assert_eq!(controls.covered.len(), count, "{framework:?}");
+            for test in controls.covered.iter().flat_map(|control| &control.tests) {
                 assert!(CHECKS.iter().any(|check| check.id == test), "{test}");
             }
         }

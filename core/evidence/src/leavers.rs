@@ -18,7 +18,8 @@ pub struct Leaver {
     /// The name as written in the list.
     pub person: String,
     /// The time from which the person should have no access.
-    pub left: Moment,
+    #[serde(rename = "left")]
+    pub left_at: Moment,
     /// The time of rehiring, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<Moment>,
@@ -61,19 +62,19 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
         let date = |text: &str, ends: bool| {
             parse_date(text, ends).ok_or_else(|| LeaversError::Date { line, text: text.to_owned() })
         };
-        let (Some(person), Some(left)) = (cell(0), cell(1)) else {
+        let (Some(person), Some(left_at)) = (cell(0), cell(1)) else {
             return Err(LeaversError::Line(line));
         };
         // Skip a header line: unlike a date, it has no digits.
-        if line == 1 && !left.contains(|c: char| c.is_ascii_digit()) {
+        if line == 1 && !left_at.contains(|c: char| c.is_ascii_digit()) {
             continue;
         }
-        let left = date(left, true)?;
+        let left_at = date(left_at, true)?;
         let returned = cell(2).map(|text| date(text, false)).transpose()?;
-        if returned.is_some_and(|returned| returned < left) {
+        if returned.is_some_and(|returned| returned < left_at) {
             return Err(LeaversError::Order(line));
         }
-        leavers.push(Leaver { person: person.to_owned(), left, returned });
+        leavers.push(Leaver { person: person.to_owned(), left_at, returned });
     }
     Ok(leavers)
 }
@@ -138,9 +139,9 @@ pub(crate) struct LeaverIndex<'l>(BTreeMap<String, &'l Leaver>);
 impl<'l> LeaverIndex<'l> {
     pub(crate) fn from_leavers(leavers: &'l [Leaver], before: Moment) -> Self {
         let mut gone = Self::default();
-        for leaver in leavers.iter().filter(|leaver| leaver.left < before) {
+        for leaver in leavers.iter().filter(|leaver| leaver.left_at < before) {
             let known = gone.0.entry(normalize_user_name(&leaver.person)).or_insert(leaver);
-            if leaver.left > known.left {
+            if leaver.left_at > known.left_at {
                 *known = leaver;
             }
         }
@@ -172,7 +173,7 @@ mod tests {
     fn parse_and_format(text: &str) -> Vec<String> {
         let shown = |leaver: Leaver| {
             let back = leaver.returned.map(|at| format!(" back {}", at.short()));
-            format!("{} {}{}", leaver.person, leaver.left.short(), back.unwrap_or_default())
+            format!("{} {}{}", leaver.person, leaver.left_at.short(), back.unwrap_or_default())
         };
         parse(text.as_bytes()).expect("a list").into_iter().map(shown).collect()
     }
@@ -210,7 +211,7 @@ mod tests {
             parse(b"DANA,2026-06-10\nuser:dana,2026-03-01\nnobody,2026-06-10").expect("a list");
         let gone = LeaverIndex::from_leavers(&leavers, Moment::from_micros(i64::MAX));
         let dana = gone.find("user:dana").expect("known");
-        assert_eq!(dana.left.short(), "2026-06-11", "the last time counts");
+        assert_eq!(dana.left_at.short(), "2026-06-11", "the last time counts");
         assert_eq!(gone.find("agent:dana"), None, "another one");
         assert_eq!(gone.leavers_without_principal(["user:dana"].into_iter()), ["nobody"]);
     }

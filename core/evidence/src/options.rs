@@ -81,9 +81,11 @@ pub struct ExportOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparer: Option<String>,
     /// The time of the export.
-    pub made_at: Moment,
+    #[serde(rename = "made_at")]
+    pub exported_at: Moment,
     /// The version of `writ` that exported the pack.
-    pub made_by: String,
+    #[serde(rename = "made_by")]
+    pub writ_version: String,
 }
 
 impl ExportOptions {
@@ -109,7 +111,7 @@ impl ExportOptions {
             let is_of_the_web = ["http://", "https://"].iter().any(|its| address.starts_with(its));
             is_of_the_web && !address.contains('"')
         };
-        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left);
+        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left_at);
         let is_name = |name: &String| {
             (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.chars().all(|c| c >= ' ')
         };
@@ -138,7 +140,7 @@ impl ExportOptions {
                 "the publication URL must start with https:// or http://",
             ),
             (
-                !self.made_by.strip_prefix("writ ").is_some_and(is_version),
+                !self.writ_version.strip_prefix("writ ").is_some_and(is_version),
                 "`made_by` is not a valid version of `writ`",
             ),
         ];

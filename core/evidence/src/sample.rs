@@ -45,9 +45,11 @@ pub struct ApprovalCheck {
     /// The approval.
     pub approval: ApprovalRow,
     /// True if the approval was granted before the statement ran.
-    pub before: bool,
+    #[serde(rename = "before")]
+    pub is_prior: bool,
     /// True if no approver was the requester or someone the requester acted for.
-    pub by_others: bool,
+    #[serde(rename = "by_others")]
+    pub is_independent: bool,
     /// True if the statement ran as approved. `None` if the pack records no use of the approval.
     pub same_digest: Option<bool>,
 }
@@ -64,9 +66,11 @@ pub struct WorkingPaper {
     /// The inclusion proof from the leaf to the last checkpoint's root.
     pub proof: Vec<String>,
     /// True if the inclusion proof is valid.
-    pub proven: bool,
+    #[serde(rename = "proven")]
+    pub is_proven: bool,
     /// True if the proof covers the statement's content. False for a redacted record.
-    pub says_proven: bool,
+    #[serde(rename = "says_proven")]
+    pub is_content_proven: bool,
 }
 
 /// A sample of statements.
@@ -138,14 +142,14 @@ pub fn draw_sample(
     let proofs: BTreeMap<u64, _> = tree.into_proofs().into_iter().map(|p| (p.index, p)).collect();
     let paper = |index: u64| {
         let (statement, proof) = (*rows.get(&index)?, proofs.get(&index)?);
-        let proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
+        let is_proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
         Some(WorkingPaper {
             statement: statement.clone(),
             approved: check_statement_approval(evidence, statement),
             leaf: proof.leaf.to_string(),
             proof: proof.path.iter().map(ToString::to_string).collect(),
-            proven,
-            says_proven: proven && whole.contains(&index),
+            is_proven,
+            is_content_proven: is_proven && whole.contains(&index),
         })
     };
     let papers = drawn.into_iter().filter_map(paper).collect();
@@ -165,8 +169,8 @@ fn check_statement_approval(
     };
     let used = evidence.tables.approval_uses.iter().find(is_its);
     Some(ApprovalCheck {
-        before: approval.granted_at.is_some_and(|granted| granted <= statement.time),
-        by_others: approval.granted_at.is_some() && !four_eyes.found.items.contains(&**id),
+        is_prior: approval.granted_at.is_some_and(|granted| granted <= statement.time),
+        is_independent: approval.granted_at.is_some() && !four_eyes.findings.items.contains(&**id),
         same_digest: used.map(|row| row.approved_digest == row.used_digest),
         approval: approval.clone(),
     })

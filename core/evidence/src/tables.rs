@@ -240,7 +240,7 @@ pub struct ServerDay {
     pub opened_by_edges: Option<i64>,
     /// Connections attributed to Writ that started during a counter reading and may have been direct.
     #[serde(rename = "unsure", default)]
-    pub unsure: i64,
+    pub uncertain: i64,
     /// NULL if the counter was not read.
     pub counter_reset: Option<bool>,
 }

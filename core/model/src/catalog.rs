@@ -138,7 +138,7 @@ pub struct Catalog {
     functions_by_name: HashMap<String, Vec<usize>>,
     function_by_oid: HashMap<u32, usize>,
     children: HashMap<u32, Vec<u32>>,
-    pub(crate) behind: ImplicitCodeIndex,
+    pub(crate) implicit_code: ImplicitCodeIndex,
 }
 
 impl Catalog {
@@ -172,8 +172,8 @@ impl Catalog {
     /// Returns the catalog with its implicit code added.
     #[must_use]
     pub fn with_implicit_code(self, behind: ImplicitCode) -> Self {
-        let mut catalog = Self { behind: ImplicitCodeIndex::new(behind), ..self };
-        catalog.behind.may_set_path = catalog.may_trigger_set_search_path();
+        let mut catalog = Self { implicit_code: ImplicitCodeIndex::new(behind), ..self };
+        catalog.implicit_code.may_set_path = catalog.may_trigger_set_search_path();
         catalog
     }
 

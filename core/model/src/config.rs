@@ -344,10 +344,10 @@ pub struct EdgeConfig {
     pub nodes: BTreeMap<EdgeId, EnrolledNode>,
     /// Removed nodes, each with the key that its name was bound to. Receivers report them to a
     /// control plane that was restored from a backup.
-    pub departed: BTreeSet<(EdgeId, [u8; 32])>,
+    pub departed_nodes: BTreeSet<(EdgeId, [u8; 32])>,
     /// True if the control plane lists lakes in `nodes`. Older versions do not, and then an edge
     /// accepts any lake with a valid certificate.
-    pub names_lakes: bool,
+    pub lists_lakes: bool,
 }
 
 /// The public details of an enrolled node.

@@ -273,10 +273,11 @@ pub struct RowsUse {
     /// True if an INSERT has ON CONFLICT, and so may touch existing rows.
     pub upserts: bool,
     /// True if a write has a RETURNING clause.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub returns: bool,
+    #[serde(rename = "returns", default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_returning: bool,
     /// Whether the values that it reads are retained.
-    pub copies: ValueRetention,
+    #[serde(rename = "copies")]
+    pub retention: ValueRetention,
 }
 
 /// Describes whether a query retains the values that it reads: in other rows, in a cursor, or where
@@ -364,7 +365,7 @@ pub struct StatementFacts {
     /// The maximum number of rows that foreign key actions change for each changed row, estimated
     /// from the server's statistics.
     #[serde(rename = "along", default)]
-    pub along: u32,
+    pub cascade_rows: u32,
     /// The reasons why the query is opaque (E2). Empty if it was fully analyzed.
     pub opaque: BTreeSet<OpaqueReason>,
     /// The session state that the query may change.
@@ -395,7 +396,7 @@ pub struct StatementFacts {
     pub uncounted_changes: bool,
     /// Details of the objects created, altered or dropped.
     #[serde(rename = "defined", default)]
-    pub defined: DdlFacts,
+    pub ddl: DdlFacts,
 }
 
 impl StatementFacts {
@@ -500,7 +501,7 @@ impl StatementFacts {
         };
         let holds =
             |kind: &String| matches!(kind.as_str(), "table" | "index" | "sequence" | "schema");
-        let DdlFacts { kinds, replaces, code, moves, schemas: _, creates: _ } = &self.defined;
+        let DdlFacts { kinds, replaces, code, moves, schemas: _, creates: _ } = &self.ddl;
         self.session.contains(&SessionEffect::Definitions)
             && !(self.kinds.iter().all(is_new)
                 && kinds.iter().all(holds)
@@ -515,7 +516,7 @@ impl StatementFacts {
     pub fn has_permanent_ddl(&self) -> bool {
         use StatementKind as K;
         [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|kind| self.kinds.contains(kind))
-            && self.defined.schemas.iter().any(|schema| schema.as_deref() != Some("pg_temp"))
+            && self.ddl.schemas.iter().any(|schema| schema.as_deref() != Some("pg_temp"))
     }
 
     /// Returns true if the query creates or drops named prepared statements.

@@ -29,8 +29,8 @@ pub struct FunctionBody {
     /// True if the function returns `trigger`.
     pub trigger: bool,
     /// For a C function, true if no argument can hold text or refer to a database object.
-    #[serde(default)]
-    pub takes_values: bool,
+    #[serde(rename = "takes_values", default)]
+    pub has_scalar_args: bool,
 }
 
 /// A user-defined operator.
@@ -168,11 +168,12 @@ pub struct RelationConstraint {
     /// For a foreign key, the referenced columns.
     pub referenced_columns: Vec<i16>,
     /// For a foreign key, true if it has a referential action (CASCADE, SET NULL or SET DEFAULT).
-    pub acts: bool,
+    #[serde(rename = "acts")]
+    pub has_action: bool,
     /// For a foreign key with an action, the maximum number of referencing rows per referenced row,
     /// estimated from the server's statistics.
-    #[serde(default)]
-    pub along: u32,
+    #[serde(rename = "along", default)]
+    pub cascade_rows: u32,
 }
 
 /// Version strings of definitions, by OID. A version changes whenever the definition is created or
@@ -212,7 +213,7 @@ pub struct ImplicitCode {
     pub volatile_built_ins: Vec<u32>,
     /// Columns that generated columns and row security policies read.
     #[serde(rename = "dependences")]
-    pub dependences: Vec<ColumnDependency>,
+    pub dependencies: Vec<ColumnDependency>,
     /// Constraints that can reveal data.
     pub keys: Vec<RelationConstraint>,
     /// The events of each relation's triggers.
@@ -234,13 +235,13 @@ impl ImplicitCode {
 /// [`ImplicitCode`] with indexes for lookups.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ImplicitCodeIndex {
-    pub(crate) all: ImplicitCode,
+    pub(crate) code: ImplicitCode,
     bodies: HashMap<u32, usize>,
     operators: HashMap<String, Vec<usize>>,
     hooks: HashMap<u32, Vec<usize>>,
-    dependences: HashMap<u32, Vec<usize>>,
+    dependencies: HashMap<u32, Vec<usize>>,
     keys: HashMap<u32, Vec<usize>>,
-    known: bool,
+    is_known: bool,
     pub(crate) may_set_path: bool,
 }
 
@@ -277,23 +278,23 @@ fn may_set_search_path(body: &str) -> bool {
 }
 
 impl ImplicitCodeIndex {
-    pub(crate) fn new(all: ImplicitCode) -> Self {
+    pub(crate) fn new(code: ImplicitCode) -> Self {
         let mut keys: HashMap<u32, Vec<usize>> = HashMap::new();
-        for (at, key) in all.keys.iter().enumerate() {
+        for (at, key) in code.keys.iter().enumerate() {
             keys.entry(key.relation).or_default().push(at);
             if key.kind == RelationConstraintKind::Foreign && key.referenced != key.relation {
                 keys.entry(key.referenced).or_default().push(at);
             }
         }
         Self {
-            bodies: all.functions.iter().enumerate().map(|(at, f)| (f.oid, at)).collect(),
-            operators: index_by_key(all.operators.iter().map(|o| o.name.clone())),
-            hooks: index_by_key(all.hooks.iter().map(|h| h.relation)),
-            dependences: index_by_key(all.dependences.iter().map(|d| d.relation)),
+            bodies: code.functions.iter().enumerate().map(|(at, f)| (f.oid, at)).collect(),
+            operators: index_by_key(code.operators.iter().map(|o| o.name.clone())),
+            hooks: index_by_key(code.hooks.iter().map(|h| h.relation)),
+            dependencies: index_by_key(code.dependencies.iter().map(|d| d.relation)),
             keys,
-            known: true,
+            is_known: true,
             may_set_path: false,
-            all,
+            code,
         }
     }
 }
@@ -331,45 +332,49 @@ impl crate::Catalog {
     /// noticing (E9).
     #[must_use]
     pub fn may_set_search_path_unnoticed(&self) -> bool {
-        self.behind.may_set_path
+        self.implicit_code.may_set_path
     }
 
     /// Returns true if the snapshot includes implicit code.
     #[must_use]
     pub fn is_implicit_code_loaded(&self) -> bool {
-        self.behind.known
+        self.implicit_code.is_known
     }
 
     /// Returns all implicit code and constraints.
     #[must_use]
     pub fn implicit_code(&self) -> &ImplicitCode {
-        &self.behind.all
+        &self.implicit_code.code
     }
 
     /// Returns the body of a user-defined function.
     #[must_use]
     pub fn function_body(&self, function: u32) -> Option<&FunctionBody> {
-        self.behind.all.functions.get(*self.behind.bodies.get(&function)?)
+        self.implicit_code.code.functions.get(*self.implicit_code.bodies.get(&function)?)
     }
 
     /// Returns the user-defined operators with this name, in any schema.
     pub fn operators_named(&self, name: &str) -> impl Iterator<Item = &UserOperator> {
-        let found = self.behind.operators.get(name).map_or(&[][..], Vec::as_slice);
-        found.iter().filter_map(|at| self.behind.all.operators.get(*at))
+        let found = self.implicit_code.operators.get(name).map_or(&[][..], Vec::as_slice);
+        found.iter().filter_map(|at| self.implicit_code.code.operators.get(*at))
     }
 
     /// Returns the functions that run implicitly when a relation is used.
     pub fn relation_hooks(&self, relation: u32) -> impl Iterator<Item = &RelationHook> {
-        lookup_indexed(&self.behind.all.hooks, &self.behind.hooks, &relation)
+        lookup_indexed(&self.implicit_code.code.hooks, &self.implicit_code.hooks, &relation)
     }
 
     /// Returns the columns that a relation's generated columns and row security policies read.
     pub fn column_dependencies(&self, relation: u32) -> impl Iterator<Item = &ColumnDependency> {
-        lookup_indexed(&self.behind.all.dependences, &self.behind.dependences, &relation)
+        lookup_indexed(
+            &self.implicit_code.code.dependencies,
+            &self.implicit_code.dependencies,
+            &relation,
+        )
     }
 
     /// Returns a relation's constraints and the foreign keys that reference it.
     pub fn constraints(&self, relation: u32) -> impl Iterator<Item = &RelationConstraint> {
-        lookup_indexed(&self.behind.all.keys, &self.behind.keys, &relation)
+        lookup_indexed(&self.implicit_code.code.keys, &self.implicit_code.keys, &relation)
     }
 }

@@ -30,8 +30,8 @@ pub struct ColumnMasks {
     #[serde(default)]
     computable: BTreeSet<ColumnRef>,
     /// True if server activity statistics are hidden.
-    #[serde(default)]
-    hides_work: bool,
+    #[serde(rename = "hides_work", default)]
+    hides_activity: bool,
     /// Whether the session connects as the database's restricted role or writer role.
     #[serde(default)]
     is_restricted: bool,
@@ -98,13 +98,13 @@ impl ColumnMasks {
     /// Hides server activity statistics, because the cost of a write can reveal the values that it
     /// replaced (E3).
     pub fn hide_activity_stats(&mut self) {
-        self.hides_work = true;
+        self.hides_activity = true;
     }
 
     /// Returns true if [`Self::hide_activity_stats`] was called.
     #[must_use]
     pub fn hides_activity_stats(&self) -> bool {
-        self.hides_work
+        self.hides_activity
     }
 
     /// Turns these into the masks of a session that connects as the restricted role or the writer role. Neither can read a

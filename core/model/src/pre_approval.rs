@@ -29,7 +29,7 @@ pub struct PreApproval {
     /// One digest for each object on which the statements depend: half of a SHA-256 of its name,
     /// then half of a SHA-256 of its definition.
     #[serde(rename = "footing")]
-    pub footing: DigestList,
+    pub dependencies: DigestList,
 }
 
 /// An ordered list of digests. The event log stores it as one hexadecimal string.

@@ -44,14 +44,14 @@ impl fmt::Display for RoleRuleSubject {
 pub struct RoleRule {
     /// The principals to which the rule applies.
     #[serde(rename = "whom")]
-    pub whom: RoleRuleSubject,
+    pub subject: RoleRuleSubject,
     /// The role, by its exact name.
     pub role: String,
 }
 
 impl fmt::Display for RoleRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.whom, self.role)
+        write!(f, "{}={}", self.subject, self.role)
     }
 }
 
@@ -61,14 +61,14 @@ impl FromStr for RoleRule {
         let wrong = |why: String| {
             format!("`{text}` {why}; write user:NAME=ROLE, group:NAME=ROLE or *=ROLE")
         };
-        let (whom, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
-        let whom = match whom.strip_prefix(GROUP_PREFIX) {
-            _ if whom == WILDCARD => RoleRuleSubject::Anyone,
+        let (subject, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
+        let subject = match subject.strip_prefix(GROUP_PREFIX) {
+            _ if subject == WILDCARD => RoleRuleSubject::Anyone,
             Some(group) => RoleRuleSubject::Group(
                 group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
             ),
             None => RoleRuleSubject::Principal(
-                whom.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
+                subject.parse().map_err(|e| wrong(format!("is invalid: {e}")))?,
             ),
         };
         // PostgreSQL reserves `none` to mean no role.
@@ -78,7 +78,7 @@ impl FromStr for RoleRule {
                 "does not name a valid role of 1 to {ROLE_BYTES_MAX} bytes"
             )));
         }
-        Ok(Self { whom, role: role.to_owned() })
+        Ok(Self { subject, role: role.to_owned() })
     }
 }
 
@@ -118,16 +118,16 @@ pub fn resolve_role<'a>(rules: &'a [RoleRule], actor: &Actor) -> RoleAssignment<
     }
     let named = |who: &Principal| {
         let by_id =
-            rules.iter().find(|rule| rule.whom == RoleRuleSubject::Principal(who.id.clone()));
+            rules.iter().find(|rule| rule.subject == RoleRuleSubject::Principal(who.id.clone()));
         by_id.or_else(|| {
             rules
                 .iter()
-                .find(|rule| matches!(&rule.whom, RoleRuleSubject::Group(group) if who.groups.contains(group)))
+                .find(|rule| matches!(&rule.subject, RoleRuleSubject::Group(group) if who.groups.contains(group)))
         })
     };
     let chain = std::iter::once(&actor.principal).chain(&actor.chain);
     let found = chain.into_iter().find_map(named);
-    let found = found.or_else(|| rules.iter().find(|rule| rule.whom == RoleRuleSubject::Anyone));
+    let found = found.or_else(|| rules.iter().find(|rule| rule.subject == RoleRuleSubject::Anyone));
     found.map_or(RoleAssignment::Nobody, |rule| RoleAssignment::Role(&rule.role))
 }
 

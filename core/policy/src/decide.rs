@@ -198,8 +198,7 @@ impl Policies {
             .chain(&facts.writes)
             .map(|r| (r.schema.as_str(), r.name.as_str()))
             .collect();
-        let schemas: Vec<&str> =
-            facts.defined.schemas.iter().filter_map(Option::as_deref).collect();
+        let schemas: Vec<&str> = facts.ddl.schemas.iter().filter_map(Option::as_deref).collect();
         let functions = calls::functions_to_authorize(facts, self.forbids_calls);
         let below = facts.reads.iter().filter(|read| read.through_view);
         let through_views: Vec<_> =
@@ -274,10 +273,10 @@ fn required_permissions(
             Some(schema) => schema_uid(s, schema),
             None => Ok(database.clone()),
         };
-        for schema in &facts.defined.schemas {
+        for schema in &facts.ddl.schemas {
             asked.push(RequiredPermission::new("Define", place(schema)?));
         }
-        if facts.defined.schemas.is_empty() {
+        if facts.ddl.schemas.is_empty() {
             asked.push(RequiredPermission::new("Define", database.clone()));
         }
     }

@@ -44,18 +44,18 @@ struct BracketDepth {
     /// The number of joining operators since the last comma or semicolon. Each adds a level.
     joins: usize,
     /// The depth of the deepest joined term.
-    terms: usize,
+    term_depth: usize,
     /// Operators within the current term.
     operators: usize,
     /// The depth of the deepest bracket within the current term.
-    brackets: usize,
+    bracket_depth: usize,
     /// The greatest depth before the last comma.
     earlier_max: usize,
 }
 
 impl BracketDepth {
     fn term_depth(&self) -> usize {
-        self.terms.max(self.operators + self.brackets)
+        self.term_depth.max(self.operators + self.bracket_depth)
     }
 
     fn depth(&self) -> usize {
@@ -63,8 +63,9 @@ impl BracketDepth {
     }
 
     fn start_next_boolean_term(&mut self) {
-        let (joins, terms, earlier_max) = (self.joins + 1, self.term_depth(), self.earlier_max);
-        *self = Self { joins, terms, earlier_max, ..Self::default() };
+        let (joins, term_depth, earlier_max) =
+            (self.joins + 1, self.term_depth(), self.earlier_max);
+        *self = Self { joins, term_depth, earlier_max, ..Self::default() };
     }
 
     fn start_next_list_item(&mut self) {
@@ -84,7 +85,7 @@ fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
             Sign(")" | "]" | "}") => {
                 let inner = group.depth() + 1;
                 group = outer.pop().unwrap_or_default();
-                group.brackets = group.brackets.max(inner);
+                group.bracket_depth = group.bracket_depth.max(inner);
             }
             Sign("," | ";") => group.start_next_list_item(),
             Sign("&&" | "||") | Word("if" | "when" | "unless") => group.start_next_boolean_term(),

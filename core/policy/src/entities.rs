@@ -341,7 +341,7 @@ pub(crate) fn build_context(
         ("opaqueDetails", string_set(facts.opaque.iter().map(|o| o.detail()))),
         ("functions", string_set(&facts.functions)),
         ("defines", string_set(&facts.defines)),
-        ("objects", string_set(&facts.defined.kinds)),
+        ("objects", string_set(&facts.ddl.kinds)),
         ("schemas", string_set(uses().map(|r| r.schema.as_str()).collect::<BTreeSet<_>>())),
         ("written", string_set(facts.writes.iter().map(|r| r.name.as_str()))),
         ("columns", string_set(uses().flat_map(columns))),

@@ -46,7 +46,7 @@ pub(crate) fn no_permit_denial(
                 "ask a policy author to permit Action::\"Administer\" for this case",
             )
         }
-        "Define" if facts.defined.schemas.contains(&None) => builtin_denial(
+        "Define" if facts.ddl.schemas.contains(&None) => builtin_denial(
             "closed.define",
             "no policy permits Define here, and the object's schema could not be determined"
                 .to_owned(),

@@ -42,7 +42,8 @@ pub(crate) fn is_pure_computation(function: &Function, body: &FunctionBody) -> b
     let is_known = names.is_some_and(|names| {
         names.contains(ALL_FUNCTIONS_WILDCARD) || names.contains(function.name.as_str())
     });
-    is_known || (function.volatility == Volatility::Immutable && body.takes_values && !body.trigger)
+    is_known
+        || (function.volatility == Volatility::Immutable && body.has_scalar_args && !body.trigger)
 }
 
 /// Returns the extension functions that run a string as SQL, as `schema.name`, and that function

@@ -269,7 +269,7 @@ fn collect_facts(
         catalog,
         &walk.script.created.changed_names,
     );
-    walk.collector.facts.defined.code.extend(rebound);
+    walk.collector.facts.ddl.code.extend(rebound);
     let qualifiers = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
     let qualifiers =
         qualifiers.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
@@ -380,7 +380,7 @@ impl Analysis {
         if self.facts.statements < 2 {
             return None;
         }
-        self.facts.defined.moves.iter().find_map(|moved| {
+        self.facts.ddl.moves.iter().find_map(|moved| {
             let relation = catalog.relation_by_oid(moved.oid)?;
             let masked = mask_sql::mask::effective_column_masks(catalog.into(), masks, relation, false);
             // One column alone, or all with their relation.
@@ -464,7 +464,7 @@ impl Analysis {
 
     /// Returns the code that the query string stores (E9), as reasons for policy to decide.
     pub fn stored_code_reasons(&self) -> impl Iterator<Item = OpaqueReason> {
-        self.facts.defined.code.iter().cloned().map(OpaqueReason::StoredCode)
+        self.facts.ddl.code.iter().cloned().map(OpaqueReason::StoredCode)
     }
 
     /// Returns every way in which the query string can probe masked values (E3), as reasons for
@@ -483,8 +483,7 @@ impl Analysis {
             &self.facts,
         ));
         let found = found.into_iter().map(OpaqueReason::Oracle);
-        let replaced =
-            self.facts.defined.replaces.iter().filter(|_| masks.masks_non_system_column());
+        let replaced = self.facts.ddl.replaces.iter().filter(|_| masks.masks_non_system_column());
         found
             .chain(masking::ordering_leaks::find_leaks(catalog, masks, &self.facts))
             .chain(replaced.cloned().map(OpaqueReason::Replacement))

@@ -67,10 +67,10 @@ pub enum ApprovalPurpose {
         /// The id of the change's approval request.
         change: ApprovalId,
         /// The index of the statement in the change.
-        place: u32,
+        position: u32,
         /// The number of following statements in the same query string. All of them are consumed
         /// together.
-        places_after: u32,
+        following_count: u32,
     },
     /// Requests pre-approval. No session waits, and the statements can be run once the request is
     /// approved.
@@ -103,8 +103,8 @@ pub struct ApprovalSubmission {
     /// The statement's kinds.
     pub kinds: Vec<&'static str>,
     /// The columns that it touches.
-    pub touched: Vec<TouchedColumn>,
-    /// The names of the objects that it changes, other than through `touched`.
+    pub columns: Vec<TouchedColumn>,
+    /// The names of the objects that it changes, other than through `columns`.
     pub objects: Vec<String>,
     /// The full content shown to approvers.
     pub approver_view: ApproverView,
@@ -150,7 +150,7 @@ pub struct ChangeSubmission {
     /// The statements' kinds.
     pub kinds: Vec<&'static str>,
     /// The columns that they touch.
-    pub touched: Vec<TouchedColumn>,
+    pub columns: Vec<TouchedColumn>,
     /// The other objects that they change.
     pub objects: Vec<String>,
     /// The full content shown to approvers.

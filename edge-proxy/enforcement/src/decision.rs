@@ -44,7 +44,7 @@ pub struct StatementDecision {
     /// The inputs to policy evaluation, or `None` if policy was not evaluated.
     pub inputs: Option<Arc<EncodedInputs>>,
     /// The columns to list in an approval request.
-    pub touched: Arc<[TouchedColumn]>,
+    pub touched_columns: Arc<[TouchedColumn]>,
     /// True if bind values and literals are omitted from the record, because sensitive columns may
     /// be involved.
     pub redact_binds: bool,

@@ -90,7 +90,7 @@ pub struct RunningStatement<D> {
     /// The error that the client sees in place of the server's.
     pub refusal: Option<Box<DiagnosticMessage>>,
     /// True if its intent was written, so that it needs an outcome.
-    pub(crate) recorded: bool,
+    pub(crate) is_recorded: bool,
 }
 
 impl<D> RunningStatement<D> {
@@ -106,7 +106,7 @@ impl<D> RunningStatement<D> {
             sqlstate: None,
             tag,
             refusal: None,
-            recorded: true,
+            is_recorded: true,
         }
     }
 
@@ -261,7 +261,7 @@ impl StatementRecorder {
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
-        if run.recorded {
+        if run.is_recorded {
             let (statement, duration_us) =
                 (self.id.format(run.number), elapsed_us(run.started, now));
             journal.write_outcome(

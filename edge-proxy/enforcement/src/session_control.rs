@@ -14,7 +14,7 @@ pub enum SessionState {
     /// A statement is running.
     Running {
         /// The time at which the statement was forwarded.
-        since: Timestamp,
+        forwarded_at: Timestamp,
     },
     /// A statement waits for an approval.
     Held {

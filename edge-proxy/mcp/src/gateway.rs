@@ -106,7 +106,7 @@ pub enum RequestStage {
     /// The statement has not run, and still can.
     Open {
         /// True if the request was made under this edge's name.
-        is_here: bool,
+        is_local: bool,
     },
     /// The statement has not run, and never will. The string is the reason.
     Ended(String),

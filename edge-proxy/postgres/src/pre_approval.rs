@@ -56,14 +56,14 @@ impl DependencyDigestBuilder {
     }
 
     pub(crate) fn build(self) -> DependencyDigests {
-        let mut footing = DependencyDigests::default();
+        let mut digests = DependencyDigests::default();
         for ((sort, thing), (name, mut parts)) in self.0 {
             parts.sort_unstable();
             let thing = truncated_sha256([format!("{sort:?}").as_str(), &thing]);
-            footing.definitions.insert(thing, truncated_sha256(parts.iter().map(String::as_str)));
-            footing.aspects.insert(thing, (sort, name));
+            digests.definitions.insert(thing, truncated_sha256(parts.iter().map(String::as_str)));
+            digests.aspects.insert(thing, (sort, name));
         }
-        footing
+        digests
     }
 }
 
@@ -158,18 +158,18 @@ mod tests {
         parts.add(DependencyAspect::Shape, &"a", "a", &"one");
         parts.add(DependencyAspect::Code, &"a", "a", &"two");
         parts.add(DependencyAspect::Shape, &"a", "a", &"three");
-        let footing = parts.build();
-        assert_eq!(footing.definitions.len(), 2);
+        let digests = parts.build();
+        assert_eq!(digests.definitions.len(), 2);
         assert_eq!(
-            DependencyDigests::from(&footing.to_digest_list()).definitions,
-            footing.definitions
+            DependencyDigests::from(&digests.to_digest_list()).definitions,
+            digests.definitions
         );
         let mut other = DependencyDigestBuilder::default();
         other.add(DependencyAspect::Shape, &"a", "a", &"three");
         other.add(DependencyAspect::Shape, &"a", "a", &"one");
         let other = other.build();
         assert!(
-            other.definitions.iter().all(|(thing, is)| footing.definitions.get(thing) == Some(is))
+            other.definitions.iter().all(|(thing, is)| digests.definitions.get(thing) == Some(is))
         );
     }
 

@@ -30,7 +30,7 @@ impl UsedColumns {
         let columns = |it: &RelationUse| {
             it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
         };
-        let may_assign = facts.rows.copies != ValueRetention::No
+        let may_assign = facts.rows.retention != ValueRetention::No
             || !facts.opaque.is_empty()
             || !facts.defines.is_empty();
         let assignments =

@@ -114,9 +114,9 @@ impl EdgeComponents {
             CensusPorts {
                 records: journal.database_server_record_sink(&clock),
                 process_since: clock(),
-                interval: config.watching.census_every,
+                interval: config.watch_settings.census_every,
             },
-            config.watching.clone(),
+            config.watch_settings.clone(),
         );
         Ok(Self {
             limits: Arc::new(ResourceLimiter::new(config.limits)),
@@ -234,7 +234,7 @@ impl EdgeComponents {
             sessions: Arc::clone(sessions),
             metrics: Arc::clone(metrics),
             clock: Arc::clone(&ports.clock),
-            background: Handle::current(),
+            background_runtime: Handle::current(),
         };
         LoginService {
             databases: Arc::clone(databases),
@@ -308,7 +308,7 @@ impl EdgeComponents {
         // Sequence numbers continue from the lake's last record, so a new spool must learn that number
         // before its first write.
         let contact = status.wait_for(|status| *status != ShipStatus::Connecting);
-        if self.recovered.fresh
+        if self.recovered.is_empty
             && tokio::time::timeout(LAKE_FIRST_CONTACT_TIMEOUT, contact).await.is_err()
         {
             let mut stream_id = [0; UNNUMBERED_ID_BYTES];

@@ -74,7 +74,7 @@ pub struct EdgeProcessConfig {
     /// Sources of the passwords that the edge uses to log in to databases.
     pub credentials: CredentialsConfig,
     /// When the edge reads its databases.
-    pub watching: crate::database::WatchSettings,
+    pub watch_settings: crate::database::WatchSettings,
     /// File with the secret for hash masks. If `None`, the edge generates one in its data
     /// directory.
     pub mask_key_file: Option<PathBuf>,

@@ -45,7 +45,7 @@ pub(crate) async fn run_command_loop(
     loop {
         while asked.try_join_next().is_some() {}
         tokio::select! {
-            () = usage.urgent.notified() => tell.reset_immediately(),
+            () = usage.urgent_signal.notified() => tell.reset_immediately(),
             _ = tell.tick() => {
                 if let Some(report) = usage.save_and_build_report() {
                     followed.replies.send_usage(report);

@@ -27,7 +27,7 @@ pub(crate) struct SharedUsage {
     clock: Clock,
     sync_state: Mutex<UsageSyncState>,
     /// Signals that a count cannot wait for the next regular report.
-    pub(crate) urgent: Arc<Notify>,
+    pub(crate) urgent_signal: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ struct UsageSyncState {
     table: UsageTable,
     /// The number of the last change that was reported to the control plane.
     last_reported: u64,
-    times: u32,
+    report_count: u32,
 }
 
 impl SharedUsage {
@@ -48,10 +48,11 @@ impl SharedUsage {
     ) -> Self {
         // The file name dates from when only guesses were counted.
         let path = data_dir.join("guesses.pb");
-        let urgent = Arc::new(Notify::new());
-        let signal = Arc::clone(&urgent);
+        let urgent_signal = Arc::new(Notify::new());
+        let signal = Arc::clone(&urgent_signal);
         ledger.set_urgent_report_callback(move || signal.notify_one());
-        let shared = Self { process, path, ledger, clock, sync_state: Mutex::default(), urgent };
+        let shared =
+            Self { process, path, ledger, clock, sync_state: Mutex::default(), urgent_signal };
         let before =
             files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
                 v1::UsageReport::decode(bytes.unwrap_or_default().as_slice())
@@ -86,12 +87,12 @@ impl SharedUsage {
         let own = v1::UsageReport { counts: counts.collect() };
         let mut known = self.sync_state.lock();
         let is_new = known.table.merge(&own, now);
-        let after = if known.times.is_multiple_of(REPORTS_PER_FULL_REPORT) {
+        let after = if known.report_count.is_multiple_of(REPORTS_PER_FULL_REPORT) {
             0
         } else {
             known.last_reported
         };
-        known.times = known.times.wrapping_add(1);
+        known.report_count = known.report_count.wrapping_add(1);
         let report = known.table.changes_since(after, Some(&self.process)).map(|(report, last)| {
             known.last_reported = last;
             report

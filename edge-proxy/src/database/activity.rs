@@ -40,7 +40,7 @@ pub(super) enum WatchPhase {
 struct ActivityState {
     phase: WatchPhase,
     clients: usize,
-    last_left: Instant,
+    last_session_end: Instant,
 }
 
 /// The clients of one database, and the phase of its watcher.
@@ -53,7 +53,9 @@ pub struct DatabaseClient(DatabaseActivity);
 
 impl Drop for DatabaseClient {
     fn drop(&mut self) {
-        self.0.0.send_modify(|it| (it.clients, it.last_left) = (it.clients - 1, Instant::now()));
+        self.0
+            .0
+            .send_modify(|it| (it.clients, it.last_session_end) = (it.clients - 1, Instant::now()));
     }
 }
 
@@ -62,7 +64,7 @@ impl Default for DatabaseActivity {
         Self(watch::Sender::new(ActivityState {
             phase: WatchPhase::Watching,
             clients: 0,
-            last_left: Instant::now(),
+            last_session_end: Instant::now(),
         }))
     }
 }
@@ -91,8 +93,8 @@ impl DatabaseActivity {
     pub(super) fn mark_caught_up_and_check_idle(&self, idle_after: Option<Duration>) -> bool {
         let mut is_idle = false;
         self.0.send_modify(|it| {
-            is_idle =
-                it.clients == 0 && idle_after.is_some_and(|after| it.last_left.elapsed() >= after);
+            is_idle = it.clients == 0
+                && idle_after.is_some_and(|after| it.last_session_end.elapsed() >= after);
             it.phase = if is_idle { WatchPhase::Idle } else { WatchPhase::Watching };
         });
         is_idle

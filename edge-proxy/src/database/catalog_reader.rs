@@ -109,7 +109,7 @@ struct PostgresCatalogSource {
     findings_revision: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
     grants: grants::PrivilegesByLogin,
-    observed: Arc<ServerObservations>,
+    observations: Arc<ServerObservations>,
 }
 
 impl PostgresCatalogSource {
@@ -133,7 +133,7 @@ impl PostgresCatalogSource {
     ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
         let asked = (self.clock)();
         let view = self.reload_if_changed(&mut upstream).await?;
-        self.observed.as_of.fetch_max(asked.0, Ordering::Relaxed);
+        self.observations.as_of.fetch_max(asked.0, Ordering::Relaxed);
         if let Some(census) = &mut self.census
             && let Err(error) = census.poll_if_due(&mut upstream, asked).await
         {
@@ -150,12 +150,12 @@ impl PostgresCatalogSource {
         let opened =
             open_internal_connection(target, &READER_CONNECT_LIMITS, CATALOG_TIMEOUT).await;
         let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
-        self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
+        self.observations.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;
         let connections =
             expect_single_text_value(run_query(&mut upstream, CONNECTION_LIMIT_QUERY).await?)?;
         let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
-        self.observed.connections_max.store(connections, Ordering::Relaxed);
+        self.observations.connections_max.store(connections, Ordering::Relaxed);
         Ok(upstream)
     }
 
@@ -170,7 +170,7 @@ impl PostgresCatalogSource {
         fingerprint += &grants::roles_fingerprint(upstream, &self.database).await?;
         // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
         let took = (self.clock)().0.saturating_sub(asked.0);
-        self.observed.check_micros.store(took, Ordering::Relaxed);
+        self.observations.check_micros.store(took, Ordering::Relaxed);
         let known = self.publish.borrow().clone();
         let unchanged = known.clone().filter(|_| fingerprint == self.fingerprint);
         let catalog = match &unchanged {
@@ -195,8 +195,8 @@ impl PostgresCatalogSource {
         let versions = &reading.catalog.implicit_code().versions;
         let has_new_code =
             known.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
-        if has_new_code && self.observed.ddl.is_catalog_current() {
-            drop(self.observed.ddl.mark_transaction_ending());
+        if has_new_code && self.observations.ddl.is_catalog_current() {
+            drop(self.observations.ddl.mark_transaction_ending());
         }
         self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.omitted;
@@ -270,24 +270,27 @@ impl DatabaseWatch {
         census: Option<CensusPorts>,
         idle_after: Option<Duration>,
     ) -> Self {
-        Self::spawn(database.name.clone(), idle_after, |publish, observed| PostgresCatalogSource {
-            sampler: TableSamplerHandle::start(
-                database.clone(),
-                Arc::clone(&credentials),
-                classifier,
-            ),
-            census: census
-                .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))),
-            database,
-            credentials,
-            clock,
-            connection: None,
-            fingerprint: String::new(),
-            unread: DefinitionOids::default(),
-            findings_revision: 0,
-            publish,
-            grants: grants::PrivilegesByLogin::new(),
-            observed,
+        Self::spawn(database.name.clone(), idle_after, |publish, observations| {
+            PostgresCatalogSource {
+                sampler: TableSamplerHandle::start(
+                    database.clone(),
+                    Arc::clone(&credentials),
+                    classifier,
+                ),
+                census: census.map(|ports| {
+                    ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))
+                }),
+                database,
+                credentials,
+                clock,
+                connection: None,
+                fingerprint: String::new(),
+                unread: DefinitionOids::default(),
+                findings_revision: 0,
+                publish,
+                grants: grants::PrivilegesByLogin::new(),
+                observations,
+            }
         })
     }
 }

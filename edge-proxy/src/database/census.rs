@@ -103,11 +103,11 @@ impl ServerCensus {
         let rows = run_query(upstream, SESSION_COUNT_QUERY).await?;
         let row = rows.first();
         let sessions = ServerSessions {
-            place: place.clone(),
-            counted: row.and_then(|row| text_column(row, 0)?.parse().ok()),
+            database: place.clone(),
+            server_count: row.and_then(|row| text_column(row, 0)?.parse().ok()),
             counted_since: row.and_then(|row| timestamp_column(row, 1)),
             process_since: self.ports.process_since,
-            opened: self.opened_history.front().map_or(0, |(_, opened)| *opened),
+            opened_count: self.opened_history.front().map_or(0, |(_, opened)| *opened),
             opened_max: count.opened_upper_bound(),
             is_last: false,
         };
@@ -186,11 +186,11 @@ pub(crate) fn record_census_end(
         let place = census_target(database, &server_database_key(&server, &database.dbname));
         let count = credentials.connection_counts.counter_for(&place.server);
         (ports.records)(RecordBody::ServerSessions(ServerSessions {
-            place,
-            counted: None,
+            database: place,
+            server_count: None,
             counted_since: None,
             process_since: ports.process_since,
-            opened: count.opened_lower_bound(),
+            opened_count: count.opened_lower_bound(),
             opened_max: count.opened_upper_bound(),
             is_last: true,
         }));

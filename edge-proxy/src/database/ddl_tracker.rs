@@ -10,7 +10,7 @@ use writ_edge_postgres::gate::CatalogFreshness;
 #[derive(Debug, Default)]
 pub struct DdlTracker {
     /// Number of DDL transactions that are committing or rolling back now.
-    ending: AtomicU64,
+    ending_count: AtomicU64,
     /// Number of DDL transactions that have finished.
     finished: AtomicU64,
     /// The value of `changed` when loading of the cached catalog began.
@@ -30,7 +30,7 @@ impl DdlTracker {
     pub fn freshness(&self, own: bool) -> CatalogFreshness {
         if !self.is_catalog_current() {
             CatalogFreshness::Changed
-        } else if self.ending.load(Ordering::Acquire) > u64::from(own) {
+        } else if self.ending_count.load(Ordering::Acquire) > u64::from(own) {
             CatalogFreshness::Changing
         } else {
             CatalogFreshness::Known
@@ -40,7 +40,7 @@ impl DdlTracker {
     /// Marks a DDL transaction as ending, until the guard is dropped.
     #[must_use]
     pub fn mark_transaction_ending(self: &Arc<Self>) -> DdlGuard {
-        self.ending.fetch_add(1, Ordering::AcqRel);
+        self.ending_count.fetch_add(1, Ordering::AcqRel);
         DdlGuard(Arc::clone(self))
     }
 
@@ -65,7 +65,7 @@ impl Drop for DdlGuard {
     fn drop(&mut self) {
         // Increment first, so that the transaction is always visible in at least one counter.
         self.0.finished.fetch_add(1, Ordering::AcqRel);
-        self.0.ending.fetch_sub(1, Ordering::AcqRel);
+        self.0.ending_count.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -81,7 +81,7 @@ struct Attempt {
     sql: String,
     at: Instant,
     /// True once the privileges were seen to be right afterwards.
-    has_worked: bool,
+    has_succeeded: bool,
 }
 
 /// The outcome of [`GrantKeeper::repair_privileges`].
@@ -97,7 +97,7 @@ pub(super) struct RepairOutcome {
 #[derive(Default)]
 pub(super) struct GrantKeeper {
     /// The last state that left nothing to do.
-    settled: Option<Arc<DatabaseState>>,
+    settled_state: Option<Arc<DatabaseState>>,
     attempts: BTreeMap<(LoginKind, u32), Attempt>,
 }
 
@@ -112,7 +112,7 @@ impl GrantKeeper {
         is_current: bool,
     ) -> Option<RepairOutcome> {
         if state.roles.privileges.is_empty()
-            || self.settled.as_ref().is_some_and(|it| it.shares_cache_with(state))
+            || self.settled_state.as_ref().is_some_and(|it| it.shares_cache_with(state))
         {
             return None;
         }
@@ -121,15 +121,15 @@ impl GrantKeeper {
         let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
         self.attempts
             .iter_mut()
-            .for_each(|(key, attempt)| attempt.has_worked |= !keys.contains(key));
+            .for_each(|(key, attempt)| attempt.has_succeeded |= !keys.contains(key));
         let mut due = Repairs::new();
         for (kind, repair) in needed {
             let last = self.attempts.get(&(kind, repair.oid)).filter(|it| it.sql == repair.sql);
-            if last.is_some_and(|it| !it.has_worked) && repair.is_dangerous {
+            if last.is_some_and(|it| !it.has_succeeded) && repair.is_dangerous {
                 outcome.excess.insert((kind, repair.oid));
             }
             let is_repeat = last.is_some_and(|it| {
-                it.at.elapsed() < REPAIR_COOLDOWN && !(it.has_worked && repair.revokes)
+                it.at.elapsed() < REPAIR_COOLDOWN && !(it.has_succeeded && repair.revokes)
             });
             if !is_repeat && (is_current || repair.is_new) {
                 due.push((kind, repair));
@@ -137,7 +137,7 @@ impl GrantKeeper {
         }
         self.attempts
             .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN);
-        self.settled = (due.is_empty() && is_current).then(|| Arc::clone(state));
+        self.settled_state = (due.is_empty() && is_current).then(|| Arc::clone(state));
         if !due.is_empty() {
             match self.run_privilege_repairs(target, due).await {
                 Ok(has_run) => outcome.has_run = has_run,
@@ -173,7 +173,7 @@ impl GrantKeeper {
             }
             has_run = true;
             self.attempts
-                .insert((kind, oid), Attempt { sql, at: Instant::now(), has_worked: false });
+                .insert((kind, oid), Attempt { sql, at: Instant::now(), has_succeeded: false });
         }
         upstream.close().await;
         Ok(has_run)

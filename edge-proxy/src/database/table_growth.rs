@@ -39,7 +39,7 @@ pub(super) struct TableRowStats {
     /// Rows inserted or updated since the last statistics reset.
     pub(super) written: u64,
     /// Live rows.
-    pub(super) live: u64,
+    pub(super) live_rows: u64,
 }
 
 /// The row statistics of all tables.
@@ -78,7 +78,7 @@ impl RowCounts {
             }
             let own = self.by_oid.get(&oid).copied().unwrap_or_default();
             sum.written = sum.written.saturating_add(own.written);
-            sum.live = sum.live.saturating_add(own.live);
+            sum.live_rows = sum.live_rows.saturating_add(own.live_rows);
             open.extend(catalog.child_relation_oids(oid));
         }
         sum
@@ -88,7 +88,10 @@ impl RowCounts {
 fn parse_stats_row(row: &ResultRow) -> Option<(u32, TableRowStats)> {
     let number =
         |at: usize| std::str::from_utf8(row.get(at)?.as_deref()?).ok()?.parse::<u64>().ok();
-    Some((u32::try_from(number(0)?).ok()?, TableRowStats { written: number(1)?, live: number(2)? }))
+    Some((
+        u32::try_from(number(0)?).ok()?,
+        TableRowStats { written: number(1)?, live_rows: number(2)? },
+    ))
 }
 
 /// The time and table size of the last sample, used to schedule the next one.
@@ -109,7 +112,7 @@ impl SampleSchedule {
     /// Records a sample of `sampled` rows that is taken now.
     pub(super) fn new(rows: TableRowStats, sampled: usize) -> Self {
         let sampled = u64::try_from(sampled).unwrap_or(u64::MAX);
-        let (written, rows) = (rows.written, rows.live.max(sampled));
+        let (written, rows) = (rows.written, rows.live_rows.max(sampled));
         Self {
             sampled_at: Instant::now(),
             written,
@@ -181,8 +184,8 @@ impl SampleSchedule {
 mod tests {
     use super::*;
 
-    fn rows(written: u64, live: u64) -> TableRowStats {
-        TableRowStats { written, live }
+    fn rows(written: u64, live_rows: u64) -> TableRowStats {
+        TableRowStats { written, live_rows }
     }
 
     #[test]

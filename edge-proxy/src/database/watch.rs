@@ -49,7 +49,7 @@ type RefreshReplySender = oneshot::Sender<RefreshResult>;
 pub struct DatabaseWatch {
     view: watch::Receiver<Option<Arc<DatabaseView>>>,
     refreshes: mpsc::Sender<RefreshReplySender>,
-    observed: Arc<ServerObservations>,
+    observations: Arc<ServerObservations>,
     task: JoinHandle<()>,
 }
 
@@ -68,13 +68,13 @@ impl DatabaseWatch {
     ) -> Self {
         let (publish, view) = watch::channel(None);
         let (refreshes, requests) = mpsc::channel(REFRESH_QUEUE_MAX);
-        let observed = Arc::new(ServerObservations::default());
+        let observations = Arc::new(ServerObservations::default());
         let task = WatchTask {
-            source: source(publish, Arc::clone(&observed)),
+            source: source(publish, Arc::clone(&observations)),
             database,
-            observed: Arc::clone(&observed),
+            observations: Arc::clone(&observations),
         };
-        Self { view, refreshes, observed, task: tokio::spawn(task.run(requests, idle_after)) }
+        Self { view, refreshes, observations, task: tokio::spawn(task.run(requests, idle_after)) }
     }
 
     /// Returns a receiver for the latest view, which is `None` until the database has been read
@@ -87,12 +87,12 @@ impl DatabaseWatch {
     /// Counts a client. If the database was idle, the watcher starts to catch up.
     #[must_use]
     pub fn register_client(&self) -> DatabaseClient {
-        self.observed.activity.register_client()
+        self.observations.activity.register_client()
     }
 
     /// Returns false if the view may be outdated, because the database was idle.
     pub(super) fn is_watching(&self) -> bool {
-        self.observed.activity.phase() == WatchPhase::Watching
+        self.observations.activity.phase() == WatchPhase::Watching
     }
 
     /// Waits until the view has all changes from the time in which the database was idle. Returns false on timeout.
@@ -100,7 +100,7 @@ impl DatabaseWatch {
         let _client = self.register_client();
         tokio::time::timeout(
             CATCH_UP_WAIT_MAX,
-            self.observed.activity.wait_for_phase(WatchPhase::Watching),
+            self.observations.activity.wait_for_phase(WatchPhase::Watching),
         )
         .await
         .is_ok()
@@ -109,37 +109,37 @@ impl DatabaseWatch {
     /// Returns the tracker of the DDL that the latest view may lack.
     #[must_use]
     pub fn ddl_tracker(&self) -> &Arc<DdlTracker> {
-        &self.observed.ddl
+        &self.observations.ddl
     }
 
     /// Returns the time at which the latest view was last confirmed to match the database.
     #[must_use]
     pub fn catalog_confirmed_at(&self) -> Timestamp {
-        Timestamp(self.observed.as_of.load(Ordering::Relaxed))
+        Timestamp(self.observations.as_of.load(Ordering::Relaxed))
     }
 
     /// Returns the duration of the last check for catalog changes.
     #[must_use]
     pub fn last_catalog_check_duration(&self) -> DurationMs {
-        Timestamp(self.observed.check_micros.load(Ordering::Relaxed)).since(Timestamp(0))
+        Timestamp(self.observations.check_micros.load(Ordering::Relaxed)).since(Timestamp(0))
     }
 
     /// Returns how many connections the server allows the edge's login; 0 until it has been reached.
     #[must_use]
     pub fn connections_max(&self) -> usize {
-        self.observed.connections_max.load(Ordering::Relaxed)
+        self.observations.connections_max.load(Ordering::Relaxed)
     }
 
     /// Returns whether the last attempt to connect reached a pooler instead of PostgreSQL.
     #[must_use]
     pub fn is_behind_pooler(&self) -> bool {
-        self.observed.is_behind_pooler.load(Ordering::Relaxed)
+        self.observations.is_behind_pooler.load(Ordering::Relaxed)
     }
 
     /// Returns the error of the last attempt to read the database, if that failed.
     #[must_use]
     pub fn last_error(&self) -> Option<String> {
-        self.observed.error.lock().clone()
+        self.observations.error.lock().clone()
     }
 
     /// Returns a view that is at least as new as this call. Calls that arrive during a read share
@@ -185,7 +185,7 @@ pub(super) trait CatalogSource: Send + 'static {
 struct WatchTask<S> {
     source: S,
     database: DatabaseName,
-    observed: Arc<ServerObservations>,
+    observations: Arc<ServerObservations>,
 }
 
 impl<S: CatalogSource> WatchTask<S> {
@@ -219,7 +219,7 @@ impl<S: CatalogSource> WatchTask<S> {
                 ticks.reset_after(pause);
             }
             let now = answer.as_ref().err().cloned();
-            if now != std::mem::replace(&mut *self.observed.error.lock(), now.clone()) {
+            if now != std::mem::replace(&mut *self.observations.error.lock(), now.clone()) {
                 let database = self.database.as_str();
                 match &now {
                     Some(error) => tracing::warn!(database, error, "the database cannot be read"),
@@ -232,11 +232,11 @@ impl<S: CatalogSource> WatchTask<S> {
             }
             if let Ok(view) = answer
                 && is_sampled
-                && self.observed.activity.mark_caught_up_and_check_idle(idle_after)
+                && self.observations.activity.mark_caught_up_and_check_idle(idle_after)
             {
                 tracing::info!(database = %self.database, "the database has no clients; disconnecting");
                 self.source.disconnect().await;
-                self.observed.activity.wait_for_phase(WatchPhase::CatchingUp).await;
+                self.observations.activity.wait_for_phase(WatchPhase::CatchingUp).await;
                 // E3: tables may have been filled meanwhile.
                 self.source.start_sampling(&view.catalog).await;
                 ticks.reset_immediately();

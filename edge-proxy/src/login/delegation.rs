@@ -110,12 +110,12 @@ impl LoginService {
             None => ("delegation", "ask the person you act for to start a new delegation"),
         };
         let notice = TerminationNotice {
-            by: "the edge".to_owned(),
+            ended_by: "the edge".to_owned(),
             reason: format!("{kind} {} has ended", delegation.id),
             event: None,
             next_step,
         };
-        AbortOnDropHandle::new(self.services.background.spawn(async move {
+        AbortOnDropHandle::new(self.services.background_runtime.spawn(async move {
             tokio::time::sleep(left).await;
             // Sending fails only if the session has ended.
             let _ = events.send(SessionEvent::Killed(Arc::new(notice)));

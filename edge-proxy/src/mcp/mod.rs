@@ -126,9 +126,9 @@ impl EdgeGateway {
     }
 
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
-        let is_here = approval.sessions.iter().any(|session| session.edge == self.name);
+        let is_local = approval.sessions.iter().any(|session| session.edge == self.name);
         let stage = match approval.status() {
-            ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_here },
+            ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_local },
             // A revoked grant may have been used, and a cancelled request may have a successor.
             _ if approval.sessions_executed > 0
                 || [BASIS_CHANGED_REASON, MORE_ROWS_REASON].contains(&&*approval.ended_reason) =>

@@ -89,17 +89,19 @@ fn to_live_session(
     };
     let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
     let ActivitySnapshot { state: doing, statement_count, text } = activity;
-    let (state, since, request) = match doing {
+    let (state, forwarded_at, request) = match doing {
         SessionState::Idle => (v1::SessionState::Idle, None, None),
         SessionState::InTransaction => (v1::SessionState::InTransaction, None, None),
         SessionState::FailedTransaction => (v1::SessionState::FailedTransaction, None, None),
-        SessionState::Running { since } => (v1::SessionState::Running, Some(*since), None),
+        SessionState::Running { forwarded_at } => {
+            (v1::SessionState::Running, Some(*forwarded_at), None)
+        }
         SessionState::Held { request } => (v1::SessionState::Held, *held_since, request.as_ref()),
         SessionState::Recording => (v1::SessionState::Recording, None, None),
         SessionState::WaitingForConnection => (v1::SessionState::WaitingForConnection, None, None),
     };
     row.set_state(state);
-    row.since_micros = since.unwrap_or_default().0;
+    row.since_micros = forwarded_at.unwrap_or_default().0;
     row.approval = request.map(ToString::to_string).unwrap_or_default();
     row.statements = *statement_count;
     if shows_text {
@@ -110,11 +112,11 @@ fn to_live_session(
 
 /// Ends the session that the control plane names.
 pub fn end_session(sessions: &SessionRegistry, order: v1::EndSession) -> v1::SessionEnded {
-    let v1::EndSession { number, session, by, reason, event } = order;
+    let v1::EndSession { number, session, by: ended_by, reason, event } = order;
     let (event, next_step) =
         (Some(event), "contact the person who ended the session before you reconnect");
     let killed = Arc::new(crate::open_sessions::registry::TerminationNotice {
-        by,
+        ended_by,
         reason,
         event,
         next_step,
@@ -181,7 +183,7 @@ mod tests {
             let answering = async {
                 report_activity(
                     one.recv().await,
-                    SessionState::Running { since: Timestamp(9) },
+                    SessionState::Running { forwarded_at: Timestamp(9) },
                     "one",
                 )
             };

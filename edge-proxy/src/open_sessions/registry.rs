@@ -80,7 +80,7 @@ pub struct ActivityReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TerminationNotice {
     /// The principal that ended the session, or "the control plane".
-    pub by: String,
+    pub ended_by: String,
     /// The stated reason.
     pub reason: String,
     /// The number of the event in the control plane's log, if there is one.
@@ -92,7 +92,7 @@ pub struct TerminationNotice {
 impl fmt::Display for TerminationNotice {
     /// Formats the reason as it appears in the session's audit record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} by {}: {}", EndReason::Killed.as_str(), self.by, self.reason)
+        write!(f, "{} by {}: {}", EndReason::Killed.as_str(), self.ended_by, self.reason)
     }
 }
 
@@ -239,9 +239,9 @@ impl SessionRegistry {
             return false;
         };
         if stop.terminates {
-            let (by, reason) = (principal.to_string(), "pg_terminate_backend".to_owned());
+            let (ended_by, reason) = (principal.to_string(), "pg_terminate_backend".to_owned());
             let next_step = "connect again";
-            let killed = TerminationNotice { by, reason, event: None, next_step };
+            let killed = TerminationNotice { ended_by, reason, event: None, next_step };
             return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
         }
         // If the rate limit is exceeded, an earlier request is already cancelling the statement.

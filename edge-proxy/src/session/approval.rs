@@ -17,7 +17,7 @@ use crate::upstream::QueryParameters;
 /// Returns the size of the written table at its last `ANALYZE`, if the statement writes only one.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a positive estimate")]
 fn written_table_size_estimate(ask: &ApprovalSubmission, catalog: &Catalog) -> Option<u64> {
-    let mut written = ask.touched.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
+    let mut written = ask.columns.iter().filter(|c| c.written).map(|c| (&c.schema, &c.relation));
     let table = written.next().filter(|first| written.all(|other| other == *first))?;
     let rows = catalog.relation(table.0, table.1)?.row_estimate;
     (rows > 0.0).then_some(rows as u64)
@@ -66,7 +66,7 @@ impl SessionTask {
         let (catalog, login) = (Arc::clone(&gate.state().catalog), gate.login_kind());
         let shared = served.dry_runs.shared_result_slot(&request);
         self.dry_run = (!request.is_recheck).then(|| Arc::clone(&shared));
-        self.supervisor.services.background.spawn(async move {
+        self.supervisor.services.background_runtime.spawn(async move {
             let run = async || match served.connect_target_for_login(login) {
                 Some(target) => served.dry_runs.run(target, (&principal, &catalog), &request).await,
                 None => DryRunResult::not_measured("the session's role is no longer configured"),

@@ -59,7 +59,7 @@ impl SessionTask {
         let names =
             connected.map(|(UpstreamConnection { stream, leftover, cancel_key, .. }, names)| {
                 let link =
-                    UpstreamLink::Own { side: BufferedPeer::new(stream, leftover), cancel_key };
+                    UpstreamLink::Own { peer: BufferedPeer::new(stream, leftover), cancel_key };
                 main_login.writer_link = Some(Box::new(std::mem::replace(&mut self.link, link)));
                 names
             });

@@ -54,7 +54,7 @@ struct JournalState {
 /// Writes audit records to the spool. It is cheap to clone.
 #[derive(Clone)]
 pub struct SpoolJournal {
-    common: Arc<JournalState>,
+    shared: Arc<JournalState>,
     statement_metrics: Arc<StatementMetrics>,
     /// The spool quota of the session's user. Outside a session, it is the quota of all
     /// unauthenticated clients.
@@ -79,25 +79,25 @@ impl SpoolJournal {
             has_started: AtomicBool::new(false),
         };
         let (statement_metrics, quota) = (Arc::default(), SpoolQuota::default());
-        Self { common: Arc::new(common), statement_metrics, quota, trace: None }
+        Self { shared: Arc::new(common), statement_metrics, quota, trace: None }
     }
 
     /// Returns the span sink, if tracing is enabled.
     #[must_use]
     pub fn telemetry(&self) -> Option<&Telemetry> {
-        self.common.telemetry.as_ref()
+        self.shared.telemetry.as_ref()
     }
 
     /// Returns a journal for one session, with that session's metrics, spool quota and trace.
     #[must_use]
     pub fn for_session(&self, profile: &SessionProfile) -> Self {
-        let common = Arc::clone(&self.common);
+        let shared = Arc::clone(&self.shared);
         let statement_metrics =
-            Arc::new(common.metrics.statement_metrics(&profile.database, &profile.principal));
-        let quota = common.quotas.for_session(profile);
+            Arc::new(shared.metrics.statement_metrics(&profile.database, &profile.principal));
+        let quota = shared.quotas.for_session(profile);
         let trace =
-            common.telemetry.as_ref().map(|telemetry| Box::new(telemetry.trace_session(profile)));
-        Self { common, statement_metrics, quota, trace }
+            shared.telemetry.as_ref().map(|telemetry| Box::new(telemetry.trace_session(profile)));
+        Self { shared, statement_metrics, quota, trace }
     }
 
     /// Returns the session's trace, if tracing is enabled.
@@ -113,10 +113,10 @@ impl SpoolJournal {
 
     /// Writes a record that is not on the hot path.
     pub fn write_record(&self, at: Timestamp, body: RecordBody) {
-        self.common.write_gap_record(at);
-        let counts = SpoolQuotas::are_enforced(&self.common.spool);
+        self.shared.write_gap_record(at);
+        let counts = SpoolQuotas::are_enforced(&self.shared.spool);
         let mut bytes = 0;
-        let written = self.common.spool.append(at, |header, out| {
+        let written = self.shared.spool.append(at, |header, out| {
             let before = out.len();
             let record = Record { source: header.source.to_owned(), seq: header.seq, at, body };
             record.encode(out);
@@ -136,25 +136,25 @@ impl SpoolJournal {
         environment: &str,
         recovered: &SpoolRecoveryReport,
     ) {
-        let SpoolRecoveryReport { clean, fresh, torn_bytes, .. } = *recovered;
-        let begins_at = self.common.spool.last_seq();
+        let SpoolRecoveryReport { was_clean_shutdown, is_empty, torn_bytes, .. } = *recovered;
+        let begins_at = self.shared.spool.last_seq();
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let environment = environment.to_owned();
         self.write_record(
             at,
-            RecordBody::SourceStarted(SourceStarted { version, environment, clean }),
+            RecordBody::SourceStarted(SourceStarted { version, environment, was_clean_shutdown }),
         );
         if torn_bytes > 0 {
             let text = format!("the last {torn_bytes} bytes of the spool were damaged");
             self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
-            self.common.metrics.spool_losses.add(1);
+            self.shared.metrics.spool_losses.add(1);
         }
-        if fresh && (begins_at > 0 || is_unnumbered_stream(self.common.spool.source_name())) {
+        if is_empty && (begins_at > 0 || is_unnumbered_stream(self.shared.spool.source_name())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
             self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
-            self.common.metrics.spool_losses.add(1);
+            self.shared.metrics.spool_losses.add(1);
         }
-        self.common.has_started.store(true, Ordering::Relaxed);
+        self.shared.has_started.store(true, Ordering::Relaxed);
     }
 
     /// Returns a sink for records about database servers. It rejects them until the start is
@@ -163,7 +163,7 @@ impl SpoolJournal {
     pub fn database_server_record_sink(&self, clock: &Clock) -> AuditRecordSink {
         let (journal, clock) = (self.clone(), Arc::clone(clock));
         Arc::new(move |body| {
-            let common = &journal.common;
+            let common = &journal.shared;
             let is_taken = common.has_started.load(Ordering::Relaxed)
                 && common.spool.lake_format_version() >= body.min_format_version();
             if is_taken {
@@ -179,15 +179,15 @@ impl SpoolJournal {
     /// Refusals beyond the quota are only counted, and the next one that is recorded includes the
     /// count.
     pub fn record_connection_refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
-        self.common.metrics.connections_refused.add(1);
+        self.shared.metrics.connections_refused.add(1);
         for said in [&mut refused.user, &mut refused.database] {
             if said.len() > UNAUTHENTICATED_NAME_BYTES_MAX {
                 said.truncate(said.floor_char_boundary(UNAUTHENTICATED_NAME_BYTES_MAX));
                 said.push('…');
             }
         }
-        let unwritten = &self.common.refusals_unwritten;
-        if SpoolQuotas::are_enforced(&self.common.spool) && !self.quota.has_room(&self.common.spool)
+        let unwritten = &self.shared.refusals_unwritten;
+        if SpoolQuotas::are_enforced(&self.shared.spool) && !self.quota.has_room(&self.shared.spool)
         {
             unwritten.fetch_add(1, Ordering::Relaxed);
             return;
@@ -207,7 +207,7 @@ impl SpoolJournal {
     /// Records that a session opened.
     pub fn record_session_opened(&self, at: Timestamp, mut opened: SessionOpened) {
         opened.controls.take_if(|_| {
-            self.common.spool.lake_format_version() < writ_audit::record::SESSION_CONTROLS_VERSION
+            self.shared.spool.lake_format_version() < writ_audit::record::SESSION_CONTROLS_VERSION
         });
         self.write_record(at, RecordBody::SessionOpened(opened));
     }
@@ -226,14 +226,14 @@ impl SpoolJournal {
         reserve_bytes: u64,
         counts: bool,
     ) -> Result<(), SpoolFull> {
-        self.common.facts.write_once_per_period(inputs, period_number(at), || {
+        self.shared.facts.write_once_per_period(inputs, period_number(at), || {
             let mut bytes = 0;
             let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
                 let before = out.len();
                 encode_facts(header, inputs, out);
                 bytes = out.len() - before;
             };
-            let seq = self.common.spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
+            let seq = self.shared.spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
             if counts {
                 self.quota.charge(seq, bytes);
             }
@@ -250,7 +250,7 @@ impl SpoolJournal {
         reserve_bytes: u64,
         counts: bool,
     ) -> Result<u64, SpoolFull> {
-        let spool = &self.common.spool;
+        let spool = &self.shared.spool;
         let without;
         let intent = match intent.inputs {
             None => intent,
@@ -287,8 +287,8 @@ impl SpoolJournal {
     fn count_lost_record(&self) {
         // E6: a loss is never silent. It shows in the metrics, and statements are refused while the
         // spool is full.
-        self.common.metrics.records_lost.add(1);
-        self.common.lost_since_gap.fetch_add(1, Ordering::Relaxed);
+        self.shared.metrics.records_lost.add(1);
+        self.shared.lost_since_gap.fetch_add(1, Ordering::Relaxed);
         tracing::error!("the audit spool is full: a record was not written");
     }
 }
@@ -336,15 +336,15 @@ impl JournalState {
 
 impl Journal for SpoolJournal {
     fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
-        self.common.write_gap_record(at);
-        let reserve = self.common.bytes_reserved_for_outcomes();
-        let counts = SpoolQuotas::are_enforced(&self.common.spool);
-        if counts && !self.quota.has_room(&self.common.spool) {
-            return Err(self.common.count_spool_full_refusal());
+        self.shared.write_gap_record(at);
+        let reserve = self.shared.bytes_reserved_for_outcomes();
+        let counts = SpoolQuotas::are_enforced(&self.shared.spool);
+        if counts && !self.quota.has_room(&self.shared.spool) {
+            return Err(self.shared.count_spool_full_refusal());
         }
         match self.append_intent(at, intent, reserve, counts) {
             Ok(seq) => {
-                self.common.metrics.statements.add(1);
+                self.shared.metrics.statements.add(1);
                 let decided = match intent.decision_label {
                     "mask" => &self.statement_metrics.masked,
                     "hold" => &self.statement_metrics.held,
@@ -357,7 +357,7 @@ impl Journal for SpoolJournal {
                 }
                 Ok(seq)
             }
-            Err(_full) => Err(self.common.count_spool_full_refusal()),
+            Err(_full) => Err(self.shared.count_spool_full_refusal()),
         }
     }
 
@@ -366,8 +366,8 @@ impl Journal for SpoolJournal {
         if let Some(trace) = &mut self.trace {
             trace.record_outcome(at, outcome);
         }
-        self.common.write_gap_record(at);
-        if self.common.spool.append(at, |header, out| encode_outcome(header, outcome, out)).is_err()
+        self.shared.write_gap_record(at);
+        if self.shared.spool.append(at, |header, out| encode_outcome(header, outcome, out)).is_err()
         {
             self.count_lost_record();
         }
@@ -415,7 +415,7 @@ mod tests {
             let closed = SessionClosed { session, reason, statements: 1, duration_us: 1 };
             journal.record_session_closed(Timestamp(n), closed);
         };
-        while journal.common.metrics.records_lost.get() < 7 {
+        while journal.shared.metrics.records_lost.get() < 7 {
             closed(0);
         }
         assert_eq!(gaps(&spool), [""; 0], "there is no room to say so");
@@ -432,11 +432,11 @@ mod tests {
     #[test]
     fn startup_writes_gap_records_for_losses_found_in_recovery() {
         let (_directory, spool, journal) = journal();
-        let found = |fresh, torn_bytes| SpoolRecoveryReport {
+        let found = |is_empty, torn_bytes| SpoolRecoveryReport {
             last_seq: 0,
-            clean: false,
+            was_clean_shutdown: false,
             torn_bytes,
-            fresh,
+            is_empty,
         };
         journal.record_process_start(Timestamp(0), "prod", &found(true, 0));
         assert_eq!(gaps(&spool), [""; 0], "the first start of all");
@@ -473,7 +473,12 @@ mod tests {
         };
         spool.set_lake_format_version(SERVER_RECORDS_VERSION);
         assert!(!records(said()), "the start comes first");
-        let found = SpoolRecoveryReport { last_seq: 0, clean: true, torn_bytes: 0, fresh: true };
+        let found = SpoolRecoveryReport {
+            last_seq: 0,
+            was_clean_shutdown: true,
+            torn_bytes: 0,
+            is_empty: true,
+        };
         journal.record_process_start(Timestamp(0), "prod", &found);
         spool.set_lake_format_version(FACTS_VERSION);
         let before = spool.last_seq();
@@ -499,8 +504,8 @@ mod tests {
         }
         let left = spool.bytes_max() / 100 * 30;
         assert!(spool.has_free_bytes(left), "{:?}", spool.stats());
-        assert_eq!(journal.common.metrics.records_lost.get(), 0);
-        let unwritten = || journal.common.refusals_unwritten.load(Ordering::Relaxed);
+        assert_eq!(journal.shared.metrics.records_lost.get(), 0);
+        let unwritten = || journal.shared.refusals_unwritten.load(Ordering::Relaxed);
         assert!(unwritten() > 1_000);
         spool.acknowledge(spool.last_seq());
         journal.record_connection_refused(Timestamp(0), refused());

@@ -63,13 +63,13 @@ pub struct SpoolRecoveryReport {
     /// The sequence number of the last complete record, or 0 if there is none.
     pub last_seq: u64,
     /// True if the previous run shut down cleanly. False on a fresh disk, which has no such marker.
-    pub clean: bool,
+    pub was_clean_shutdown: bool,
     /// The number of bytes that were discarded or set aside because they do not continue the hash
     /// chain.
     pub torn_bytes: u64,
     /// True if there are no records and none was ever acknowledged. Before the first append, ask
     /// the lake for the head of this source's chain and pass it to [`Spool::resume_from`].
-    pub fresh: bool,
+    pub is_empty: bool,
 }
 
 /// An error while opening or reading the spool.

@@ -176,13 +176,13 @@ impl RecoveryScan<'_> {
         if known.is_some_and(|chain| chain != acked.chain) {
             return Err(SpoolError::Forked { dir: self.dir.to_owned(), seq: acked.seq });
         }
-        let fresh = last.seq == 0;
-        let clean_at = remembered.and_then(|state| state.clean_at);
+        let is_empty = last.seq == 0;
+        let clean_at = remembered.and_then(|state| state.shutdown_seq);
         let report = SpoolRecoveryReport {
             last_seq: last.seq,
-            clean: clean_at == Some(last.seq) && self.torn_bytes == 0,
+            was_clean_shutdown: clean_at == Some(last.seq) && self.torn_bytes == 0,
             torn_bytes: self.torn_bytes,
-            fresh,
+            is_empty,
         };
         Ok(RecoveryScanResult { segments: self.segments, active: self.active, last, acked, report })
     }

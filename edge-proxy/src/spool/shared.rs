@@ -63,7 +63,7 @@ pub(super) struct SpoolCore {
 pub(super) struct SpoolState {
     last: ChainState,
     pub(super) acked: ChainState,
-    clean_at: Option<u64>,
+    shutdown_seq: Option<u64>,
     /// Never empty; records are appended to the last one.
     segments: VecDeque<IndexedSegment>,
     active: ActiveSegment,
@@ -82,7 +82,8 @@ impl SpoolState {
     }
 
     fn persist(&mut self) {
-        self.state.write(&PersistedSpoolState { acked: self.acked, clean_at: self.clean_at });
+        self.state
+            .write(&PersistedSpoolState { acked: self.acked, shutdown_seq: self.shutdown_seq });
     }
 }
 
@@ -124,7 +125,7 @@ impl SpoolCore {
         let (durable, durable_receiver) = watch::channel(0);
         let lake_format_version = AtomicU8::new(state.lake_format_version());
         let inner =
-            SpoolState { last, acked, clean_at: None, segments, active, state, stopped: None };
+            SpoolState { last, acked, shutdown_seq: None, segments, active, state, stopped: None };
         let shared = Self {
             source,
             renamed: OnceLock::new(),
@@ -380,7 +381,7 @@ impl SpoolCore {
         self.fail_durability_waiters();
         self.allocator.discard_preallocated_segment();
         let mut inner = self.inner.lock();
-        inner.clean_at = Some(inner.last.seq);
+        inner.shutdown_seq = Some(inner.last.seq);
         inner.persist();
         drop(inner);
         self.sync.sync(&self.state_file).map_err(self.io_error_mapper())

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 #[derive(Default)]
 struct WorkSignalFlags {
-    work: bool,
+    has_work: bool,
     stop: bool,
 }
 
@@ -24,13 +24,13 @@ pub(super) struct WorkSignal {
 impl WorkSignal {
     /// Signals that there is work.
     pub(super) fn notify(&self) {
-        self.flags.lock().work = true;
+        self.flags.lock().has_work = true;
         self.condvar.notify_one();
     }
 
     #[cfg(test)]
     pub(super) fn has_work(&self) -> bool {
-        self.flags.lock().work
+        self.flags.lock().has_work
     }
 
     /// Tells the thread to exit.
@@ -42,10 +42,10 @@ impl WorkSignal {
     /// Blocks until there is work. Returns false if the thread should exit.
     pub(super) fn wait(&self) -> bool {
         let mut rung = self.flags.lock();
-        while !rung.work && !rung.stop {
+        while !rung.has_work && !rung.stop {
             self.condvar.wait(&mut rung);
         }
-        rung.work = false;
+        rung.has_work = false;
         !rung.stop
     }
 }

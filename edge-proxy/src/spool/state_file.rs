@@ -31,7 +31,7 @@ pub(super) struct PersistedSpoolState {
     /// The chain position that the lake has acknowledged.
     pub(super) acked: ChainState,
     /// The last record's sequence number, if the last run shut down cleanly.
-    pub(super) clean_at: Option<u64>,
+    pub(super) shutdown_seq: Option<u64>,
 }
 
 /// The memory-mapped state file.
@@ -82,7 +82,9 @@ impl StateFile {
         body.extend_from_slice(&self.generation.to_le_bytes());
         body.extend_from_slice(&state.acked.seq.to_le_bytes());
         body.extend_from_slice(&state.acked.chain.0);
-        body.extend_from_slice(&state.clean_at.unwrap_or(UNCLEAN_SHUTDOWN_MARKER).to_le_bytes());
+        body.extend_from_slice(
+            &state.shutdown_seq.unwrap_or(UNCLEAN_SHUTDOWN_MARKER).to_le_bytes(),
+        );
         let sum = checksum(&body);
         body.extend_from_slice(&sum.0);
         let slot = if self.generation.is_multiple_of(2) { 0 } else { SLOT_BYTES };
@@ -101,7 +103,7 @@ pub fn is_fully_shipped(dir: &Path) -> bool {
     let state = std::fs::read(dir.join(STATE_FILE_NAME))
         .ok()
         .and_then(|bytes| read_newest_valid_slot(&bytes));
-    state.is_some_and(|(_, state)| state.clean_at == Some(state.acked.seq))
+    state.is_some_and(|(_, state)| state.shutdown_seq == Some(state.acked.seq))
 }
 
 fn read_slot(slot: &[u8]) -> Option<(u64, PersistedSpoolState)> {
@@ -115,6 +117,6 @@ fn read_slot(slot: &[u8]) -> Option<(u64, PersistedSpoolState)> {
     let (chain, rest) = rest.split_first_chunk()?;
     let clean = u64::from_le_bytes(*rest.first_chunk()?);
     let acked = ChainState { seq: u64::from_le_bytes(*seq), chain: ChainHash(*chain) };
-    let clean_at = (clean != UNCLEAN_SHUTDOWN_MARKER).then_some(clean);
-    Some((u64::from_le_bytes(*generation), PersistedSpoolState { acked, clean_at }))
+    let shutdown_seq = (clean != UNCLEAN_SHUTDOWN_MARKER).then_some(clean);
+    Some((u64::from_le_bytes(*generation), PersistedSpoolState { acked, shutdown_seq }))
 }

@@ -96,7 +96,12 @@ fn records_come_back_in_order_over_many_segments_and_runs() {
     let (spool, recovered) = open(dir.path());
     assert_eq!(
         recovered,
-        SpoolRecoveryReport { last_seq: 0, clean: false, torn_bytes: 0, fresh: true }
+        SpoolRecoveryReport {
+            last_seq: 0,
+            was_clean_shutdown: false,
+            torn_bytes: 0,
+            is_empty: true
+        }
     );
     append_many(&spool, 300);
     let end = verify_chain(&spool, ChainState::default());
@@ -108,14 +113,19 @@ fn records_come_back_in_order_over_many_segments_and_runs() {
     let (spool, recovered) = open(dir.path());
     assert_eq!(
         recovered,
-        SpoolRecoveryReport { last_seq: 300, clean: true, torn_bytes: 0, fresh: false }
+        SpoolRecoveryReport {
+            last_seq: 300,
+            was_clean_shutdown: true,
+            torn_bytes: 0,
+            is_empty: false
+        }
     );
     assert_eq!(*spool.watch_durable().borrow(), 300);
     assert_eq!(append(&spool), Ok(301));
     assert_eq!(verify_chain(&spool, end).seq, 301);
     assert_eq!(verify_chain(&spool, ChainState::default()).seq, 301);
     drop(spool);
-    assert!(!open(dir.path()).1.clean, "dropped, not closed");
+    assert!(!open(dir.path()).1.was_clean_shutdown, "dropped, not closed");
 }
 
 #[test]
@@ -175,7 +185,7 @@ fn a_killed_process_loses_no_record() {
     }
     let (spool, recovered) = open(dir.path());
     assert!(recovered.last_seq >= told, "E6: {} < {told}", recovered.last_seq);
-    assert!(!recovered.clean);
+    assert!(!recovered.was_clean_shutdown);
     assert_eq!(verify_chain(&spool, ChainState::default()).seq, recovered.last_seq);
     assert_eq!(append(&spool), Ok(recovered.last_seq + 1));
 }
@@ -213,7 +223,7 @@ fn recovery_truncates_a_last_record_torn_at_any_offset() {
         let copy = copy_dir(dir.path());
         overwrite(copy.path(), last + cut, &vec![0; entry - cut]);
         let (spool, recovered) = open(copy.path());
-        assert_eq!((recovered.last_seq, recovered.clean), (9, false), "cut at {cut}");
+        assert_eq!((recovered.last_seq, recovered.was_clean_shutdown), (9, false), "cut at {cut}");
         assert_eq!(recovered.torn_bytes > 0, cut > 0, "cut at {cut}");
         assert_eq!(append(&spool), Ok(10));
         assert_eq!(verify_chain(&spool, ChainState::default()).seq, 10);
@@ -308,13 +318,13 @@ fn oversized_record_is_refused_without_using_a_sequence_number() {
 struct Port {
     closed: Mutex<bool>,
     opened: Condvar,
-    entered: AtomicUsize,
+    sync_count: AtomicUsize,
     fails: AtomicBool,
 }
 
 impl SyncPort for Port {
     fn sync(&self, file: &File) -> io::Result<()> {
-        self.entered.fetch_add(1, Ordering::SeqCst);
+        self.sync_count.fetch_add(1, Ordering::SeqCst);
         let mut closed = self.closed.lock();
         while *closed {
             self.opened.wait(&mut closed);
@@ -334,9 +344,9 @@ async fn durable_is_reported_only_after_the_sync_returned() {
     let mut durable = spool.watch_durable();
     append_many(&spool, 5);
     *port.closed.lock() = true;
-    let entered = port.entered.load(Ordering::SeqCst);
+    let entered = port.sync_count.load(Ordering::SeqCst);
     spool.request_sync(spool.last_seq());
-    wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered);
+    wait_until("a sync", || port.sync_count.load(Ordering::SeqCst) > entered);
     // Appended while the sync runs: not covered by it.
     append_many(&spool, 2);
     assert_eq!(*durable.borrow_and_update(), 0, "the sync has not returned");
@@ -355,9 +365,9 @@ fn request_that_a_running_sync_covers_does_not_signal_the_sync_thread() {
     let (spool, _) = Spool::open_with_custom_sync(config(dir.path()), port.clone()).expect("open");
     append_many(&spool, 5);
     *port.closed.lock() = true;
-    let entered = port.entered.load(Ordering::SeqCst);
+    let entered = port.sync_count.load(Ordering::SeqCst);
     spool.request_sync(1);
-    wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered);
+    wait_until("a sync", || port.sync_count.load(Ordering::SeqCst) > entered);
     append_many(&spool, 1);
     let signaled = [5, 6].map(|seq| {
         spool.request_sync(seq);
@@ -461,7 +471,7 @@ fn concurrent_appends_get_gapless_sequence_numbers_in_one_chain() {
 fn only_an_empty_spool_can_resume_from_the_lakes_position() {
     let dir = TempDir::new().expect("dir");
     let (spool, recovered) = open(dir.path());
-    assert!(recovered.fresh);
+    assert!(recovered.is_empty);
     let lake = ChainState { seq: 5_000, chain: ChainHash([7; 32]) };
     spool.resume_from(spool.source_name(), lake.seq, lake.chain).expect("empty");
     assert_eq!((spool.acknowledged_position(), *spool.watch_durable().borrow()), (lake, 5_000));
@@ -473,7 +483,7 @@ fn only_an_empty_spool_can_resume_from_the_lakes_position() {
     ));
     drop(spool);
     let (spool, recovered) = open(dir.path());
-    assert_eq!((recovered.last_seq, recovered.fresh), (5_001, false));
+    assert_eq!((recovered.last_seq, recovered.is_empty), (5_001, false));
     assert_eq!(verify_chain(&spool, lake).seq, 5_001);
 }
 

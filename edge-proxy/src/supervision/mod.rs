@@ -41,7 +41,7 @@ pub struct SessionServices {
     pub clock: Clock,
     /// The runtime for a session's background tasks, which must not occupy the thread that it
     /// shares with other sessions.
-    pub background: Handle,
+    pub background_runtime: Handle,
 }
 
 /// The summary of a finished session.
@@ -87,7 +87,7 @@ pub(crate) struct SessionSupervisor {
     pub(crate) end_reason: Option<EndReason>,
     approval: Option<Box<ApprovalHandle>>,
     /// The time since which a statement is held.
-    held: Option<Instant>,
+    held_since: Option<Instant>,
     killed: Option<Arc<TerminationNotice>>,
     timer: Option<Box<time_limits::SessionTimer>>,
 }
@@ -107,7 +107,7 @@ impl SessionSupervisor {
             closing: None,
             end_reason: None,
             approval: None,
-            held: None,
+            held_since: None,
             killed: None,
             timer: None,
         }
@@ -166,13 +166,13 @@ impl SessionSupervisor {
         runs_approved: impl Fn(u64) -> bool,
     ) {
         let metrics = &self.services.metrics;
-        match (held, self.held) {
+        match (held, self.held_since) {
             (true, None) => {
-                self.held = Some(Instant::now());
+                self.held_since = Some(Instant::now());
                 metrics.held.add(1);
             }
             (false, Some(since)) => {
-                self.held = None;
+                self.held_since = None;
                 metrics.held.add(-1);
                 metrics.approval_wait.observe_since(since);
             }
@@ -188,7 +188,7 @@ impl SessionSupervisor {
 
     pub(crate) fn send_event_after_delay(&self, delay: Duration, event: SessionEvent) {
         let events = self.events.clone();
-        self.services.background.spawn(async move {
+        self.services.background_runtime.spawn(async move {
             tokio::time::sleep(delay).await;
             // Sending fails only if the session has ended.
             let _ = events.send(event);
@@ -202,7 +202,7 @@ impl SessionSupervisor {
         activity: ActivitySnapshot,
         answers: &mpsc::UnboundedSender<ActivityReport>,
     ) {
-        let held_since = self.held.map(|since| {
+        let held_since = self.held_since.map(|since| {
             let micros = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
             Timestamp((self.services.clock)().0.saturating_sub(micros))
         });
@@ -226,7 +226,7 @@ impl SessionSupervisor {
     /// Keeps the cause of a termination for the session's record, and returns the error for its client.
     pub(crate) fn on_killed(&mut self, notice: Arc<TerminationNotice>) -> DiagnosticMessage {
         let notice = self.killed.insert(notice);
-        let text = format!("this session was ended by {}: {}", notice.by, notice.reason);
+        let text = format!("this session was ended by {}: {}", notice.ended_by, notice.reason);
         let detail = notice.event.map(|event| format!("event={event}")).unwrap_or_default();
         DiagnosticMessage {
             detail,
@@ -236,7 +236,7 @@ impl SessionSupervisor {
 
     /// Returns the summary of a session that has ended after this many statements.
     pub(crate) fn finish(&mut self, statements: u64) -> SessionSummary {
-        if self.held.take().is_some() {
+        if self.held_since.take().is_some() {
             self.services.metrics.held.add(-1);
         }
         let end = self.end_reason.unwrap_or(EndReason::ClientGone);

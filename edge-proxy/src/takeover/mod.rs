@@ -164,13 +164,13 @@ pub enum TakeOverError {
     },
     /// The peer runs as a different OS user.
     #[error(
-        "the process on the edge's socket runs as user {theirs}, not user {ours}; start the edge as the same user"
+        "the process on the edge's socket runs as user {peer_uid}, not user {own_uid}; start the edge as the same user"
     )]
     Stranger {
         /// The peer's user ID.
-        theirs: u32,
+        peer_uid: u32,
         /// This process's user ID.
-        ours: u32,
+        own_uid: u32,
     },
     /// The peer violated the protocol.
     #[error(

@@ -40,7 +40,7 @@ pub async fn request_takeover(
 
 /// Like [`request_takeover`], with an explicit user ID for this process.
 pub(super) async fn request_takeover_as_uid(
-    ours: u32,
+    own_uid: u32,
     data_dir: &Path,
     edge: &str,
 ) -> Result<Option<TakeoverOffer>, TakeOverError> {
@@ -50,9 +50,9 @@ pub(super) async fn request_takeover_as_uid(
         return Ok(None);
     };
     let mut wire = TakeoverConnection::new(stream);
-    let theirs = wire.peer_uid().map_err(failed)?;
-    if ours != theirs {
-        return Err(TakeOverError::Stranger { theirs, ours });
+    let peer_uid = wire.peer_uid().map_err(failed)?;
+    if own_uid != peer_uid {
+        return Err(TakeOverError::Stranger { peer_uid, own_uid });
     }
     let hello = SuccessorMessage::TakeOver {
         oldest: *PROTOCOL_VERSIONS.start(),

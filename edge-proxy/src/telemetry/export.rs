@@ -35,7 +35,7 @@ pub const FLUSH_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A handle to the task that exports spans.
 pub struct SpanExporter {
-    ending: CancellationToken,
+    shutdown: CancellationToken,
     task: JoinHandle<()>,
 }
 
@@ -48,12 +48,12 @@ struct SpanExportTask {
     include_identities: bool,
     random: TraceIdRandom,
     finished: mpsc::Receiver<FinishedOperation>,
-    ending: CancellationToken,
+    shutdown: CancellationToken,
     exported: Counter,
     dropped: Counter,
-    /// The time at which a failure was last logged. `lost` counts the spans dropped since.
+    /// The time at which a failure was last logged. `dropped_spans` counts the spans dropped since.
     last_logged: Option<Instant>,
-    lost: u64,
+    dropped_spans: u64,
 }
 
 impl SpanExporter {
@@ -64,7 +64,7 @@ impl SpanExporter {
         random: TraceIdRandom,
         (exported, dropped): (Counter, Counter),
     ) -> Result<Self, String> {
-        let ending = CancellationToken::new();
+        let shutdown = CancellationToken::new();
         let attributes = resource.into_iter().map(|(key, value)| text_attr(&key, value)).collect();
         let sending = SpanExportTask {
             client: TraceServiceClient::new(settings.collector_endpoint()?.connect_lazy()),
@@ -75,18 +75,18 @@ impl SpanExporter {
             include_identities: settings.include_identities,
             random,
             finished,
-            ending: ending.clone(),
+            shutdown: shutdown.clone(),
             exported,
             dropped,
             last_logged: None,
-            lost: 0,
+            dropped_spans: 0,
         };
-        Ok(Self { ending, task: tokio::spawn(sending.run()) })
+        Ok(Self { shutdown, task: tokio::spawn(sending.run()) })
     }
 
     /// Flushes the remaining spans and stops the task. Waits at most [`FLUSH_WAIT_MAX`].
     pub async fn shut_down(self) {
-        self.ending.cancel();
+        self.shutdown.cancel();
         let abort = self.task.abort_handle();
         if timeout(FLUSH_WAIT_MAX, self.task).await.is_err() {
             abort.abort();
@@ -101,7 +101,7 @@ impl SpanExportTask {
             let spans = self.next_batch().await;
             if !spans.is_empty() {
                 self.export_with_retries(spans).await;
-            } else if self.finished.is_closed() || self.ending.is_cancelled() {
+            } else if self.finished.is_closed() || self.shutdown.is_cancelled() {
                 return;
             }
         }
@@ -110,7 +110,7 @@ impl SpanExportTask {
     /// Collects the next batch of spans. Returns an empty batch if no more will arrive.
     async fn next_batch(&mut self) -> Vec<Span> {
         let mut spans = Vec::new();
-        let ending = self.ending.clone();
+        let ending = self.shutdown.clone();
         let first = tokio::select! {
             first = self.finished.recv() => first,
             () = ending.cancelled() => self.finished.try_recv().ok(),
@@ -156,7 +156,7 @@ impl SpanExportTask {
                     return self.record_dropped_spans(count, &describe_status(&status));
                 }
                 Err(_) => {
-                    let ending = self.ending.clone();
+                    let ending = self.shutdown.clone();
                     tokio::select! {
                         () = backoff.wait() => {}
                         () = ending.cancelled() => {}
@@ -180,11 +180,11 @@ impl SpanExportTask {
 
     fn record_dropped_spans(&mut self, count: u64, reason: &str) {
         self.dropped.add(count);
-        self.lost += count;
+        self.dropped_spans += count;
         if self.last_logged.is_some_and(|at| at.elapsed() < FAILURE_LOG_INTERVAL) {
             return;
         }
-        let spans = std::mem::take(&mut self.lost);
+        let spans = std::mem::take(&mut self.dropped_spans);
         self.last_logged = Some(Instant::now());
         tracing::warn!(
             spans,

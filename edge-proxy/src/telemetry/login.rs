@@ -24,7 +24,7 @@ pub enum LoginTraceStep {
 
 /// The timing of a login in progress.
 pub struct LoginTrace {
-    began: Instant,
+    started_at: Instant,
     trace: Option<Box<SampledLogin>>,
 }
 
@@ -32,7 +32,7 @@ struct SampledLogin {
     telemetry: Telemetry,
     ids: SpanIds,
     client: IpAddr,
-    began: Timestamp,
+    started_at: Timestamp,
     last: Timestamp,
     phases: Vec<TimedPhase>,
 }
@@ -46,15 +46,22 @@ impl LoginTrace {
             let now = telemetry.now();
             let (telemetry, client) = (telemetry.clone(), client.ip());
             let phases = Vec::new();
-            Some(Box::new(SampledLogin { telemetry, ids, client, began: now, last: now, phases }))
+            Some(Box::new(SampledLogin {
+                telemetry,
+                ids,
+                client,
+                started_at: now,
+                last: now,
+                phases,
+            }))
         });
-        Self { began: Instant::now(), trace }
+        Self { started_at: Instant::now(), trace }
     }
 
     /// Returns the time at which the client connected.
     #[must_use]
     pub fn started_at(&self) -> Instant {
-        self.began
+        self.started_at
     }
 
     /// Ends `step` and starts the next one.
@@ -91,8 +98,8 @@ impl LoginTrace {
 
     fn finish_trace(&mut self, how: impl FnOnce(&mut LoginSpanData)) {
         let Some(trace) = self.trace.take() else { return };
-        let SampledLogin { telemetry, ids, client, began, phases, .. } = *trace;
-        let interval = TimeInterval { from: began, to: telemetry.now() };
+        let SampledLogin { telemetry, ids, client, started_at, phases, .. } = *trace;
+        let interval = TimeInterval { from: started_at, to: telemetry.now() };
         let mut facts = LoginSpanData {
             ids,
             client,

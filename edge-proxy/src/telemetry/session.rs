@@ -38,7 +38,7 @@ pub struct SessionTrace {
     server: Option<Arc<ServerSpanData>>,
     pending: VecDeque<PendingStatementSpan>,
     /// The time since which client input has been waiting.
-    arrived: Option<Timestamp>,
+    arrived_at: Option<Timestamp>,
     current_wait: Option<(PhaseKind, Timestamp)>,
     /// Completed waits that belong to the next statement.
     finished_waits: Vec<TimedPhase>,
@@ -50,7 +50,7 @@ pub struct SessionTrace {
 struct PendingStatementSpan {
     ids: SpanIds,
     id: String,
-    arrived: Timestamp,
+    arrived_at: Timestamp,
     decided: Timestamp,
     phases: Vec<TimedPhase>,
     decision: &'static str,
@@ -69,7 +69,7 @@ impl Telemetry {
             session: Arc::new(profile.into()),
             server: None,
             pending: VecDeque::new(),
-            arrived: None,
+            arrived_at: None,
             current_wait: None,
             finished_waits: Vec::new(),
             last_outcome: Timestamp(0),
@@ -89,7 +89,7 @@ impl SessionTrace {
 
     /// Records the end of an event loop iteration that started at `began`.
     pub fn record_loop_iteration(&mut self, began: Timestamp, waits: SessionWaits) {
-        self.arrived = waits.input_pending.then(|| self.arrived.unwrap_or(began));
+        self.arrived_at = waits.input_pending.then(|| self.arrived_at.unwrap_or(began));
         let waiting = match waits {
             SessionWaits { connection: true, .. } => Some(PhaseKind::Connection),
             SessionWaits { held: true, .. } => Some(PhaseKind::Approval),
@@ -113,24 +113,24 @@ impl SessionTrace {
     /// Records that a statement was decided. Its processing started at `at`.
     pub fn record_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) {
         self.end_current_wait_phase(at);
-        let arrived = self.arrived.take().unwrap_or(at);
+        let arrived_at = self.arrived_at.take().unwrap_or(at);
         let mut phases = std::mem::take(&mut self.finished_waits);
         if self.pending.len() >= PENDING_STATEMENTS_MAX {
             return self.telemetry.count_dropped_spans(1);
         }
         let context = trace_context::from_sql_comment(intent.text);
         let Some(ids) = self.telemetry.new_span_ids_if_sampled(context.as_ref()) else { return };
-        phases.retain(|part| part.interval.to >= arrived);
+        phases.retain(|part| part.interval.to >= arrived_at);
         let decided = self.telemetry.now();
         phases.push(decision_phase_timing(
-            arrived.max(self.last_outcome.min(at)),
+            arrived_at.max(self.last_outcome.min(at)),
             decided,
             &phases,
         ));
         self.pending.push_back(PendingStatementSpan {
             ids,
             id: intent.statement.to_owned(),
-            arrived,
+            arrived_at,
             decided,
             phases,
             decision: intent.decision_label,
@@ -158,7 +158,7 @@ impl SessionTrace {
                 session: Arc::clone(&self.session),
                 server: self.server.clone(),
                 id: open.id,
-                interval: TimeInterval { from: open.arrived, to: at },
+                interval: TimeInterval { from: open.arrived_at, to: at },
                 phases: open.phases,
                 decision: open.decision,
                 effect: open.effect,

@@ -172,7 +172,7 @@ fn auth_refused_error(database: &Database, reason: String) -> ConnectError {
         address: format_host_port(database),
         role: database.username.clone(),
         reason,
-        wrong: false,
+        is_rejected: false,
     }
 }
 
@@ -186,7 +186,7 @@ pub(super) fn classify_login_error(database: &Database, error: ServerError) -> C
         address: format_host_port(database),
         role: database.username.clone(),
         reason: format!("{error}; {next}"),
-        wrong: true,
+        is_rejected: true,
     }
 }
 

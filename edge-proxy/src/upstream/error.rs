@@ -41,13 +41,13 @@ pub enum ConnectError {
     /// The server requests a password, but the source that the database's `credential` names has
     /// none.
     #[error(
-        "the password for role {role} is missing: {place} {reason}; provide the password, or change the database's credential"
+        "the password for role {role} is missing: {location} {reason}; provide the password, or change the database's credential"
     )]
     CredentialMissing {
         /// The role to log in with.
         role: String,
         /// The file, variable or Vault secret.
-        place: String,
+        location: String,
         /// The problem with that source.
         reason: String,
     },
@@ -64,7 +64,7 @@ pub enum ConnectError {
         /// The cause, and what to do about it.
         reason: String,
         /// True if the server rejected the credential (SQLSTATE class 28).
-        wrong: bool,
+        is_rejected: bool,
     },
     /// The server refused for another reason, such as an unknown database or too many connections.
     #[error("the server refused the connection: {0}")]
@@ -128,7 +128,7 @@ impl ConnectError {
 
     /// Returns true if a different password or certificate might succeed.
     pub(super) fn is_credential_rejection(&self) -> bool {
-        matches!(self, Self::AuthenticationRefused { wrong: true, .. })
+        matches!(self, Self::AuthenticationRefused { is_rejected: true, .. })
     }
 }
 

@@ -56,7 +56,7 @@ async fn scram_login_requires_the_correct_password() {
     database.credential = CredentialRef::File("/nonexistent/password".to_owned());
     let error = connect_error(&database).await;
     assert!(
-        matches!(&error, ConnectError::CredentialMissing { place, .. } if place == "file /nonexistent/password"),
+        matches!(&error, ConnectError::CredentialMissing { location, .. } if location == "file /nonexistent/password"),
         "{error}"
     );
     database.credential = CredentialRef::Variable("WRIT_CREDENTIAL_NO_SUCH".to_owned());

@@ -74,8 +74,8 @@ fn id_primary_key(relation: u32) -> RelationConstraint {
         columns: vec![1],
         referenced: 0,
         referenced_columns: vec![],
-        acts: false,
-        along: 0,
+        has_action: false,
+        cascade_rows: 0,
     }
 }
 

@@ -51,15 +51,15 @@ pub(super) struct FunctionEntry {
     /// True if a NULL argument gives NULL without calling the body.
     is_strict: bool,
     /// True if the result can be longer than the arguments.
-    pub(super) grows: bool,
+    pub(super) may_grow: bool,
 }
 
 const fn per_row(signature: &'static str, body: RowFunction) -> FunctionEntry {
-    FunctionEntry { signature, body: FunctionImpl::Rows(body), is_strict: true, grows: false }
+    FunctionEntry { signature, body: FunctionImpl::Rows(body), is_strict: true, may_grow: false }
 }
 
 const fn native(signature: &'static str, name: &'static str) -> FunctionEntry {
-    FunctionEntry { signature, body: FunctionImpl::Engine(name), is_strict: true, grows: false }
+    FunctionEntry { signature, body: FunctionImpl::Engine(name), is_strict: true, may_grow: false }
 }
 
 impl FunctionEntry {
@@ -68,7 +68,7 @@ impl FunctionEntry {
     }
 
     const fn with_growing_result(self) -> Self {
-        Self { grows: true, ..self }
+        Self { may_grow: true, ..self }
     }
 }
 

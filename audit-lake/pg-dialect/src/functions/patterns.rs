@@ -86,7 +86,7 @@ pub(crate) struct CompiledRegex {
     flags: String,
     first: Regex,
     /// Finds the longest match. Present only if the first match found might not be the longest.
-    longest: Option<Regex>,
+    longest_match: Option<Regex>,
 }
 
 fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
@@ -114,12 +114,12 @@ impl CompiledRegex {
         });
         let has_choices = pattern.contains('|')
             || [")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
-        let longest = (has_choices && !is_lazy).then(|| build(MatchKind::All)).transpose()?;
+        let longest_match = (has_choices && !is_lazy).then(|| build(MatchKind::All)).transpose()?;
         Ok(Self {
             pattern: pattern.to_owned(),
             flags: flags.to_owned(),
             first: build(MatchKind::LeftmostFirst)?,
-            longest,
+            longest_match,
         })
     }
 
@@ -144,7 +144,7 @@ impl CompiledRegex {
             );
             let span = found.get_match()?.range();
             let here = Input::new(text).range(span.start..).anchored(Anchored::Yes);
-            if let Some(longest) = &self.longest
+            if let Some(longest) = &self.longest_match
                 && let Some(end) =
                     longest.search_half(&here).map(|end| end.offset()).filter(|end| *end > span.end)
             {

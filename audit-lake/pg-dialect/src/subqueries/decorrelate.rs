@@ -101,7 +101,7 @@ impl Decorrelator<'_> {
         let values =
             columns.iter().map(|(outside, own)| Expr::Column(outside.clone()).alias(&own.name));
         let domain = CorrelationDomain {
-            plan: Builder::from(self.typing.clone_plan_within_budget(from)?)
+            plan: Builder::from(self.types.clone_plan_within_budget(from)?)
                 .project(values)?
                 .distinct()?
                 .build()?,
@@ -128,7 +128,7 @@ impl Decorrelator<'_> {
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
         if !domain.is_read_by(&plan)? {
-            return Builder::from(self.typing.clone_plan_within_budget(&domain.plan)?)
+            return Builder::from(self.types.clone_plan_within_budget(&domain.plan)?)
                 .cross_join(plan)?
                 .build();
         }
@@ -287,7 +287,7 @@ impl Decorrelator<'_> {
             .map(counted)
             .chain(domain.key_exprs().map(Ok))
             .collect::<Result<Vec<_>>>()?;
-        let each = Builder::from(self.typing.clone_plan_within_budget(&domain.plan)?);
+        let each = Builder::from(self.types.clone_plan_within_budget(&domain.plan)?);
         self.join_on_domain(each, groups, domain, JoinType::Left, None, |_, groups, _| Ok(groups))?
             .project(all)?
             .build()

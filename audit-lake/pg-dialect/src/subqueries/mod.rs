@@ -43,9 +43,9 @@ pub(super) fn as_subquery(expr: &Expr) -> Option<&Subquery> {
 /// Replaces subqueries with joins and applies the corrections in [`plan_fixups`].
 pub(super) fn rewrite_subqueries_as_joins(
     plan: LogicalPlan,
-    typing: &TypeResolver,
+    types: &TypeResolver,
 ) -> Result<LogicalPlan> {
-    let mut joiner = Decorrelator { typing, name_count: 0, cte_uses: HashMap::new() };
+    let mut joiner = Decorrelator { types, name_count: 0, cte_uses: HashMap::new() };
     let mut later = vec![(plan.clone(), true)];
     while let Some((part, is_all)) = later.pop() {
         part.apply_with_subqueries(|node| {
@@ -72,7 +72,7 @@ pub(super) fn rewrite_subqueries_as_joins(
 }
 
 struct Decorrelator<'t> {
-    typing: &'t TypeResolver,
+    types: &'t TypeResolver,
     /// The number of column names generated so far.
     name_count: usize,
     /// The reference count and the shared rows of each `WITH` query.
@@ -346,7 +346,7 @@ impl Decorrelator<'_> {
             self.join_with_correlated_plan(wider.clone(), &from, plan, JoinType::Left, None)?;
         match expr {
             Expr::ScalarSubquery(_) => {
-                let context = self.typing.expr_context_for(wider.schema());
+                let context = self.types.expr_context_for(wider.schema());
                 let is_one_row = context.resolve_call("one row", vec![other])?;
                 context.resolve_call("case when", vec![is_one_row, one, Expr::default()])
             }

@@ -78,7 +78,7 @@ impl Decorrelator<'_> {
             LogicalPlan::Sort(mut sort) => {
                 for key in &mut sort.expr {
                     key.expr = self
-                        .typing
+                        .types
                         .expr_context_for(sort.input.schema())
                         .sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
                 }

@@ -17,20 +17,20 @@ use crate::error::{UNDEFINED_OBJECT, pg_error, quote_for_error};
 /// The maximum number of windows in one `WINDOW` clause.
 const NAMED_WINDOWS_MAX: usize = 64;
 
-/// Inlines the `named` windows in `part`, but not in its subqueries.
+/// Inlines the `named_windows` windows in `part`, but not in its subqueries.
 pub(super) fn inline_named_windows(
-    named: &[NamedWindowDefinition],
+    named_windows: &[NamedWindowDefinition],
     part: &mut impl VisitMut,
     budget: &mut TreeBudget,
 ) -> Result<()> {
-    check_limit(named.len(), NAMED_WINDOWS_MAX, "windows in one WINDOW clause")?;
-    part.visit(&mut WindowInliner { named, budget, subquery_depth: 0 })
+    check_limit(named_windows.len(), NAMED_WINDOWS_MAX, "windows in one WINDOW clause")?;
+    part.visit(&mut WindowInliner { named_windows, budget, subquery_depth: 0 })
         .break_value()
         .map_or(Ok(()), Err)
 }
 
 struct WindowInliner<'w> {
-    named: &'w [NamedWindowDefinition],
+    named_windows: &'w [NamedWindowDefinition],
     budget: &'w mut TreeBudget,
     /// The current subquery nesting depth.
     subquery_depth: usize,
@@ -39,15 +39,16 @@ struct WindowInliner<'w> {
 impl WindowInliner<'_> {
     /// Resolves a window name among the first `known` definitions.
     fn resolve_window_name(&mut self, name: &Ident, known: usize) -> Result<WindowSpec> {
-        let found =
-            self.named[..known].iter().position(|window| fold_ident(&window.0) == fold_ident(name));
+        let found = self.named_windows[..known]
+            .iter()
+            .position(|window| fold_ident(&window.0) == fold_ident(name));
         let at = found.ok_or_else(|| {
             pg_error(
                 UNDEFINED_OBJECT,
                 format!("window {} does not exist", quote_for_error(&fold_ident(name))),
             )
         })?;
-        match &self.named[at].1 {
+        match &self.named_windows[at].1 {
             NamedWindowExpr::NamedWindow(other) => self.resolve_window_name(other, at),
             NamedWindowExpr::WindowSpec(own) => self.merge_with_base_window(own, at),
         }
@@ -91,8 +92,12 @@ impl VisitorMut for WindowInliner<'_> {
             return ControlFlow::Continue(());
         };
         let whole = match &*over {
-            WindowType::NamedWindow(name) => self.resolve_window_name(name, self.named.len()),
-            WindowType::WindowSpec(own) => self.merge_with_base_window(own, self.named.len()),
+            WindowType::NamedWindow(name) => {
+                self.resolve_window_name(name, self.named_windows.len())
+            }
+            WindowType::WindowSpec(own) => {
+                self.merge_with_base_window(own, self.named_windows.len())
+            }
         };
         to_control_flow(whole.map(|whole| *over = WindowType::WindowSpec(whole)))
     }

@@ -28,7 +28,7 @@ pub(super) struct NumberPattern {
     is_padded: bool,
     sign: SignPosition,
     /// `9`, `0` and `,` before the point.
-    whole: Vec<char>,
+    integer_part: Vec<char>,
     /// `9` and `0` after the point, where there is one.
     fraction: Option<Vec<char>>,
 }
@@ -36,7 +36,7 @@ pub(super) struct NumberPattern {
 /// A number as decimal digits, without leading zeros.
 struct DecimalDigits {
     negative: bool,
-    whole: String,
+    integer_part: String,
     fraction: String,
 }
 
@@ -65,7 +65,7 @@ impl DecimalDigits {
         let negative = plain.starts_with('-') && all.contains(|digit| digit != '0');
         Self {
             negative,
-            whole: whole.trim_start_matches('0').to_owned(),
+            integer_part: whole.trim_start_matches('0').to_owned(),
             fraction: fraction.to_owned(),
         }
     }
@@ -78,7 +78,7 @@ impl NumberPattern {
             suffix: String::new(),
             is_padded: true,
             sign: SignPosition::Minus,
-            whole: Vec::new(),
+            integer_part: Vec::new(),
             fraction: None,
         };
         let mut rest = text;
@@ -95,7 +95,7 @@ impl NumberPattern {
     /// Parses the next element of a pattern and returns the rest. Returns `None` if the element is
     /// not supported at this position.
     fn parse_next_pattern_element<'p>(&mut self, text: &'p str) -> Option<&'p str> {
-        let has_digits = !self.whole.is_empty() || self.fraction.is_some();
+        let has_digits = !self.integer_part.is_empty() || self.fraction.is_some();
         let upper = text.get(..2).unwrap_or(text).to_uppercase();
         if upper == "FM" || upper == "MI" {
             match upper.as_str() {
@@ -111,8 +111,8 @@ impl NumberPattern {
             '9' | '0' | ',' | 'G' | 'g' | '.' | 'D' | 'd' if !self.suffix.is_empty() => {
                 return None;
             }
-            '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.whole).push(next),
-            ',' | 'G' | 'g' if self.fraction.is_none() => self.whole.push(','),
+            '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.integer_part).push(next),
+            ',' | 'G' | 'g' if self.fraction.is_none() => self.integer_part.push(','),
             '.' | 'D' | 'd' if self.fraction.is_none() => self.fraction = Some(Vec::new()),
             'S' | 's' => {
                 self.sign = if has_digits { SignPosition::After } else { SignPosition::Before }
@@ -133,8 +133,8 @@ impl NumberPattern {
     pub(super) fn format(&self, number: &str) -> String {
         let places = self.fraction.as_ref().map_or(0, Vec::len);
         let decimal = DecimalDigits::parse_rounded(number, places);
-        let room = self.whole.iter().filter(|place| **place != ',').count();
-        let mut digits = if decimal.whole.len() > room {
+        let room = self.integer_part.iter().filter(|place| **place != ',').count();
+        let mut digits = if decimal.integer_part.len() > room {
             self.overflow_placeholder()
         } else {
             self.format_digits(&decimal, room)
@@ -157,21 +157,21 @@ impl NumberPattern {
     /// Returns the `#` placeholder for a number that has more digits than the pattern.
     fn overflow_placeholder(&self) -> String {
         let place = |place: &char| if *place == ',' { ',' } else { '#' };
-        let whole: String = self.whole.iter().map(place).collect();
+        let whole: String = self.integer_part.iter().map(place).collect();
         let fraction = self.fraction.as_ref();
         whole + &fraction.map_or(String::new(), |places| format!(".{}", "#".repeat(places.len())))
     }
 
     fn format_digits(&self, decimal: &DecimalDigits, room: usize) -> String {
-        let mut digits = decimal.whole.chars();
+        let mut digits = decimal.integer_part.chars();
         let (mut out, mut left, mut begun) = (String::new(), room, false);
-        for place in &self.whole {
+        for place in &self.integer_part {
             if *place == ',' {
                 out.push(if begun { ',' } else { ' ' });
                 continue;
             }
-            begun |= *place == '0' || left <= decimal.whole.len();
-            let digit = if left <= decimal.whole.len() { digits.next() } else { Some('0') };
+            begun |= *place == '0' || left <= decimal.integer_part.len();
+            let digit = if left <= decimal.integer_part.len() { digits.next() } else { Some('0') };
             out.push(if begun { digit.unwrap_or('0') } else { ' ' });
             left -= 1;
         }

@@ -88,7 +88,7 @@ enum PatternField {
 
 enum PatternPart<'p> {
     Text(&'p str),
-    Field { field: PatternField, fills: bool, ending: &'p str },
+    Field { field: PatternField, is_padded: bool, suffix: &'p str },
 }
 
 /// A parsed date/time template.
@@ -108,12 +108,12 @@ impl<'p> DateTimePattern<'p> {
         for part in &self.0 {
             match part {
                 PatternPart::Text(text) => out.push_str(text),
-                PatternPart::Field { field, fills, ending } => {
-                    let (text, is_number) = format_field(*field, *fills, local)?;
+                PatternPart::Field { field, is_padded, suffix } => {
+                    let (text, is_number) = format_field(*field, *is_padded, local)?;
                     out.push_str(&text);
-                    if is_number && !ending.is_empty() {
+                    if is_number && !suffix.is_empty() {
                         let ordinal = ordinal_suffix(&text);
-                        let upper = ending.starts_with('T');
+                        let upper = suffix.starts_with('T');
                         out.push_str(&if upper { ordinal.to_uppercase() } else { ordinal.into() });
                     }
                 }
@@ -132,20 +132,20 @@ fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>
         parts.push(PatternPart::Text("\""));
         return rest;
     }
-    let (mut rest, mut fills) = (text, true);
+    let (mut rest, mut is_padded) = (text, true);
     while let Some(prefix) =
         ["FM", "fm", "TM", "tm", "FX", "fx"].iter().find(|p| rest.starts_with(**p))
     {
-        fills &= prefix.eq_ignore_ascii_case("fx");
+        is_padded &= prefix.eq_ignore_ascii_case("fx");
         rest = &rest[prefix.len()..];
     }
     let found = TEMPLATE_PATTERNS.iter().filter(|(word, _)| rest.starts_with(word));
     if let Some((word, field)) = found.max_by_key(|(word, _)| word.len()) {
         let rest = &rest[word.len()..];
-        let ending = ["TH", "th", "SP", "sp"].iter().find(|ending| rest.starts_with(**ending));
-        let (ending, rest) = rest.split_at(ending.map_or(0, |ending| ending.len()));
-        let ending = if ending.eq_ignore_ascii_case("sp") { "" } else { ending };
-        parts.push(PatternPart::Field { field: *field, fills, ending });
+        let suffix = ["TH", "th", "SP", "sp"].iter().find(|suffix| rest.starts_with(**suffix));
+        let (suffix, rest) = rest.split_at(suffix.map_or(0, |suffix| suffix.len()));
+        let suffix = if suffix.eq_ignore_ascii_case("sp") { "" } else { suffix };
+        parts.push(PatternPart::Field { field: *field, is_padded, suffix });
         return rest;
     }
     let length = rest.chars().next().map_or(0, char::len_utf8);

@@ -142,7 +142,7 @@ impl ExprContext<'_> {
             {
                 // DataFusion would also evaluate the argument for rows that the filter excludes.
                 self.build_case(
-                    vec![self.typing.clone_expr_within_budget(filter)?, argument, Expr::default()],
+                    vec![self.types.clone_expr_within_budget(filter)?, argument, Expr::default()],
                     false,
                 )
             } else {
@@ -165,7 +165,7 @@ impl ExprContext<'_> {
 impl AggregateInput<'_> {
     /// Builds a call to DataFusion's function `name` over these rows.
     fn datafusion_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
-        let typing = self.context.typing;
+        let typing = self.context.types;
         let (engine, filter) = (
             &typing.engine,
             self.filter

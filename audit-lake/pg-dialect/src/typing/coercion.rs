@@ -171,7 +171,7 @@ impl ExprContext<'_> {
                     &from,
                     to,
                     self.session_time_zone(),
-                    Some(self.typing.statement.began.0),
+                    Some(self.types.statement.start_times.0),
                 )?,
                 to,
             );

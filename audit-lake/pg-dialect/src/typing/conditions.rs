@@ -114,7 +114,7 @@ impl ExprContext<'_> {
             }),
             ("is null" | "is not null", all) => Ok(combine_conditions(all.iter().map(|field| if name == "is null" { Expr::is_null } else { Expr::is_not_null }(field.clone())).collect(), false)),
             ("is between", [value, low, high]) => {
-                Ok(self.build_comparison(">=", self.typing.clone_expr_within_budget(value)?, take(low))?.and(self.build_comparison("<=", take(value), take(high))?))
+                Ok(self.build_comparison(">=", self.types.clone_expr_within_budget(value)?, take(low))?.and(self.build_comparison("<=", take(value), take(high))?))
             }
             ("in list", [value, items @ ..]) => self.build_in_list(take(value), items.to_vec()),
             ("any item" | "all items", [operator, value, list]) => self.build_any_all_over_array(literal_text(operator), take(value), take(list), name == "any item"),
@@ -199,8 +199,8 @@ impl ExprContext<'_> {
         let one = |name, at: usize| {
             self.build_comparison(
                 name,
-                self.typing.clone_expr_within_budget(&left[at])?,
-                self.typing.clone_expr_within_budget(&right[at])?,
+                self.types.clone_expr_within_budget(&left[at])?,
+                self.types.clone_expr_within_budget(&right[at])?,
             )
         };
         if !name.starts_with(['<', '>']) || name == "<>" {
@@ -255,7 +255,7 @@ impl ExprContext<'_> {
         let one = |item| {
             self.resolve_predicate_call(
                 operator,
-                vec![self.typing.clone_expr_within_budget(&value)?, item],
+                vec![self.types.clone_expr_within_budget(&value)?, item],
             )
         };
         Ok(combine_conditions(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
@@ -326,7 +326,7 @@ impl ExprContext<'_> {
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
         let (inside, mut ours, mut theirs) =
-            (self.typing.expr_context_for(rows.subquery.schema()), Vec::new(), Vec::new());
+            (self.types.expr_context_for(rows.subquery.schema()), Vec::new(), Vec::new());
         for (value, column) in values.into_iter().zip(columns) {
             let kinds = [self.type_of(&value)?, inside.type_of(&column)?];
             let kind = coercion::common_operand_type(&kinds).map_err(|_| {
@@ -450,7 +450,7 @@ impl ExprContext<'_> {
                     && !has_subquery(last)
                     && !last.is_volatile()
                 {
-                    guards.push(self.typing.clone_expr_within_budget(last)?);
+                    guards.push(self.types.clone_expr_within_budget(last)?);
                 }
             }
             if !guards.is_empty() {

@@ -74,7 +74,7 @@ pub(super) struct TypeResolver {
 /// The context in which an expression is resolved.
 #[derive(Clone, Copy)]
 pub(super) struct ExprContext<'t> {
-    typing: &'t TypeResolver,
+    types: &'t TypeResolver,
     /// The columns that the expression may reference.
     schema: &'t DFSchema,
 }
@@ -96,7 +96,7 @@ impl TypeResolver {
     }
 
     pub(super) fn expr_context_for<'t>(&'t self, schema: &'t DFSchema) -> ExprContext<'t> {
-        ExprContext { typing: self, schema }
+        ExprContext { types: self, schema }
     }
 
     /// Combines the plan with the parameter types and settings that were collected during planning.
@@ -247,7 +247,7 @@ impl ExprContext<'_> {
             ("nullif", [value, other]) => {
                 let is_same = self.build_comparison(
                     "=",
-                    self.typing.clone_expr_within_budget(value)?,
+                    self.types.clone_expr_within_budget(value)?,
                     std::mem::take(other),
                 )?;
                 self.build_case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
@@ -281,7 +281,7 @@ impl ExprContext<'_> {
             ("_pg_expandarray", [list]) => {
                 let places = self.resolve_call(
                     "generate_subscripts",
-                    vec![self.typing.clone_expr_within_budget(list)?, lit(1)],
+                    vec![self.types.clone_expr_within_budget(list)?, lit(1)],
                 )?;
                 let (items, places) = (
                     self.resolve_call("unnest", vec![std::mem::take(list)])?,
@@ -326,7 +326,7 @@ impl ExprContext<'_> {
     }
 
     fn datafusion_call(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        Ok(self.typing.engine.udf(name)?.call(arguments))
+        Ok(self.types.engine.udf(name)?.call(arguments))
     }
 
     fn types_of(self, all: &[Expr]) -> Result<Vec<PgType>> {
@@ -402,7 +402,7 @@ impl ExprContext<'_> {
     }
 
     fn session_time_zone(self) -> PgTimeZone {
-        self.typing.statement.zone
+        self.types.statement.zone
     }
 
     fn build_dispatch_udf_call(
@@ -412,7 +412,7 @@ impl ExprContext<'_> {
         arguments: Vec<Expr>,
     ) -> Expr {
         let described = CallDescriptor { function, return_type, zone: self.session_time_zone() };
-        functions::dispatch_udf(function.entry.grows)
+        functions::dispatch_udf(function.entry.may_grow)
             .call([lit(described.encode())].into_iter().chain(arguments).collect())
     }
 
@@ -531,7 +531,7 @@ impl ExprContext<'_> {
             .iter()
             .rev()
             .skip(1)
-            .try_for_each(|argument| self.typing.clone_expr_within_budget(argument).map(drop))?;
+            .try_for_each(|argument| self.types.clone_expr_within_budget(argument).map(drop))?;
         self.datafusion_call(name, arguments)
     }
 }

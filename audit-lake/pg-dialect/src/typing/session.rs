@@ -22,15 +22,15 @@ impl ExprContext<'_> {
         name: &str,
         arguments: &[Expr],
     ) -> Result<Option<Expr>> {
-        let (scene, who) = (&self.typing.statement, &self.typing.statement.who);
+        let (scene, who) = (&self.types.statement, &self.types.statement.identity);
         let text = |text: Option<&str>| typed_literal(&text.into(), &PgType::Text);
         let now = |kind: PgType| {
-            self.coerce(typed_literal(&scene.began.0.into(), &PgType::Timestamptz)?, &kind)
+            self.coerce(typed_literal(&scene.start_times.0.into(), &PgType::Timestamptz)?, &kind)
         };
         let answer = match (name, arguments) {
             ("now" | "current_timestamp" | "transaction_timestamp", []) => now(PgType::Timestamptz),
             ("statement_timestamp" | "clock_timestamp", []) => {
-                typed_literal(&scene.began.1.into(), &PgType::Timestamptz)
+                typed_literal(&scene.start_times.1.into(), &PgType::Timestamptz)
             }
             ("current_timestamp", [decimals]) => {
                 self.build_call("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()])
@@ -71,12 +71,12 @@ impl ExprContext<'_> {
     /// Notes a client-supplied value that the statement reads, so that it is recorded with the
     /// query.
     fn record_setting_read(self, name: &str, value: &str) {
-        self.typing.settings.lock().insert(name.to_owned(), value.to_owned());
+        self.types.settings.lock().insert(name.to_owned(), value.to_owned());
     }
 
     fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
         let (all, name) =
-            (&self.typing.statement.settings, self.coerce(name.clone(), &PgType::Text)?);
+            (&self.types.statement.settings, self.coerce(name.clone(), &PgType::Text)?);
         let Some(name) = self.as_string_constant(&name)? else {
             all.iter().for_each(|(name, value)| self.record_setting_read(name, value));
             let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
@@ -120,12 +120,12 @@ impl ExprContext<'_> {
             value: (!value.is_null()).then(|| value.text().to_owned()),
             is_local: is_local.int() != 0,
         };
-        self.typing.changes.lock().push(change);
+        self.types.changes.lock().push(change);
         typed_literal(&value, &PgType::Text)
     }
 
     fn resolve_parameter(self, name: &str) -> Result<Expr> {
-        let (at, mut all) = (parameter_index(name)?, self.typing.parameters.lock());
+        let (at, mut all) = (parameter_index(name)?, self.types.parameters.lock());
         if all.len() <= at {
             all.resize(at + 1, QueryParameter { kind: PgType::Unknown, value: PgValue::Null });
         }
@@ -136,7 +136,7 @@ impl ExprContext<'_> {
             QueryParameter { kind, value } => {
                 // A long value counts by its size, because each use duplicates it.
                 (0..value.items().len() + value.bytes().len() / 64)
-                    .try_for_each(|_| self.typing.charge_node_to_copy_budget().map(drop))?;
+                    .try_for_each(|_| self.types.charge_node_to_copy_budget().map(drop))?;
                 typed_literal(value, kind)
             }
         }
@@ -145,7 +145,7 @@ impl ExprContext<'_> {
     /// Sets a parameter's type from its context, unless the type is already known.
     pub(super) fn infer_parameter_type(self, name: &str, kind: &PgType) -> Result<()> {
         if let Some(parameter) = self
-            .typing
+            .types
             .parameters
             .lock()
             .get_mut(parameter_index(name)?)

@@ -32,7 +32,7 @@ pub(super) enum ClientInput {
     Ended {
         kind: u8,
         is_unnamed: bool,
-        why: DataFusionError,
+        error: DataFusionError,
     },
     Skipped,
 }
@@ -105,9 +105,9 @@ impl ClientConnection {
                         self.permit = room;
                         message?
                     }
-                    why = end => {
+                    error = end => {
                         let is_unnamed = self.stream.skip_message().await? == Some(0);
-                        return Ok(Some(ClientInput::Ended { kind, is_unnamed, why }));
+                        return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));
                     }
                 }
             }

@@ -117,14 +117,14 @@ struct NestingLevel {
     /// The longest run inside nested parentheses since the last comma.
     inner: usize,
     /// The longest run before the last comma.
-    longest: usize,
+    longest_run: usize,
 }
 
 impl NestingLevel {
     fn end_token_run_and_get_longest(&mut self) -> usize {
-        self.longest = self.longest.max(self.run + self.inner);
+        self.longest_run = self.longest_run.max(self.run + self.inner);
         (self.run, self.inner) = (0, 0);
-        self.longest
+        self.longest_run
     }
 }
 

@@ -115,9 +115,14 @@ impl SqlSessions {
         gone: CancellationToken,
     ) -> io::Result<()> {
         let (runners, quota) = (self.runners.clone(), self.quotas.quota_for(&auditor.responsible));
-        let (read_flag, ending) = Default::default();
-        let dispatcher =
-            QueryDispatcher { runners, quota, read_flag, ending, disconnected: gone.clone() };
+        let (read_flag, ended_queries) = Default::default();
+        let dispatcher = QueryDispatcher {
+            runners,
+            quota,
+            read_flag,
+            ended_queries,
+            disconnected: gone.clone(),
+        };
         let mut client =
             ClientConnection::new(link, QueryReporter::new(Arc::clone(&dispatcher.read_flag)));
         let Some(startup) = client.read_startup().await? else {

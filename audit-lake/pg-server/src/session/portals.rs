@@ -115,7 +115,7 @@ impl Session {
         &mut self,
         statement: &PreparedStatement,
         (values, formats): (&[Option<Bytes>], &FormatCodes),
-        sees: SnapshotChoice,
+        snapshot: SnapshotChoice,
     ) -> Result<Option<(RemoteQuery, PlanSummary)>> {
         let bytes = limits::check_parameter_sizes(values)? + statement.text.len();
         if !matches!(statement.command, SessionCommand::Query(..)) {
@@ -129,15 +129,15 @@ impl Session {
         let question = PlanRequest {
             auditor: self.auditor.clone(),
             text: statement.text.clone(),
-            scene: StatementContext {
+            context: StatementContext {
                 zone: self.settings.zone(),
-                began: (self.ensure_transaction().started_at, now_micros()),
+                start_times: (self.ensure_transaction().started_at, now_micros()),
                 settings: self.settings.all(),
-                who: self.identity.clone(),
+                identity: self.identity.clone(),
             },
             parameters: statement.parameters.iter().enumerate().map(given).collect(),
-            rows_at_once: batch_size_for_query_bytes(bytes),
-            sees,
+            batch_rows: batch_size_for_query_bytes(bytes),
+            snapshot,
         };
         RemoteQuery::plan(&self.dispatcher, question).await.map(Some)
     }
@@ -225,10 +225,10 @@ impl Session {
                 "a statement whose result column types change with these parameter values; write a cast",
             ));
         }
-        if planned.moment.is_some() {
-            self.ensure_transaction().snapshot = planned.moment;
+        if planned.snapshot.is_some() {
+            self.ensure_transaction().snapshot = planned.snapshot;
         }
-        portal.report.set_settings_and_tail_position(planned.settings, planned.following);
+        portal.report.set_settings_and_tail_position(planned.settings, planned.tail_position);
         (portal.rows, portal.changes) = (Some(answer), planned.changes);
         Ok(portal)
     }
@@ -313,12 +313,12 @@ impl Session {
         }
     }
 
-    /// Sends up to `most` rows and returns their number.
+    /// Sends up to `rows_max` rows and returns their number.
     async fn send_rows(
         &mut self,
         portal: &mut Portal,
-        most: Option<u64>,
-        shape: RowEncoding,
+        rows_max: Option<u64>,
+        encoding: RowEncoding,
     ) -> Result<u64> {
         self.client.reporter.begin_statement(portal.report.clone());
         std::mem::take(&mut portal.changes)
@@ -326,7 +326,7 @@ impl Session {
             .try_for_each(|change| self.settings.set(change))?;
         let Some(rows) = &mut portal.rows else { return Ok(0) };
         rows.forward_rows_to_client(
-            FetchRequest { most, shape, zone: self.settings.zone() },
+            FetchRequest { rows_max, encoding, zone: self.settings.zone() },
             &mut self.client,
         )
         .await

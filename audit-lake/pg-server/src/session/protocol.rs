@@ -61,16 +61,16 @@ impl Session {
                         .await;
                     is_skipping = !self.send_error_and_abort_if_failed(done);
                 }
-                ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
+                ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, error, .. } => {
                     self.statements.remove("");
-                    self.send_error_and_abort_if_failed(Err(why));
+                    self.send_error_and_abort_if_failed(Err(error));
                     self.send_ready_for_query();
                 }
-                ClientInput::Ended { kind, is_unnamed, why } => {
+                ClientInput::Ended { kind, is_unnamed, error } => {
                     if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
                         self.statements.remove("");
                     }
-                    is_skipping = !self.send_error_and_abort_if_failed(Err(why));
+                    is_skipping = !self.send_error_and_abort_if_failed(Err(error));
                 }
             }
         }
@@ -166,10 +166,10 @@ impl Session {
         self.portals.clear();
         // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
         // would be lost if the runner has to be killed.
-        self.dispatcher.ending.close();
+        self.dispatcher.ended_queries.close();
         let _slow_machine =
-            tokio::time::timeout(CANCEL_WAIT_MAX, self.dispatcher.ending.wait()).await;
-        self.dispatcher.ending.reopen();
+            tokio::time::timeout(CANCEL_WAIT_MAX, self.dispatcher.ended_queries.wait()).await;
+        self.dispatcher.ended_queries.reopen();
         Err(ended)
     }
 

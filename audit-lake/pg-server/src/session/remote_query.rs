@@ -55,7 +55,7 @@ pub(super) struct QueryDispatcher {
     pub(super) read_flag: Arc<LakeReadFlag>,
     /// Tracks queries that have ended but whose work is still running. It is closed while the
     /// session waits for them.
-    pub(super) ending: TaskTracker,
+    pub(super) ended_queries: TaskTracker,
     /// Cancelled when the client disconnects.
     pub(super) disconnected: CancellationToken,
 }
@@ -68,7 +68,7 @@ pub(super) struct RemoteQuery {
     /// The connection to the runner, or `None` once all rows were returned.
     connection: Option<RunnerConnection>,
     /// True once the client has received any part of the result.
-    has_begun: bool,
+    has_sent_rows: bool,
     _reservation: RetainedMemory,
 }
 
@@ -288,10 +288,10 @@ impl Drop for RunnerConnection {
         let (Some((link, lease)), was_interrupted) = (self.inner.take(), self.is_busy) else {
             return;
         };
-        let QueryDispatcher { ending, disconnected, .. } = self.dispatcher.clone();
+        let QueryDispatcher { ended_queries, disconnected, .. } = self.dispatcher.clone();
         let is_urgent =
-            move || was_interrupted || ending.is_closed() || disconnected.is_cancelled();
-        self.dispatcher.ending.spawn(async move {
+            move || was_interrupted || ended_queries.is_closed() || disconnected.is_cancelled();
+        self.dispatcher.ended_queries.spawn(async move {
             let closed = link.close_and_wait_for_peer();
             let Some(lease) = lease else { return drop(closed.await) };
             tokio::select! {
@@ -320,8 +320,8 @@ impl RemoteQuery {
     ) -> Result<(Self, PlanSummary)> {
         let (call, outline) =
             RunnerConnection::connect_and_plan_query(dispatcher, &request).await?;
-        if let Some(moment) = &outline.moment {
-            request.sees = SnapshotChoice::Pinned(Some(moment.clone()));
+        if let Some(moment) = &outline.snapshot {
+            request.snapshot = SnapshotChoice::Pinned(Some(moment.clone()));
         }
         let _reservation = dispatcher.quota.reserve_session_state_memory(
             OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + outline.size_bytes(),
@@ -333,7 +333,7 @@ impl RemoteQuery {
                 request,
                 dispatcher,
                 connection: Some(call),
-                has_begun: false,
+                has_sent_rows: false,
                 _reservation,
             },
             outline,
@@ -352,10 +352,10 @@ impl RemoteQuery {
             (LakeReadGuard(Some(&self.dispatcher.read_flag)), LOST_RUNNER_RETRIES_MAX);
         let reply = loop {
             match call
-                .send_request_and_await_reply(&fetch, Some((client, &mut self.has_begun)))
+                .send_request_and_await_reply(&fetch, Some((client, &mut self.has_sent_rows)))
                 .await
             {
-                Err(why) if !self.has_begun && why.should_retry(&mut losses) => {
+                Err(why) if !self.has_sent_rows && why.should_retry(&mut losses) => {
                     call =
                         RunnerConnection::connect_and_plan_query(&self.dispatcher, &self.request)
                             .await?
@@ -366,8 +366,8 @@ impl RemoteQuery {
         };
         unsaid.0 = None;
         let RunnerReply::Sent(count) = reply else { return Err(failure_from_reply(reply).into()) };
-        self.has_begun |= count > 0;
-        self.connection = (fetch.most == Some(count)).then_some(call);
+        self.has_sent_rows |= count > 0;
+        self.connection = (fetch.rows_max == Some(count)).then_some(call);
         Ok(count)
     }
 }

@@ -161,25 +161,26 @@ impl QueryExecutor {
         caller: &mut SessionConnection,
         stop: &CancelFlag,
     ) -> Result<(PlanSummary, ResultRows)> {
-        let PlanRequest { auditor, text, scene, parameters, rows_at_once, sees } = question;
+        let PlanRequest { auditor, text, context, parameters, batch_rows, snapshot: sees } =
+            question;
         let Some((SessionCommand::Query(purpose), query)) = parsing::reparse_query(&text)? else {
             return Err(pg_error(
                 INTERNAL_ERROR,
                 "a runner received a statement that is not a query",
             ));
         };
-        let following = matches!(purpose, QueryPurpose::Answer)
+        let tail_position = matches!(purpose, QueryPurpose::Answer)
             .then(|| query_report::detect_log_tailing_query(&query))
             .flatten();
         let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
-        *config = std::mem::take(config).with_batch_size(rows_at_once);
+        *config = std::mem::take(config).with_batch_size(batch_rows);
         caller.read_flag = LakeReadFlag::install(config);
         stop.install(&mut state);
-        let parameters = parameters.into_iter().map(|given| decode_parameter(given, &scene));
+        let parameters = parameters.into_iter().map(|given| decode_parameter(given, &context));
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned =
-            writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), scene, parameters)
+            writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), context, parameters)
                 .await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
             return Err(pg_error(
@@ -202,7 +203,10 @@ impl QueryExecutor {
                 .transpose()?;
         }
         let rows = ResultRows::new(columns.clone(), plan, state);
-        Ok((PlanSummary { columns, parameters, changes, settings, moment, following }, rows))
+        Ok((
+            PlanSummary { columns, parameters, changes, settings, snapshot: moment, tail_position },
+            rows,
+        ))
     }
 }
 
@@ -225,7 +229,7 @@ fn decode_parameter(
         None => PgValue::Null,
         Some(bytes) if is_binary => binary::decode_value(bytes, &kind)?,
         Some(bytes) => {
-            text::parse(binary::decode_utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?
+            text::parse(binary::decode_utf8(bytes)?, &kind, scene.zone, Some(scene.start_times.0))?
         }
     };
     Ok(QueryParameter { value: value.into_owned(), kind })
@@ -237,16 +241,16 @@ async fn send_rows(
     fetch: FetchRequest,
     caller: &mut SessionConnection,
 ) -> Result<u64> {
-    let FetchRequest { most, shape, zone } = fetch;
-    if let RowEncoding::Copy(style) = &shape {
+    let FetchRequest { rows_max, encoding, zone } = fetch;
+    if let RowEncoding::Copy(style) = &encoding {
         return copy_out::send_rows(rows, style, zone, caller).await;
     }
     let (mut count, mut body) = (0, BytesMut::new());
-    while most != Some(count)
+    while rows_max != Some(count)
         && let Some(row) = rows.advance_to_next_row(zone, caller).await?
     {
         count += 1;
-        if let RowEncoding::Rows(formats) = &shape {
+        if let RowEncoding::Rows(formats) = &encoding {
             body.clear();
             rows.write_data_row(row, formats, &mut body)?;
             caller.queue_report_and_get_stream().queue_raw_message(DATA_ROW_TYPE, &body);

@@ -50,11 +50,12 @@ pub(super) struct PlanRequest {
     /// The SQL of one statement, as it is recorded.
     pub(super) text: String,
     #[serde(rename = "scene")]
-    pub(super) scene: StatementContext,
+    pub(super) context: StatementContext,
     pub(super) parameters: Vec<RawParameter>,
-    pub(super) rows_at_once: usize,
+    #[serde(rename = "rows_at_once")]
+    pub(super) batch_rows: usize,
     #[serde(rename = "sees")]
-    pub(super) sees: SnapshotChoice,
+    pub(super) snapshot: SnapshotChoice,
 }
 
 /// A parameter as the client sent it.
@@ -80,8 +81,9 @@ pub(super) enum SnapshotChoice {
 pub(super) struct FetchRequest {
     /// The maximum number of rows, or `None` for all.
     #[serde(rename = "most")]
-    pub(super) most: Option<u64>,
-    pub(super) shape: RowEncoding,
+    pub(super) rows_max: Option<u64>,
+    #[serde(rename = "shape")]
+    pub(super) encoding: RowEncoding,
     pub(super) zone: PgTimeZone,
 }
 
@@ -105,8 +107,9 @@ pub(super) struct PlanSummary {
     pub(super) settings: Vec<(String, String)>,
     /// The snapshot, if this query has pinned one.
     #[serde(rename = "moment")]
-    pub(super) moment: Option<SerializedSnapshot>,
-    pub(super) following: Option<TailPosition>,
+    pub(super) snapshot: Option<SerializedSnapshot>,
+    #[serde(rename = "following")]
+    pub(super) tail_position: Option<TailPosition>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -171,8 +174,8 @@ impl PlanRequest {
             .parameters
             .iter()
             .map(|it| size_of_val(it) + it.bytes.as_ref().map_or(0, String::len));
-        let settings = self.scene.settings.iter().map(|(name, value)| name.len() + value.len());
-        let moment = if let SnapshotChoice::Pinned(Some(moment)) = &self.sees {
+        let settings = self.context.settings.iter().map(|(name, value)| name.len() + value.len());
+        let moment = if let SnapshotChoice::Pinned(Some(moment)) = &self.snapshot {
             moment.get().len()
         } else {
             0

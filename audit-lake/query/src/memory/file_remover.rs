@@ -18,7 +18,7 @@ pub(crate) struct FileRemover {
 #[derive(Debug, Default)]
 struct RemovalBacklog {
     files: Mutex<usize>,
-    shrunk: Condvar,
+    shrink_signal: Condvar,
 }
 
 impl FileRemover {
@@ -30,7 +30,7 @@ impl FileRemover {
             for remove in asked {
                 remove();
                 *backlog.files.lock() -= 1;
-                backlog.shrunk.notify_all();
+                backlog.shrink_signal.notify_all();
             }
         })?;
         Ok(remover)
@@ -48,8 +48,8 @@ impl FileRemover {
 
     /// Blocks while `holds` returns true and deletions are pending.
     pub(crate) fn wait_for_removals_while(&self, holds: impl Fn() -> bool) {
-        let RemovalBacklog { files, shrunk } = &*self.backlog;
-        shrunk.wait_while(&mut files.lock(), |files| *files > 0 && holds());
+        let RemovalBacklog { files, shrink_signal } = &*self.backlog;
+        shrink_signal.wait_while(&mut files.lock(), |files| *files > 0 && holds());
     }
 }
 

@@ -67,18 +67,18 @@ pub(crate) fn base_session_config() -> SessionConfig {
 #[derive(Debug)]
 struct TimeSlice {
     rows: usize,
-    since: Instant,
+    started_at: Instant,
 }
 
 impl TimeSlice {
     fn new(rows: usize) -> Self {
-        Self { rows, since: Instant::now() }
+        Self { rows, started_at: Instant::now() }
     }
 
     async fn yield_if_due(&mut self) {
-        if self.since.elapsed() > TIME_BEFORE_YIELD_MAX {
+        if self.started_at.elapsed() > TIME_BEFORE_YIELD_MAX {
             tokio::task::yield_now().await;
-            self.since = Instant::now();
+            self.started_at = Instant::now();
         }
     }
 }

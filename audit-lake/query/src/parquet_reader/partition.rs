@@ -64,9 +64,9 @@ impl PartitionReader {
                 let (rows, schema) =
                     (rows?, Arc::clone(self.scan.properties.eq_properties.schema()));
                 let columns = schema.fields().iter().map(|field| rows.column(field)).collect();
-                let count = RecordBatchOptions::new().with_row_count(Some(rows.wanted.len()));
+                let count = RecordBatchOptions::new().with_row_count(Some(rows.selection.len()));
                 let all = RecordBatch::try_new_with_options(schema, columns, &count)?;
-                let wanted = filter_record_batch(&all, &BooleanArray::from(rows.wanted))?;
+                let wanted = filter_record_batch(&all, &BooleanArray::from(rows.selection))?;
                 return Ok(Some(pad_empty_buffers(&wanted)?));
             } else if let Some((object, group)) = self.groups.pop_front() {
                 self.start_reading_row_group(&object, &group).await?;

@@ -97,7 +97,7 @@ impl PredicateTerm {
         let columns = self.input_columns(rows);
         let keys = self.sole_referenced_column().and_then(|_| columns.first()?.as_dictionary_opt());
         let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
-            return self.evaluate(columns, rows.wanted.len(), None);
+            return self.evaluate(columns, rows.selection.len(), None);
         };
         let values = keys.values().to_data();
         let verdicts = match known.take().filter(|known| known.values.ptr_eq(&values)) {
@@ -161,11 +161,11 @@ impl DictionaryResults {
 /// A predicate that a row must satisfy.
 #[derive(Debug)]
 pub(super) struct ScanPredicate {
-    whole: PredicateTerm,
+    combined: PredicateTerm,
     /// The disjuncts of the predicate.
     terms: Vec<PredicateTerm>,
     /// The number of rows evaluated. `removed` counts those that were rejected.
-    evaluated: AtomicU64,
+    rows_evaluated: AtomicU64,
     removed: AtomicU64,
 }
 
@@ -173,19 +173,23 @@ impl ScanPredicate {
     /// Creates a predicate from an expression over the columns of `table`.
     pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
         let terms = split_disjunction(expr).into_iter().map(|term| PredicateTerm::new(term, table));
-        let (whole, terms) = (PredicateTerm::new(expr, table)?, terms.collect::<Result<_>>()?);
-        Ok(Self { whole, terms, evaluated: AtomicU64::new(2), removed: AtomicU64::new(1) })
+        let (combined, terms) = (PredicateTerm::new(expr, table)?, terms.collect::<Result<_>>()?);
+        Ok(Self { combined, terms, rows_evaluated: AtomicU64::new(2), removed: AtomicU64::new(1) })
     }
 
     /// Returns the estimated cost per rejected row, in thousandths of a byte. The cheapest
     /// predicate is evaluated first.
     pub(super) fn cost_per_rejected_row(&self, group: &ScanRowGroup) -> u64 {
-        let bytes: u64 =
-            self.whole.columns.iter().map(|column| group.column_uncompressed_bytes(*column)).sum();
+        let bytes: u64 = self
+            .combined
+            .columns
+            .iter()
+            .map(|column| group.column_uncompressed_bytes(*column))
+            .sum();
         let each = bytes.saturating_mul(1_000) / (group.row_count() as u64).max(1)
             + ROW_BASE_COST_BYTES * 1_000;
         let [asked, removed] =
-            [&self.evaluated, &self.removed].map(|it| it.load(Ordering::Relaxed));
+            [&self.rows_evaluated, &self.removed].map(|it| it.load(Ordering::Relaxed));
         each.saturating_mul(asked) / removed.max(1)
     }
 
@@ -198,7 +202,7 @@ impl ScanPredicate {
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
         let left = self.filter_by_terms((group, file), wanted, turn).await?;
-        self.evaluated.fetch_add(wanted.count() as u64, Ordering::Relaxed);
+        self.rows_evaluated.fetch_add(wanted.count() as u64, Ordering::Relaxed);
         self.removed.fetch_add((wanted.count() - left.count()) as u64, Ordering::Relaxed);
         Ok(left)
     }
@@ -218,10 +222,10 @@ impl ScanPredicate {
         let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
         for rows in
-            group.decode_columns(file, (&self.whole.columns, &as_keys), wanted, turn.rows)?
+            group.decode_columns(file, (&self.combined.columns, &as_keys), wanted, turn.rows)?
         {
             let (rows, mut is_open) = (rows?, false);
-            let mut holds = BooleanBuffer::new_unset(rows.wanted.len());
+            let mut holds = BooleanBuffer::new_unset(rows.selection.len());
             for (term, known) in self.terms.iter().zip(&mut known) {
                 holds = &holds | &term.evaluate_per_dictionary_value(&rows, known, turn.rows)?;
                 let of_all = known.as_ref().zip(term.columns.first()).filter(|_| kept.is_empty());
@@ -250,13 +254,13 @@ impl ScanPredicate {
         turn: &mut TimeSlice,
     ) -> Result<WantedRows> {
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
-        for rows in group.decode_columns(file, (&self.whole.columns, &[]), wanted, turn.rows)? {
+        for rows in group.decode_columns(file, (&self.combined.columns, &[]), wanted, turn.rows)? {
             let rows = rows?;
-            let columns = self.whole.input_columns(&rows);
-            kept.append_buffer(&self.whole.evaluate(
+            let columns = self.combined.input_columns(&rows);
+            kept.append_buffer(&self.combined.evaluate(
                 columns,
-                rows.wanted.len(),
-                Some(&rows.wanted),
+                rows.selection.len(),
+                Some(&rows.selection),
             )?);
             turn.yield_if_due().await;
         }

@@ -35,7 +35,7 @@ pub(super) struct ScanRowGroup {
 #[derive(Debug)]
 pub(super) struct DecodedBatch {
     batch: RecordBatch,
-    pub(super) wanted: BooleanBuffer,
+    pub(super) selection: BooleanBuffer,
 }
 
 impl DecodedBatch {
@@ -120,7 +120,7 @@ impl ScanRowGroup {
             });
             let rows = next.as_ref().map_or(left, RecordBatch::num_rows);
             at += rows;
-            Some(next.map(|batch| DecodedBatch { batch, wanted: flags.slice(at - rows, rows) }))
+            Some(next.map(|batch| DecodedBatch { batch, selection: flags.slice(at - rows, rows) }))
         }))
     }
 

@@ -59,7 +59,7 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
         writer.write(&batch).expect("written");
         let bytes = writer.into_inner().expect("closed");
         std::fs::write(lake.path().join(DIRECTORY).join(&path), &bytes).expect("written");
-        let (size_bytes, long) =
+        let (size_bytes, long_values) =
             (bytes.len() as u64, writ_lake_store::records::value_sizes::LongValueSizes::default());
         DataFile {
             first: number * count,
@@ -67,7 +67,7 @@ fn file_and_memory_sessions(at_once: usize) -> (TempDir, [SessionContext; 2]) {
             path,
             size_bytes,
             record_bytes: None,
-            long,
+            long_values,
             schema,
         }
     };

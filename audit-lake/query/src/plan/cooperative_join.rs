@@ -77,10 +77,10 @@ impl ExecutionStrategy for SlicedProbe {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let input = input.execute(partition, context)?;
-        let (rest, last_slice) = (None, None);
+        let (remainder, last_slice) = (None, None);
         Ok(Box::pin(SliceStream {
             input,
-            rest,
+            remainder,
             rows: FIRST_SLICE_ROWS,
             last_slice,
             last_yield: Instant::now(),
@@ -91,7 +91,7 @@ impl ExecutionStrategy for SlicedProbe {
 struct SliceStream {
     input: SendableRecordBatchStream,
     /// The remainder of the last batch.
-    rest: Option<RecordBatch>,
+    remainder: Option<RecordBatch>,
     /// The number of rows in the next slice.
     rows: usize,
     /// The time and row count of the last slice.
@@ -125,7 +125,7 @@ impl Stream for SliceStream {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let batch = match self.rest.take() {
+        let batch = match self.remainder.take() {
             Some(rest) => rest,
             None => match ready!(self.input.poll_next_unpin(cx)) {
                 Some(Ok(batch)) => batch,
@@ -134,7 +134,7 @@ impl Stream for SliceStream {
         };
         let rows = self.rows.min(batch.num_rows());
         if rows < batch.num_rows() {
-            self.rest = Some(batch.slice(rows, batch.num_rows() - rows));
+            self.remainder = Some(batch.slice(rows, batch.num_rows() - rows));
         }
         self.last_slice = Some((now, rows));
         Poll::Ready(Some(Ok(batch.slice(0, rows))))

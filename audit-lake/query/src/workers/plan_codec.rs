@@ -30,14 +30,15 @@ const SETTINGS_HEADER: &str = "writ-settings";
 /// The session settings that a serialized plan does not contain.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PlanSettings {
-    rows_at_once: usize,
+    #[serde(rename = "rows_at_once")]
+    batch_rows: usize,
     /// The limits of the bounded functions, which are serialized only by name.
     bounds: FunctionSizeLimits,
 }
 
 impl PlanSettings {
     pub(super) fn from_plan(plan: &LogicalPlan, config: &SessionConfig) -> Result<Self> {
-        Ok(Self { rows_at_once: config.batch_size(), bounds: FunctionSizeLimits::from_plan(plan)? })
+        Ok(Self { batch_rows: config.batch_size(), bounds: FunctionSizeLimits::from_plan(plan)? })
     }
 
     /// Configures a session to send these settings with each plan.
@@ -67,7 +68,7 @@ impl PlanSettings {
         functions: &[Arc<ScalarUDF>],
     ) -> Result<SessionState> {
         let config = session.config().take().unwrap_or_default();
-        let config = config.with_batch_size(self.rows_at_once.max(1));
+        let config = config.with_batch_size(self.batch_rows.max(1));
         let mut state =
             session.with_config(config).with_distributed_user_codec(PlanNodeCodec).build();
         for function in self.bounds.wrap_udfs_with_size_limits(functions.iter().cloned()) {

@@ -101,7 +101,9 @@ impl BucketMirror {
             return Ok(());
         }
         let reason = match here.intersection(there).filter(is_commit).last() {
-            Some(name) if self.bucket.get(name)?.map(|it| it.bytes) == self.read_local(name)? => {
+            Some(name)
+                if self.bucket.get(name)?.map(|it| it.bytes) == self.read_lake_file(name)? =>
+            {
                 return Ok(());
             }
             Some(name) => format!("its {name} differs from the one in {}", self.lake.display()),
@@ -180,7 +182,7 @@ impl BucketMirror {
     }
 
     /// Reads a local file. Returns `None` if it no longer exists.
-    fn read_local(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+    fn read_lake_file(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let path = self.lake.join(name);
         match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -244,7 +246,7 @@ impl BucketMirror {
             here.into_iter().partition(|name| layout::is_mutable(name));
         // Mutable files refer to the others, so read them before listing the others, and upload
         // them last.
-        let read = changes.into_iter().map(|name| Ok((self.read_local(&name)?, name)));
+        let read = changes.into_iter().map(|name| Ok((self.read_lake_file(&name)?, name)));
         let changes = read.collect::<Result<Vec<_>, StoreError>>()?;
         both.extend(
             layout::list_local_metadata(&self.lake)?
@@ -253,7 +255,7 @@ impl BucketMirror {
         );
         let lacks: Vec<String> = both.difference(&self.remote_objects.lock()).cloned().collect();
         for name in lacks {
-            match self.read_local(&name)? {
+            match self.read_lake_file(&name)? {
                 Some(bytes) => self.sign_and_upload_new_object(name, bytes)?,
                 None => drop(both.remove(&name)),
             }

@@ -176,22 +176,22 @@ fn list_checkpoint_files(lake: &Path) -> Result<Vec<CheckpointFileRange>, StoreE
 pub(crate) struct CheckpointFileIter {
     path: PathBuf,
     lines: Option<Lines<BufReader<File>>>,
-    single: bool,
+    is_single_file: bool,
     previous: Option<SignedCheckpoint>,
 }
 
 /// Opens a checkpoint file or bundle for iteration.
-pub(crate) fn read_file(path: &Path) -> io::Result<CheckpointFileIter> {
+pub(crate) fn open_file(path: &Path) -> io::Result<CheckpointFileIter> {
     let lines = Some(BufReader::new(File::open(path)?).lines());
-    let single = path.extension().is_some_and(|extension| extension == "json");
-    Ok(CheckpointFileIter { path: path.to_owned(), lines, single, previous: None })
+    let is_single_file = path.extension().is_some_and(|extension| extension == "json");
+    Ok(CheckpointFileIter { path: path.to_owned(), lines, is_single_file, previous: None })
 }
 
 impl Iterator for CheckpointFileIter {
     type Item = Result<SignedCheckpoint, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.single {
+        if self.is_single_file {
             self.lines.take()?;
             return Some(checkpoints::read(&self.path));
         }
@@ -238,7 +238,7 @@ impl CheckpointIter {
             if *part.numbers.end() < self.next {
                 continue;
             }
-            match read_file(&part.path) {
+            match open_file(&part.path) {
                 Ok(reading) => {
                     self.current_file = Some(reading);
                     return Ok(true);
@@ -286,7 +286,7 @@ pub(crate) fn covering_checkpoints(
     };
     let mut files = list_checkpoint_files(lake)?;
     let begins_before = |part: &CheckpointFileRange| {
-        let first = read_file(&part.path).ok().and_then(|mut reading| reading.next());
+        let first = open_file(&part.path).ok().and_then(|mut reading| reading.next());
         first.is_some_and(|first| seals_fewer(&first))
     };
     let last = files.partition_point(begins_before);
@@ -302,7 +302,7 @@ pub fn read_latest(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> 
     else {
         return Ok(None);
     };
-    read_file(&part.path).map_err(file_error(&part.path))?.last().transpose()
+    open_file(&part.path).map_err(file_error(&part.path))?.last().transpose()
 }
 
 /// Moves older checkpoints into bundles, once there are enough of them.
@@ -321,7 +321,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
         std::fs::metadata(&part.path).map_or(u64::MAX, |file| file.len())
     };
     if let Some(newest) = newest.filter(|newest| size(newest) < BUNDLE_BYTES_MAX) {
-        for signed in read_file(&newest.path).map_err(file_error(&newest.path))? {
+        for signed in open_file(&newest.path).map_err(file_error(&newest.path))? {
             packing.append_checkpoint(&signed?)?;
         }
         old.push(newest.clone());
@@ -471,7 +471,7 @@ mod tests {
             let holds = |signed: Result<SignedCheckpoint, StoreError>| {
                 signed.is_ok_and(|signed| signed.verify(&[public]).is_ok())
             };
-            let read = read_file(&path).expect("opened").map(holds);
+            let read = open_file(&path).expect("opened").map(holds);
             assert_eq!(read.take_while(|holds| *holds).count(), 299, "{to}");
         }
     }

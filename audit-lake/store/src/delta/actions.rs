@@ -25,8 +25,8 @@ pub(crate) fn build_add_action(listed: &CommittedFile, millis: i64, data_change:
     if let Some(bytes) = file.record_bytes {
         tags[RECORD_BYTES_TAG] = bytes.to_string().into();
     }
-    if !file.long.is_empty() {
-        tags[LONG_VALUE_SIZES_TAG] = file.long.to_string().into();
+    if !file.long_values.is_empty() {
+        tags[LONG_VALUE_SIZES_TAG] = file.long_values.to_string().into();
     }
     json!({ "add": {
         "path": file.path,
@@ -250,8 +250,17 @@ pub(crate) fn parse_add_action(add: &Value, schema: u32) -> Result<CommittedFile
     let tag = |name: &str| add.get("tags")?.get(name)?.as_str();
     let sha256 = tag(SHA256_TAG).ok_or("its file has no SHA-256")?.to_owned();
     let record_bytes = tag(RECORD_BYTES_TAG).and_then(|bytes| bytes.parse().ok());
-    let long = tag(LONG_VALUE_SIZES_TAG).and_then(|long| long.parse().ok()).unwrap_or_default();
-    let file =
-        DataFile { first, count, path: path.to_owned(), size_bytes, record_bytes, long, schema };
+    let long_values = tag(LONG_VALUE_SIZES_TAG)
+        .and_then(|long_values| long_values.parse().ok())
+        .unwrap_or_default();
+    let file = DataFile {
+        first,
+        count,
+        path: path.to_owned(),
+        size_bytes,
+        record_bytes,
+        long_values,
+        schema,
+    };
     Ok(CommittedFile { file, sha256 })
 }

@@ -39,7 +39,8 @@ pub(crate) fn list_versions(table: &Path) -> io::Result<Vec<u64>> {
 /// Serializes a snapshot as a line of JSON, followed by a line with its SHA-256.
 pub(crate) fn render(log: &DeltaLog) -> String {
     let file = |listed: &CommittedFile| {
-        let DataFile { first, count, path, size_bytes, record_bytes, long, schema } = &listed.file;
+        let DataFile { first, count, path, size_bytes, record_bytes, long_values, schema } =
+            &listed.file;
         let all = [
             json!(first),
             json!(count),
@@ -51,7 +52,7 @@ pub(crate) fn render(log: &DeltaLog) -> String {
         ];
         // Omit the empty field, as earlier versions did.
         all.into_iter()
-            .chain((!long.is_empty()).then(|| json!(long.to_string())))
+            .chain((!long_values.is_empty()).then(|| json!(long_values.to_string())))
             .collect::<Value>()
     };
     let mut said = json!({
@@ -122,7 +123,7 @@ fn parse(said: &Value) -> Option<DeltaLog> {
             path: parse_data_file_name(file.get(2)?)?,
             size_bytes: number(3)?,
             record_bytes: number(4),
-            long: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
+            long_values: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
             schema: u32::try_from(number(5)?).ok()?,
         };
         log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });

@@ -47,7 +47,8 @@ pub struct DataFile {
     /// The total length of its records' canonical bytes. `None` for files of earlier versions.
     pub record_bytes: Option<u64>,
     /// The sizes of its long values.
-    pub long: crate::records::value_sizes::LongValueSizes,
+    #[serde(rename = "long")]
+    pub long_values: crate::records::value_sizes::LongValueSizes,
     /// The version of its columns.
     pub schema: u32,
 }
@@ -128,7 +129,7 @@ impl LakePosition {
 /// The change that a commit makes.
 #[derive(Debug, Clone)]
 pub enum TableChange {
-    /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
+    /// Appends records of `sources`, which moves the lake to `position`. `new_environments` holds the
     /// environments that are new for a source.
     Append {
         /// The file with the new records.
@@ -138,7 +139,7 @@ pub enum TableChange {
         /// The names of the sources that wrote the records.
         sources: BTreeSet<String>,
         /// The environments that are new for each source.
-        served: SourceEnvironments,
+        new_environments: SourceEnvironments,
     },
     /// Replaces adjacent files with one that has the same records.
     Merge {
@@ -148,12 +149,12 @@ pub enum TableChange {
         replaced: Vec<DataFile>,
     },
     /// Deletes the oldest records. If the last replaced file also has newer records, they move to
-    /// the file `left`.
+    /// the file `remainder`.
     Retire {
         /// The signed statement of which records are deleted.
         retirement: SignedRetirement,
         /// The file with the remaining records of the last replaced file, if any.
-        left: Option<CommittedFile>,
+        remainder: Option<CommittedFile>,
         /// The files that are removed from the table.
         replaced: Vec<DataFile>,
     },
@@ -180,7 +181,7 @@ impl TableChange {
             Self::Append { added, .. } | Self::Merge { added, .. } | Self::Erase { added, .. } => {
                 Some(added)
             }
-            Self::Retire { left, .. } => left.as_ref(),
+            Self::Retire { remainder, .. } => remainder.as_ref(),
             Self::Columns { .. } => None,
         }
     }
@@ -381,11 +382,11 @@ impl RecordsTable {
         millis: i64,
     ) -> Vec<Value> {
         match change {
-            TableChange::Append { added, position, sources, served } => {
+            TableChange::Append { added, position, sources, new_environments } => {
                 let mut info = self.build_commit_info("WRITE", checkpoint, millis);
                 info[log::POSITION_FIELD] = position.to_json(Some(sources));
-                if !served.is_empty() || self.log.environments.is_none() {
-                    info[log::ENVIRONMENTS_FIELD] = json!(served);
+                if !new_environments.is_empty() || self.log.environments.is_none() {
+                    info[log::ENVIRONMENTS_FIELD] = json!(new_environments);
                 }
                 let mut actions = vec![json!({ "commitInfo": info })];
                 for (source, head) in
@@ -407,15 +408,18 @@ impl RecordsTable {
                 actions.push(actions::build_add_action(added, millis, false));
                 actions
             }
-            TableChange::Retire { retirement, left, replaced } => {
+            TableChange::Retire { retirement, remainder, replaced } => {
                 let mut info = self.build_commit_info("DELETE", checkpoint, millis);
                 info[log::RETENTION_PROOF_FIELD] = hex::encode(retirement.to_bytes()).into();
                 let mut actions = vec![json!({ "commitInfo": info })];
                 actions.extend(
                     replaced.iter().map(|file| actions::build_remove_action(file, millis, true)),
                 );
-                actions
-                    .extend(left.iter().map(|left| actions::build_add_action(left, millis, true)));
+                actions.extend(
+                    remainder
+                        .iter()
+                        .map(|remainder| actions::build_add_action(remainder, millis, true)),
+                );
                 actions
             }
             TableChange::Erase { erasure, added, replaced } => {

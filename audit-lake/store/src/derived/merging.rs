@@ -57,8 +57,9 @@ pub(super) fn merge_parts_if_due(
     };
     let files = DerivedTable::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
     let first = run.first_mut();
-    let (before, aside) = first.map(|part| (part.before.take(), part.aside)).unwrap_or_default();
-    derived.parts.push(DerivedPart { steps, newest, before, aside, files });
+    let (open_at_start, set_aside_count) =
+        first.map(|part| (part.open_at_start.take(), part.set_aside_count)).unwrap_or_default();
+    derived.parts.push(DerivedPart { steps, newest, open_at_start, set_aside_count, files });
     derived.parts.extend(later);
     Ok(run.iter().flat_map(DerivedPart::all_files).cloned().collect())
 }
@@ -104,7 +105,9 @@ fn open_batch_reader(
     Ok((
         schema,
         builder
-            .with_batch_size(usize::try_from(rows).unwrap_or(1).min(file.long.max_batch_rows()))
+            .with_batch_size(
+                usize::try_from(rows).unwrap_or(1).min(file.long_values.max_batch_rows()),
+            )
             .build()?,
     ))
 }

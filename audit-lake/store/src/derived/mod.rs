@@ -105,8 +105,8 @@ pub struct DerivedFile {
     /// The number of rows in the file.
     pub rows: u64,
     /// The sizes of the file's long values.
-    #[serde(default, skip_serializing_if = "LongValueSizes::is_empty")]
-    pub long: LongValueSizes,
+    #[serde(rename = "long", default, skip_serializing_if = "LongValueSizes::is_empty")]
+    pub long_values: LongValueSizes,
 }
 
 /// The derived files for a contiguous range of records.
@@ -118,10 +118,11 @@ pub struct DerivedPart {
     /// The receive time of its newest record, in microseconds of Unix time.
     pub(crate) newest: i64,
     /// The records that were open at its start, or `None` if nothing precedes it.
-    pub(crate) before: Option<DerivedFile>,
+    #[serde(rename = "before")]
+    pub(crate) open_at_start: Option<DerivedFile>,
     /// The number of files that had been set aside at its start.
     #[serde(rename = "aside")]
-    pub(crate) aside: u64,
+    pub(crate) set_aside_count: u64,
     /// A file for each table of [`DerivedTable::OF_PARTS`].
     pub files: BTreeMap<DerivedTable, DerivedFile>,
 }
@@ -133,7 +134,7 @@ impl DerivedPart {
     }
 
     fn all_files(&self) -> impl Iterator<Item = &DerivedFile> {
-        self.files.values().chain(&self.before)
+        self.files.values().chain(&self.open_at_start)
     }
 }
 
@@ -147,7 +148,7 @@ pub struct DerivedManifest {
     pub begin: u64,
     /// The number of files ever set aside, including deleted ones.
     #[serde(rename = "aside")]
-    pub aside: u64,
+    pub set_aside_count: u64,
     /// The derived files, grouped by contiguous range of records.
     pub parts: Vec<DerivedPart>,
     /// The files of open records. Each step reads and replaces the last one; the earlier ones are
@@ -160,7 +161,7 @@ impl Default for DerivedManifest {
         Self {
             projection: tables::definition_hash(),
             begin: 0,
-            aside: 0,
+            set_aside_count: 0,
             parts: Vec::new(),
             open: Vec::new(),
         }
@@ -218,7 +219,8 @@ impl DerivedManifest {
         let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
         let mut files: Vec<DerivedFile> =
             parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
-        let newer = self.aside - self.parts.first().map_or(self.aside, |part| part.aside);
+        let newer = self.set_aside_count
+            - self.parts.first().map_or(self.set_aside_count, |part| part.set_aside_count);
         // The last file holds the currently open records.
         let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
         files.extend(self.open.drain(..self.open.len().saturating_sub(kept)));
@@ -345,12 +347,12 @@ pub fn derive_next_part(
         }
         return Ok(false);
     };
-    let before = derived.open.pop();
-    let records = match &before {
+    let open_at_start = derived.open.pop();
+    let records = match &open_at_start {
         Some(open) => read_open_records_or_reset(&directory, open)?,
         None => Vec::new(),
     };
-    let open = OpenRecords { records, has_set_aside: derived.aside > 0 };
+    let open = OpenRecords { records, has_set_aside: derived.set_aside_count > 0 };
     let DerivedRows { parts, open, is_set_aside, newest } = derive(lake, files, from..end, open)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
@@ -361,14 +363,14 @@ pub fn derive_next_part(
     derived.parts.push(DerivedPart {
         steps: vec![end],
         newest,
-        before,
-        aside: derived.aside,
+        open_at_start,
+        set_aside_count: derived.set_aside_count,
         files,
     });
     let schema = open.schema();
     derived.open.push(put((DerivedTable::Open, open))?.1);
     if is_set_aside {
-        derived.aside += 1;
+        derived.set_aside_count += 1;
         derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
     }
     replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
@@ -421,8 +423,8 @@ fn write_batches(
     let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
     let path = directory.join(&name);
     match data_files::write_batches(&path, schema, rows, parts) {
-        Ok(WrittenFile { size_bytes, sha256, long_values: long, .. }) => {
-            Ok(DerivedFile { path: name, size_bytes, sha256, rows, long })
+        Ok(WrittenFile { size_bytes, sha256, long_values, .. }) => {
+            Ok(DerivedFile { path: name, size_bytes, sha256, rows, long_values })
         }
         Err(error) => {
             // The error that counts is the first one.
@@ -491,7 +493,8 @@ fn unreferenced_files(
 /// Returns the records that were open where the derived tables begin.
 pub fn initial_open_records(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
     let derived = manifest_or_empty(lake, key);
-    let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
+    let before =
+        derived.parts.first().map_or(derived.open.last(), |part| part.open_at_start.as_ref());
     before
         .map_or(Ok(Vec::new()), |before| read_open_records_or_reset(&lake.join(DIRECTORY), before))
 }
@@ -513,9 +516,11 @@ pub fn truncate_tables_from_index(
         }
         (Some(first), Some(next)) => {
             // Restore the open files as they were when the next part was built.
-            derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
-            derived.open.extend(next.before);
-            derived.aside = next.aside;
+            derived.open.truncate(
+                usize::try_from(next.set_aside_count - first.set_aside_count).unwrap_or(usize::MAX),
+            );
+            derived.open.extend(next.open_at_start);
+            derived.set_aside_count = next.set_aside_count;
         }
         (Some(_), None) => {}
     }

@@ -173,7 +173,7 @@ impl IngestPort for IngestHandle {
 struct ValidatedBatch {
     /// The source's chain head after these records.
     head: ChainState,
-    fresh: Vec<ChainedRecord>,
+    new_records: Vec<ChainedRecord>,
     records: Vec<Record>,
 }
 
@@ -194,7 +194,7 @@ pub struct IngestWriter {
     staged: LakePosition,
     rows: Vec<RecordRow>,
     rows_bytes: StagedBytes,
-    waiting: Vec<(oneshot::Sender<Result<AckedSeq, IngestError>>, AckedSeq)>,
+    pending_acks: Vec<(oneshot::Sender<Result<AckedSeq, IngestError>>, AckedSeq)>,
     commit_at: Option<Instant>,
     checkpoint_at: Option<Instant>,
 }
@@ -245,7 +245,7 @@ pub fn create_writer(
         received_at: parts.received_at,
         rows: Vec::new(),
         rows_bytes: StagedBytes::default(),
-        waiting: Vec::new(),
+        pending_acks: Vec::new(),
         commit_at: None,
         checkpoint_at: unsealed.then(Instant::now),
     };
@@ -305,7 +305,7 @@ impl IngestWriter {
                 // A sender that went away will ship again.
                 let _gone = reply.send(Err(error));
             }
-            Ok(seq) => self.waiting.push((reply, seq)),
+            Ok(seq) => self.pending_acks.push((reply, seq)),
         }
         if self.rows.is_empty() {
             // Nothing new: all of it is committed already.
@@ -357,8 +357,8 @@ impl IngestWriter {
             Some(record) => Err(IngestError::NotItsEnvironment {
                 source_name: source.to_owned(),
                 seq: record.seq,
-                said: record.body.environment().unwrap_or_default().to_owned(),
-                serves: serves.clone(),
+                claimed: record.body.environment().unwrap_or_default().to_owned(),
+                enrolled: serves.clone(),
             }),
         }
     }
@@ -401,20 +401,21 @@ impl IngestWriter {
         let mut head = self.staged.heads.get(source).copied().unwrap_or_default();
         let known = head.seq;
         let before = framed.len();
-        let fresh: Vec<ChainedRecord> = framed.into_iter().filter(|f| f.seq > known).collect();
-        self.shared.add_to_duplicate_count((before - fresh.len()) as u64);
-        let mut records = Vec::with_capacity(fresh.len());
-        for frame in &fresh {
+        let new_records: Vec<ChainedRecord> =
+            framed.into_iter().filter(|f| f.seq > known).collect();
+        self.shared.add_to_duplicate_count((before - new_records.len()) as u64);
+        let mut records = Vec::with_capacity(new_records.len());
+        for frame in &new_records {
             head.verify_and_advance(frame.as_ref())
                 .map_err(|error| IngestError::Chain { source_name: source.to_owned(), error })?;
             records.push(record_validation::decode_and_validate(source, frame)?);
         }
-        Ok(ValidatedBatch { head, fresh, records })
+        Ok(ValidatedBatch { head, new_records, records })
     }
 
     fn stage_batch(&mut self, source: &str, batch: ValidatedBatch) -> AckedSeq {
-        let ValidatedBatch { head, fresh, records } = batch;
-        if !fresh.is_empty() {
+        let ValidatedBatch { head, new_records, records } = batch;
+        if !new_records.is_empty() {
             self.staged.heads.insert(source.to_owned(), head);
         }
         if !source.starts_with(LAKE_PREFIX)
@@ -422,8 +423,8 @@ impl IngestWriter {
         {
             self.retention.clock_mut().observe_source_time(newest);
         }
-        self.rows_bytes.add(source, fresh.iter().map(|frame| frame.bytes.len()).sum());
-        for (frame, record) in fresh.into_iter().zip(&records) {
+        self.rows_bytes.add(source, new_records.iter().map(|frame| frame.bytes.len()).sum());
+        for (frame, record) in new_records.into_iter().zip(&records) {
             let index = self.staged.frontier.size();
             self.staged.frontier.push(merkle::leaf_hash(&frame.bytes));
             let at = ChainState { seq: frame.seq, chain: frame.chain };
@@ -465,9 +466,9 @@ impl IngestWriter {
         let moved =
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
         let sources = moved.map(|(name, _)| name.clone()).collect();
-        let (position, served) =
+        let (position, new_environments) =
             (self.staged.clone(), self.sources.uncommitted_environments().clone());
-        self.commit_change(TableChange::Append { added, position, sources, served })?;
+        self.commit_change(TableChange::Append { added, position, sources, new_environments })?;
         self.sources.mark_environments_committed();
         Ok(())
     }
@@ -559,7 +560,7 @@ impl IngestWriter {
     }
 
     fn reply_to_waiters(&mut self, result: &Result<(), IngestError>) {
-        for (reply, seq) in self.waiting.drain(..) {
+        for (reply, seq) in self.pending_acks.drain(..) {
             let _gone = reply.send(result.clone().map(|()| seq));
         }
     }

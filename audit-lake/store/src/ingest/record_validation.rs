@@ -66,8 +66,8 @@ pub(crate) fn decode_and_validate(
     Err(IngestError::Mislabelled {
         source_name: source.to_owned(),
         seq: frame.seq,
-        said_source: record.source,
-        said_seq: record.seq,
+        claimed_source: record.source,
+        claimed_seq: record.seq,
     })
 }
 

@@ -14,7 +14,7 @@ const RECENT_RECORDS_MAX: usize = 2_048;
 #[derive(Debug, Default)]
 struct CachedSource {
     /// The chain states of its most recent records, in order.
-    recent: VecDeque<ChainState>,
+    recent_states: VecDeque<ChainState>,
     /// The environments for which it has written records.
     environments: BTreeSet<String>,
 }
@@ -64,10 +64,10 @@ impl SourceCache {
             self.sources.insert(source.to_owned(), CachedSource::default());
         }
         let Some(known) = self.sources.get_mut(source) else { return };
-        if known.recent.len() >= RECENT_RECORDS_MAX {
-            known.recent.pop_front();
+        if known.recent_states.len() >= RECENT_RECORDS_MAX {
+            known.recent_states.pop_front();
         }
-        known.recent.push_back(record);
+        known.recent_states.push_back(record);
         if let Some(environment) = environment
             && !known.environments.contains(environment)
         {
@@ -79,7 +79,7 @@ impl SourceCache {
 
     /// Returns the chain hash of a recent record.
     pub(crate) fn chain_hash_at(&self, source: &str, seq: u64) -> Option<ChainHash> {
-        let recent = &self.sources.get(source)?.recent;
+        let recent = &self.sources.get(source)?.recent_states;
         let at = recent.binary_search_by_key(&seq, |record| record.seq).ok()?;
         recent.get(at).map(|record| record.chain)
     }
@@ -93,7 +93,9 @@ impl SourceCache {
     pub(crate) fn roll_back_to(&mut self, heads: &BTreeMap<String, ChainState>) {
         for (source, known) in &mut self.sources {
             let last = heads.get(source).map_or(0, |head| head.seq);
-            known.recent.truncate(known.recent.partition_point(|record| record.seq <= last));
+            known
+                .recent_states
+                .truncate(known.recent_states.partition_point(|record| record.seq <= last));
         }
     }
 }

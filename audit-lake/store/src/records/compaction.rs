@@ -106,7 +106,7 @@ mod tests {
                 path: String::new(),
                 size_bytes: FOOTER_BYTES + bytes / packed_times,
                 record_bytes: Some(bytes),
-                long: crate::records::value_sizes::LongValueSizes::default(),
+                long_values: crate::records::value_sizes::LongValueSizes::default(),
                 schema: columns::VERSION,
             };
             let bytes = |file: &DataFile| file.record_bytes.expect("known");
@@ -175,7 +175,7 @@ mod tests {
                 path: String::new(),
                 size_bytes: 1,
                 record_bytes,
-                long: crate::records::value_sizes::LongValueSizes::default(),
+                long_values: crate::records::value_sizes::LongValueSizes::default(),
                 schema,
             };
             (0..40).map(file).collect::<Vec<_>>()

@@ -83,8 +83,10 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
     let Some(groups) = CopyableRowGroups::open_if_worth_copying(&paths)? else {
         return write(directory, records, read_batches(directory, run));
     };
-    let long_values =
-        run.iter().map(|file| file.long).fold(LongValueSizes::default(), LongValueSizes::combine);
+    let long_values = run
+        .iter()
+        .map(|file| file.long_values)
+        .fold(LongValueSizes::default(), LongValueSizes::combine);
     let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
     create_data_file(directory, records, |path| {
         Ok(WrittenFile { long_values, record_bytes, ..groups.copy_to_file(path)? })
@@ -103,11 +105,18 @@ fn create_data_file(
         Ok(written)
     });
     match written {
-        Ok(WrittenFile { sha256, size_bytes, record_bytes, long_values: long }) => {
+        Ok(WrittenFile { sha256, size_bytes, record_bytes, long_values }) => {
             let record_bytes = Some(record_bytes);
             let schema = columns::VERSION;
-            let file =
-                DataFile { first, count, path: name, size_bytes, record_bytes, long, schema };
+            let file = DataFile {
+                first,
+                count,
+                path: name,
+                size_bytes,
+                record_bytes,
+                long_values,
+                schema,
+            };
             Ok(CommittedFile { file, sha256 })
         }
         Err(error) => {
@@ -280,7 +289,7 @@ pub fn read_batches<'a>(
 pub fn records_per_read_batch(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
     let records = (READ_BATCH_BYTES / each.max(1)).clamp(1, READ_BATCH_RECORDS_MAX);
-    usize::try_from(records).unwrap_or(1).min(file.long.max_batch_rows())
+    usize::try_from(records).unwrap_or(1).min(file.long_values.max_batch_rows())
 }
 
 /// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
@@ -337,7 +346,7 @@ mod tests {
             let CommittedFile { file, sha256 } = merge(directory.path(), &run).expect("merged");
             let all = columns::to_batch(&rows).expect("a batch");
             assert_eq!(
-                (file.long, file.record_bytes),
+                (file.long_values, file.record_bytes),
                 (LongValueSizes::from_batch(&all), Some(300 * record_bytes))
             );
             let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");

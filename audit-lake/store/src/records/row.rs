@@ -167,7 +167,7 @@ pub fn to_bigint(value: u64) -> i64 {
 }
 
 fn describe_source_started(body: &SourceStarted, is_first: bool) -> String {
-    let how = match (is_first, body.clean) {
+    let how = match (is_first, body.was_clean_shutdown) {
         (true, _) => "for the first time",
         (false, true) => "after an orderly stop",
         (false, false) => "after a crash",
@@ -210,7 +210,7 @@ impl RecordRow {
             RecordBody::Question(body) => row.fill_lake_query(body),
             RecordBody::Retention(body) => row.reason = Some(body.to_string()),
             RecordBody::Facts(body) => row.fill_facts(body),
-            RecordBody::ServerSessions(body) => row.fill_database_and_reason(&body.place, body),
+            RecordBody::ServerSessions(body) => row.fill_database_and_reason(&body.database, body),
             RecordBody::ServerRoles(body) => row.fill_database_and_reason(&body.target, body),
         }
         row

@@ -20,7 +20,7 @@ pub struct LongValueSizes {
     bytes: u64,
     /// The size of the longest value, in bytes.
     #[serde(rename = "most")]
-    most: u64,
+    longest_bytes: u64,
 }
 
 impl LongValueSizes {
@@ -32,13 +32,16 @@ impl LongValueSizes {
         let lengths = offsets.flat_map(|offsets| offsets.lengths()).map(|bytes| bytes as u64);
         lengths
             .filter(|bytes| *bytes > SHORT_VALUE_BYTES_MAX)
-            .map(|bytes| Self { bytes, most: bytes })
+            .map(|bytes| Self { bytes, longest_bytes: bytes })
             .fold(Self::default(), Self::combine)
     }
 
     /// Combines these sizes with those of other rows.
     pub fn combine(self, other: Self) -> Self {
-        Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            longest_bytes: self.longest_bytes.max(other.longest_bytes),
+        }
     }
 
     /// Returns the total size of the long values, in bytes.
@@ -54,7 +57,7 @@ impl LongValueSizes {
     /// Returns the largest batch size that is safe for any subset of the rows.
     pub fn max_batch_rows(self) -> usize {
         let rows = (self.bytes > BATCH_LONG_VALUE_BYTES_MAX)
-            .then(|| BATCH_LONG_VALUE_BYTES_MAX / self.most.max(1));
+            .then(|| BATCH_LONG_VALUE_BYTES_MAX / self.longest_bytes.max(1));
         rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
     }
 }
@@ -62,7 +65,7 @@ impl LongValueSizes {
 /// Formats both numbers as the tag in the table's log stores them.
 impl std::fmt::Display for LongValueSizes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.bytes, self.most)
+        write!(f, "{} {}", self.bytes, self.longest_bytes)
     }
 }
 
@@ -71,7 +74,7 @@ impl FromStr for LongValueSizes {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (bytes, most) = text.split_once(' ').unwrap_or_default();
-        Ok(Self { bytes: bytes.parse()?, most: most.parse()? })
+        Ok(Self { bytes: bytes.parse()?, longest_bytes: most.parse()? })
     }
 }
 

@@ -136,7 +136,7 @@ impl RetentionJob {
         let position = advance_position(&self.table, &self.files, self.start_position, end)?;
         let replaced: Vec<DataFile> =
             self.files.iter().take_while(|file| file.first < end).cloned().collect();
-        let left = match replaced.last() {
+        let remainder = match replaced.last() {
             Some(cut) if cut.end_index() > end => {
                 let parts = data_files::read_batches(&self.table, std::slice::from_ref(cut));
                 let rest = parts.filter_map(|part| {
@@ -154,7 +154,7 @@ impl RetentionJob {
             rule: self.rule,
         };
         let retirement = retirement.sign(&self.key);
-        Ok(Some(TableChange::Retire { retirement, left, replaced }))
+        Ok(Some(TableChange::Retire { retirement, remainder, replaced }))
     }
 
     /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The

@@ -86,7 +86,7 @@ impl TrustedCheckpoints {
     ) -> Result<(), VerifyError> {
         let file_error = |source| VerifyError::File { path: path.to_owned(), source };
         let mut expected = checkpoint_bundles::parse_checkpoint_range(&name);
-        for signed in checkpoint_bundles::read_file(path).map_err(file_error)? {
+        for signed in checkpoint_bundles::open_file(path).map_err(file_error)? {
             let signed = match signed {
                 Ok(signed) => signed,
                 Err(error) => {

@@ -105,7 +105,7 @@ impl<'a> DerivedVerifier<'a> {
     ) -> Result<Self, (String, String)> {
         let first = said.parts.first();
         let before = match first {
-            Some(part) => part.before.as_ref(),
+            Some(part) => part.open_at_start.as_ref(),
             None => said.open.last(),
         };
         let open = before.map(|stored| {
@@ -113,7 +113,7 @@ impl<'a> DerivedVerifier<'a> {
                 .map_err(|reason| (stored.path.clone(), reason))
         });
         let open = open.transpose()?.into_iter().collect();
-        let has_set_aside = first.is_some_and(|part| part.aside > 0);
+        let has_set_aside = first.is_some_and(|part| part.set_aside_count > 0);
         Ok(Self { lake, files, from: said.begin, open, has_set_aside })
     }
 
@@ -125,7 +125,7 @@ impl<'a> DerivedVerifier<'a> {
         altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
         // A later verification starts from this file, once the earlier records are deleted.
-        if let (Some(before), Some(expected)) = (&part.before, self.open.last())
+        if let (Some(before), Some(expected)) = (&part.open_at_start, self.open.last())
             && let Err(reason) = compare_file_with_expected_rows(self.lake, before, expected)
         {
             altered(&before.path, reason);

@@ -16,14 +16,14 @@ const HOUR: i64 = 3_600_000_000;
 #[derive(Clone, Copy)]
 struct Ran {
     at: i64,
-    who: &'static str,
+    principal: &'static str,
     on_behalf_of: &'static str,
     kind: StatementKind,
     /// The kinds of the other statements in the same query string.
-    also: &'static [StatementKind],
+    other_kinds: &'static [StatementKind],
     text: &'static str,
     /// The table and column used, and true if the column is masked. `ssn` is personal data.
-    uses: (&'static str, &'static str, bool),
+    column: (&'static str, &'static str, bool),
     rows: u64,
     bytes: u64,
     tag: &'static str,
@@ -33,12 +33,12 @@ struct Ran {
 
 const RAN: Ran = Ran {
     at: TUESDAY + 9 * HOUR,
-    who: "user:dana",
+    principal: "user:dana",
     on_behalf_of: "",
     kind: StatementKind::Select,
-    also: &[],
+    other_kinds: &[],
     text: "SELECT 1",
-    uses: ("customers", "id", false),
+    column: ("customers", "id", false),
     rows: 3,
     bytes: 0,
     tag: "DONE",
@@ -50,37 +50,43 @@ fn statements() -> Vec<Ran> {
     use StatementKind::{Alter, Delete, Drop, Grant, Update};
     let hour = |n: i64| TUESDAY + n * HOUR;
     vec![
-        Ran { text: "SELECT ssn FROM customers", uses: ("customers", "ssn", true), ..RAN },
+        Ran { text: "SELECT ssn FROM customers", column: ("customers", "ssn", true), ..RAN },
         Ran {
-            who: "user:lee",
+            principal: "user:lee",
             text: "SELECT ssn FROM customers",
-            uses: ("customers", "ssn", false),
+            column: ("customers", "ssn", false),
             rows: 5_000,
             ..RAN
         },
-        Ran { who: "agent:bot", on_behalf_of: "user:dana", text: "SELECT id", at: hour(10), ..RAN },
+        Ran {
+            principal: "agent:bot",
+            on_behalf_of: "user:dana",
+            text: "SELECT id",
+            at: hour(10),
+            ..RAN
+        },
         Ran {
             kind: Update,
             text: "UPDATE orders",
-            uses: ("orders", "total", false),
+            column: ("orders", "total", false),
             at: hour(11),
             approval: "apr-1",
             ..RAN
         },
         Ran {
-            who: "user:lee",
+            principal: "user:lee",
             kind: Delete,
             text: "DELETE FROM orders",
-            uses: ("orders", "", false),
+            column: ("orders", "", false),
             at: hour(12),
             rows: 40,
             ..RAN
         },
         Ran {
-            who: "user:lee",
+            principal: "user:lee",
             kind: Alter,
             text: "ALTER TABLE orders",
-            uses: ("orders", "", false),
+            column: ("orders", "", false),
             at: hour(23),
             rows: 0,
             ..RAN
@@ -88,7 +94,7 @@ fn statements() -> Vec<Ran> {
         Ran {
             kind: Drop,
             text: "DROP TABLE orders",
-            uses: ("orders", "", false),
+            column: ("orders", "", false),
             at: hour(13),
             sqlstate: "42501",
             rows: 0,
@@ -101,8 +107,8 @@ fn statements() -> Vec<Ran> {
 
 fn session(ran: &Ran) -> SessionProfile {
     SessionProfile {
-        session: format!("s-{}", ran.who.replace(':', "-")).parse().expect("id"),
-        principal: ran.who.parse().expect("id"),
+        session: format!("s-{}", ran.principal.replace(':', "-")).parse().expect("id"),
+        principal: ran.principal.parse().expect("id"),
         on_behalf_of: ran.on_behalf_of.parse().into_iter().collect(),
         client_address: "10.0.0.7:50000".into(),
         application_name: "psql".into(),
@@ -117,7 +123,7 @@ fn session(ran: &Ran) -> SessionProfile {
 /// refused.
 fn statement(n: usize, ran: &Ran) -> [(i64, RecordBody); 2] {
     let id = format!("st-{n}");
-    let (relation, column, masked) = ran.uses;
+    let (relation, column, masked) = ran.column;
     let tag = (column == "ssn").then(|| "pii.ssn".parse().expect("tag"));
     let columns = if column.is_empty() {
         vec![]
@@ -131,7 +137,7 @@ fn statement(n: usize, ran: &Ran) -> [(i64, RecordBody); 2] {
     let is_refused = ran.sqlstate == "42501";
     let profile = StatementProfile {
         text: TextValue::Clear(ran.text.into()),
-        kinds: std::iter::once(ran.kind).chain(ran.also.iter().copied()).collect(),
+        kinds: std::iter::once(ran.kind).chain(ran.other_kinds.iter().copied()).collect(),
         reads,
         writes,
         functions: vec![],
@@ -210,7 +216,11 @@ async fn lake() -> (Files, Lake) {
 /// Fills `lake` with the records that the expected answers are based on.
 pub async fn fill(lake: &Lake) {
     let mut edge = Source::new("edge-1");
-    let started = SourceStarted { version: "1.0".into(), environment: "prod".into(), clean: false };
+    let started = SourceStarted {
+        version: "1.0".into(),
+        environment: "prod".into(),
+        was_clean_shutdown: false,
+    };
     let refused = ConnectionRefused {
         client_address: "10.0.0.9:50000".into(),
         user: "root".into(),
@@ -230,7 +240,7 @@ pub async fn fill(lake: &Lake) {
     ];
     let all = statements();
     for who in ["user:dana", "user:lee", "agent:bot"] {
-        let ran = all.iter().find(|ran| ran.who == who).expect("one of them");
+        let ran = all.iter().find(|ran| ran.principal == who).expect("one of them");
         let opened = SessionOpened {
             controls: None,
             session: session(ran),
@@ -403,10 +413,10 @@ fn hidden_activity() -> Vec<Ran> {
     let ssn = ("customers", "ssn", false);
     let orders = ("orders", "total", false);
     let fetch = Ran {
-        who: "user:lee",
+        principal: "user:lee",
         kind: Cursor,
         text: "FETCH 900 FROM c",
-        uses: ("", "", false),
+        column: ("", "", false),
         rows: 900,
         at: RAN.at + HOUR,
         ..RAN
@@ -415,66 +425,66 @@ fn hidden_activity() -> Vec<Ran> {
         // Committed, and then something failed in the same text.
         Ran {
             kind: Update,
-            also: &[Transaction, StatementKind::Select],
+            other_kinds: &[Transaction, StatementKind::Select],
             text: "UPDATE orders; COMMIT; SELECT 1/0",
-            uses: orders,
+            column: orders,
             sqlstate: "22012",
             ..RAN
         },
         Ran {
             kind: Delete,
-            also: &[Transaction],
+            other_kinds: &[Transaction],
             text: "BEGIN; DELETE FROM orders; COMMIT; x",
-            uses: orders,
+            column: orders,
             sqlstate: "42601",
             ..RAN
         },
         Ran {
             kind: Update,
             text: "UPDATE orders SET total = 1/0",
-            uses: orders,
+            column: orders,
             sqlstate: "22012",
             ..RAN
         },
         // Whoever hangs up before the end has read it all the same.
         Ran {
             text: "SELECT ssn FROM customers",
-            uses: ssn,
+            column: ssn,
             rows: 0,
             bytes: 3_000_000,
             tag: "",
             ..RAN
         },
-        Ran { text: "SELECT ssn FROM customers LIMIT 3", uses: ssn, ..RAN },
+        Ran { text: "SELECT ssn FROM customers LIMIT 3", column: ssn, ..RAN },
         Ran {
-            who: "user:lee",
+            principal: "user:lee",
             kind: Cursor,
             text: "DECLARE c CURSOR FOR SELECT ssn FROM customers",
-            uses: ssn,
+            column: ssn,
             rows: 0,
             tag: "DECLARE CURSOR",
             ..RAN
         },
         fetch,
         fetch,
-        Ran { who: "agent:bot", text: "FETCH 5000 FROM harmless", rows: 5_000, ..fetch },
+        Ran { principal: "agent:bot", text: "FETCH 5000 FROM harmless", rows: 5_000, ..fetch },
     ]
 }
 
 /// Returns reads disguised by a driver's cursor, or by a harmless statement earlier in the same
 /// query string or session.
 fn disguised_reads() -> Vec<Ran> {
-    let ssn = Ran { uses: ("customers", "ssn", false), ..RAN };
-    let part = Ran { who: "user:kim", text: "SELECT ssn", rows: 600, tag: "", ..ssn };
+    let ssn = Ran { column: ("customers", "ssn", false), ..RAN };
+    let part = Ran { principal: "user:kim", text: "SELECT ssn", rows: 600, tag: "", ..ssn };
     vec![
         part,
         part,
         Ran { text: "SELECT 1; SELECT ssn, 1/n", rows: 1, bytes: 50_000, sqlstate: "22012", ..ssn },
         Ran {
-            who: "user:lee",
+            principal: "user:lee",
             kind: StatementKind::Prepare,
             text: "PREPARE harmless",
-            uses: ("products", "id", false),
+            column: ("products", "id", false),
             rows: 0,
             ..RAN
         },
@@ -523,9 +533,15 @@ async fn deletions_question_omits_the_row_count_of_an_enclosing_select() {
     use StatementKind::{Delete, Merge, Prepare, Select};
     let (_files, lake) = lake_with(&[
         Ran { kind: Delete, text: "DELETE", rows: 40, ..RAN },
-        Ran { kind: Select, also: &[Delete], text: "WITH d AS (DELETE) SELECT", rows: 1, ..RAN },
+        Ran {
+            kind: Select,
+            other_kinds: &[Delete],
+            text: "WITH d AS (DELETE) SELECT",
+            rows: 1,
+            ..RAN
+        },
         Ran { kind: Merge, text: "MERGE THEN DELETE", rows: 7, ..RAN },
-        Ran { kind: Delete, also: &[Prepare], text: "PREPARE", rows: 0, ..RAN },
+        Ran { kind: Delete, other_kinds: &[Prepare], text: "PREPARE", rows: 0, ..RAN },
         Ran { kind: Merge, text: "(redacted)", ..RAN },
         Ran { kind: Merge, text: "MERGE THEN UPDATE", ..RAN },
     ])

@@ -28,7 +28,7 @@ use crate::support::source::{Source, intent, outcome};
 struct Worker {
     running: worker::RunningWorker,
     address: String,
-    _way: AbortOnDropHandle<()>,
+    _relay: AbortOnDropHandle<()>,
 }
 
 impl Worker {
@@ -65,14 +65,14 @@ impl Worker {
                 );
             }
         });
-        Self { running, address, _way: AbortOnDropHandle::new(relay) }
+        Self { running, address, _relay: AbortOnDropHandle::new(relay) }
     }
 }
 
 /// A lake with three workers, and a reference lake with the same records and no workers.
 struct Cluster {
-    spread: Service,
-    alone: Service,
+    distributed: Service,
+    local: Service,
     workers: Vec<Worker>,
     /// The copy of the lake's files that the workers read.
     mounted: Files,
@@ -130,14 +130,14 @@ impl Cluster {
         let running = app::start(config, LakePorts { clock: clock(), sql }).await.expect("started");
         let second = Authority::new();
         second.enrol_lake(other.path());
-        let alone = Service::start_in(second, other, SqlHost::InProcess).await;
-        Self { spread: Service { authority, dir, running }, alone, workers, mounted }
+        let local = Service::start_in(second, other, SqlHost::InProcess).await;
+        Self { distributed: Service { authority, dir, running }, local, workers, mounted }
     }
 
     /// Deletes the lake's own derived files, so that any result from those tables must come from
     /// the workers.
     fn delete_local_derived(&self) {
-        for file in list_files(&self.spread.dir.path().join("tables/derived"), "parquet") {
+        for file in list_files(&self.distributed.dir.path().join("tables/derived"), "parquet") {
             std::fs::remove_file(file).expect("removed");
         }
     }
@@ -147,13 +147,13 @@ impl Cluster {
         let records = self.mounted.lake().join("records");
         assert!(!parquet_files(&self.mounted.lake()).is_empty());
         std::fs::remove_dir_all(&records).expect("removed");
-        let own = self.spread.dir.path().join("tables/records");
+        let own = self.distributed.dir.path().join("tables/records");
         std::os::unix::fs::symlink(own, records).expect("linked");
     }
 
     async fn assert_same_rows(&self, who: &str, sql: &str) -> Vec<String> {
         let (spread, alone) =
-            tokio::join!(self.spread.query_as(who, sql), self.alone.query_as(who, sql));
+            tokio::join!(self.distributed.query_as(who, sql), self.local.query_as(who, sql));
         let sorted = |answer: Result<Vec<String>, String>| {
             let mut rows = answer.unwrap_or_else(|error| panic!("{sql}: {error}"));
             if !sql.contains("ORDER BY seq DESC") {
@@ -208,7 +208,7 @@ async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
         let state = async |lake: &Service| {
             lake.query_as("user:erin", sql).await.expect_err(sql)[..5].to_owned()
         };
-        assert_eq!(state(&cluster.spread).await, state(&cluster.alone).await, "{sql}");
+        assert_eq!(state(&cluster.distributed).await, state(&cluster.local).await, "{sql}");
     }
     // What workers do not have the lake answers itself.
     cluster
@@ -216,7 +216,11 @@ async fn workers_have_the_same_limits_and_errors_as_a_single_lake() {
         .await;
     cluster.delete_local_derived();
     cluster.assert_same_rows("user:erin", BY_PERSON).await;
-    cluster.spread.query_as("user:dana", BY_PERSON).await.expect_err("workers are for auditors");
+    cluster
+        .distributed
+        .query_as("user:dana", BY_PERSON)
+        .await
+        .expect_err("workers are for auditors");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -230,8 +234,8 @@ async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
 
     // More than all buffers on the way hold.
     let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
-    let token = cluster.spread.authority.token("user:erin", 60);
-    let client = cluster.spread.connect("erin", &token).await.expect("connected");
+    let token = cluster.distributed.authority.token("user:erin", 60);
+    let client = cluster.distributed.connect("erin", &token).await.expect("connected");
     let mut rows = Box::pin(client.simple_query_raw(long).await.expect("begun"));
     assert_eq!(rows.by_ref().take(10).try_collect::<Vec<_>>().await.expect("the first").len(), 10);
     cluster.workers.clear();
@@ -239,10 +243,14 @@ async fn queries_fail_over_from_a_lost_worker_unless_already_streaming() {
     let said = error.as_db_error().expect("an error of the lake").message();
     assert!(said.contains("worker 127.0.0.1:") && said.contains("was lost"), "{said}");
 
-    cluster.spread.query_as("user:erin", BY_PERSON).await.expect_err("the control: it is blind");
+    cluster
+        .distributed
+        .query_as("user:erin", BY_PERSON)
+        .await
+        .expect_err("the control: it is blind");
     copy_directory(
         &cluster.mounted.lake().join("derived"),
-        &cluster.spread.dir.path().join("tables/derived"),
+        &cluster.distributed.dir.path().join("tables/derived"),
     );
     assert_eq!(cluster.assert_same_rows("user:erin", BY_PERSON).await, all, "the lake alone");
 }
@@ -252,7 +260,7 @@ async fn alone_unfetched_cursor_on_workers_does_not_block_other_queries() {
     let cluster = Cluster::start(2, SqlHost::InProcess).await;
     cluster.sync_worker_files();
     cluster.delete_local_derived();
-    let client = as_erin(&cluster.spread).await;
+    let client = as_erin(&cluster.distributed).await;
     let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
     client
         .batch_execute(&format!("BEGIN; DECLARE c CURSOR FOR {long}; FETCH c"))
@@ -295,7 +303,7 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
     let cluster = Cluster::start(0, SqlHost::InProcess).await;
     cluster.sync_worker_files();
     cluster.delete_local_derived();
-    cluster.spread.query_as("user:erin", BY_PERSON).await.expect_err("none of them is asked");
+    cluster.distributed.query_as("user:erin", BY_PERSON).await.expect_err("none of them is asked");
 
     let mut authority = Authority::new();
     let [own, lake, edge, same_name, unknown, node] =
@@ -303,7 +311,7 @@ async fn only_enrolled_lakes_and_workers_exchange_work() {
             .map(|who| authority.certify(&[&format!("writ://{who}")]));
     authority.enrol("l", &lake, "");
     authority.enrol("e", &edge, "prod");
-    let places = (cluster.spread.dir.path().join("w"), &*cluster.mounted.lake());
+    let places = (cluster.distributed.dir.path().join("w"), &*cluster.mounted.lake());
     let worker = Worker::start(&authority, own, places).await;
     let ask = async |who| {
         let channel = channel_to(&authority, worker.running.address(), who);

@@ -299,7 +299,7 @@ async fn verification_during_ingest_reports_no_false_findings() {
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_removes_the_text_from_the_bucket() {
     let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
-    edge.is_apart = true;
+    edge.detaches_text = true;
     let lake = place.open(&files).await;
     append(&lake, "edge-1", erasure::statements(&mut edge, "lee-1")).await.expect("appended");
     lake.close().await.expect("closed");

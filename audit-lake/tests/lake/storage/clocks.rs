@@ -21,7 +21,7 @@ async fn clock_set_years_ahead_does_not_expire_records() {
     let mut edge = Source::new("edge-1");
     append(&lake, "edge-1", edge.statements(4)).await.expect("appended");
     clocks.go_to_day(2);
-    edge.later_us = 2 * DAY_US;
+    edge.offset_us = 2 * DAY_US;
     wait_until("derived", async || lake.status().underived_records == 0).await;
     clocks.set_wall_day(YEARS);
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
@@ -36,7 +36,7 @@ async fn clock_set_years_ahead_does_not_expire_records() {
     assert!(report.is_intact() && report.retired.is_none(), "{report}");
     // The control: these years have passed.
     clocks.go_to_day(YEARS);
-    edge.later_us = YEARS * DAY_US;
+    edge.offset_us = YEARS * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     wait_until("gone", async || count(&lake).await.parse::<u64>().expect("a number") <= 6).await;
     lake.close().await.expect("closed");

@@ -61,7 +61,7 @@ pub fn files_with_secret(lake: &Path) -> usize {
 /// all but the first part.
 async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
     let (files, mut edge) = (Files::new(), Source::new("edge-1"));
-    edge.is_apart = true;
+    edge.detaches_text = true;
     let lake = open(&files, clocks, None).await;
     for part in 0..3 {
         let framed = match part {
@@ -70,7 +70,7 @@ async fn lake_with_secrets(clocks: &Clocks) -> (Files, Source) {
         };
         append(&lake, "edge-1", framed).await.expect("appended");
         clocks.go_to_day(10 * (part + 1));
-        edge.later_us = 10 * (part + 1) * DAY_US;
+        edge.offset_us = 10 * (part + 1) * DAY_US;
         wait_until("derived", async || lake.status().underived_records == 0).await;
     }
     let framed = [edge.records([outcome("lee-1", None)]), statements(&mut edge, "lee-3")].concat();
@@ -187,7 +187,7 @@ async fn erasure_refuses_a_legal_hold_a_running_lake_or_an_altered_file() {
     refused(&Files::new().config(QUICK), "holds no lake").await;
     let lake = files.open().await;
     refused(&files.config(QUICK), "in use by another lake process").await;
-    edge.is_apart = false;
+    edge.detaches_text = false;
     append(&lake, "edge-1", statements(&mut edge, "lee-old")).await.expect("appended");
     lake.close().await.expect("closed");
     for none in [
@@ -217,7 +217,7 @@ async fn erasure_removes_text_that_remains_only_in_derived_tables() {
     clocks.go_to_day(40);
     wait_until("derived", async || lake.status().underived_records == 0).await;
     clocks.go_to_day(460);
-    edge.later_us = 460 * DAY_US;
+    edge.offset_us = 460 * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     wait_until("gone", async || {
         query(&lake, "SELECT min(lake_index) FROM records").await == ["17"]

@@ -22,20 +22,20 @@ pub const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 /// A machine's wall clock and monotonic clock, both in microseconds since the start of the test.
 #[derive(Clone, Default)]
 pub struct Clocks {
-    shown: Arc<AtomicI64>,
-    lived: Arc<AtomicI64>,
+    wall_us: Arc<AtomicI64>,
+    elapsed_us: Arc<AtomicI64>,
 }
 
 impl Clocks {
     /// Advances both clocks to day `days`.
     pub fn go_to_day(&self, days: i64) {
-        self.lived.store(days * DAY_US, Ordering::SeqCst);
+        self.elapsed_us.store(days * DAY_US, Ordering::SeqCst);
         self.set_wall_day(days);
     }
 
     /// Sets only the wall clock to day `days`.
     pub fn set_wall_day(&self, days: i64) {
-        self.shown.store(days * DAY_US, Ordering::SeqCst);
+        self.wall_us.store(days * DAY_US, Ordering::SeqCst);
     }
 }
 
@@ -54,11 +54,12 @@ pub async fn open_with(
         legal_hold: hold.map(str::to_owned),
         legal_hold_lifted: hold.is_none().then(|| "case 17".to_owned()),
     };
-    let Clocks { shown, lived } = clocks.clone();
-    let lived = move || Duration::from_micros(lived.load(Ordering::SeqCst).unsigned_abs());
-    let uptime = Uptime::new(lived);
+    let Clocks { wall_us, elapsed_us } = clocks.clone();
+    let elapsed_us =
+        move || Duration::from_micros(elapsed_us.load(Ordering::SeqCst).unsigned_abs());
+    let uptime = Uptime::new(elapsed_us);
     let config = StorageConfig { retention, uptime, ..files.config(cadence) };
-    let clock = move || Timestamp(NOW.0 + shown.load(Ordering::SeqCst));
+    let clock = move || Timestamp(NOW.0 + wall_us.load(Ordering::SeqCst));
     Lake::open(&config, Arc::new(clock)).await.expect("opened")
 }
 
@@ -93,12 +94,12 @@ async fn aged_lake(files: &Files, clock: &Clocks) -> (Lake, Source) {
     clock.go_to_day(2);
     wait_until("derived", async || lake.status().underived_records == 0).await;
     clock.go_to_day(300);
-    edge.later_us = 300 * DAY_US;
+    edge.offset_us = 300 * DAY_US;
     let end = edge.records([crate::support::source::outcome("st-long", None)]);
     append(&lake, "edge-1", [end, edge.statements(2)].concat()).await.expect("appended");
     wait_until("derived", async || lake.status().underived_records == 0).await;
     clock.go_to_day(420);
-    edge.later_us = 420 * DAY_US;
+    edge.offset_us = 420 * DAY_US;
     (lake, edge)
 }
 
@@ -171,7 +172,7 @@ async fn legal_hold_survives_restarts_until_explicitly_lifted() {
     lake.close().await.expect("closed");
     assert_eq!(verify_lake(&files).retired, None);
     config.retention.legal_hold_lifted = Some("case 18".into());
-    let now = Timestamp(NOW.0 + clock.shown.load(Ordering::SeqCst));
+    let now = Timestamp(NOW.0 + clock.wall_us.load(Ordering::SeqCst));
     Lake::open(&config, Arc::new(move || now))
         .await
         .expect("lifted")
@@ -212,14 +213,14 @@ async fn retention_deletes_a_small_lake_one_week_at_a_time() {
     let (lake, mut edge) = (open(&files, &clock, None).await, Source::new("edge-1"));
     for day in 0..20 {
         clock.go_to_day(day * 2);
-        edge.later_us = day * 2 * DAY_US;
+        edge.offset_us = day * 2 * DAY_US;
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
         clock.go_to_day(day * 2 + 2);
         wait_until("derived", async || lake.status().underived_records == 0).await;
     }
     // The rule, what makes sure of the clock, and the days of one part.
     clock.go_to_day(400 + 3 + 8);
-    edge.later_us = 411 * DAY_US;
+    edge.offset_us = 411 * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let first = "SELECT min(lake_index) FROM records";
     wait_until("gone", async || query(&lake, first).await == ["8"]).await;

@@ -150,14 +150,14 @@ async fn backdated_receive_times_do_not_make_retention_delete_records() {
     clocks.go_to_day(4);
     wait_until("derived", async || lake.status().underived_records == 0).await;
     clocks.go_to_day(5);
-    edge.later_us = 5 * DAY_US;
+    edge.offset_us = 5 * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("closed");
     assert_eq!(retired(&files).retired, None);
     // The control: they are old by now.
     let lake = open(&files, &clocks, None).await;
     clocks.go_to_day(500);
-    edge.later_us = 500 * DAY_US;
+    edge.offset_us = 500 * DAY_US;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     lake.close().await.expect("closed");
     assert!(retired(&files).retired.is_some());

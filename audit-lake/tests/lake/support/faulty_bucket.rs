@@ -30,7 +30,7 @@ pub struct Unreliable {
     pub objects: Arc<InMemory>,
     /// The fault, and a substring that selects the paths it applies to.
     fault: Mutex<Option<(&'static str, Fault)>>,
-    late: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
+    delayed_puts: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
     /// The number of faults injected.
     pub faults: Mutex<usize>,
 }
@@ -53,7 +53,7 @@ impl ObjectStore for Unreliable {
         let fault = self.fault.lock().filter(|(part, _)| to.as_ref().contains(part));
         let put = |how: PutOptions| self.objects.put_opts(to, bytes.clone(), how);
         let Some((_, fault)) = fault else {
-            let late = std::mem::take(&mut *self.late.lock());
+            let late = std::mem::take(&mut *self.delayed_puts.lock());
             for (to, bytes, how) in late {
                 let _unheard = self.objects.put_opts(&to, bytes, how).await;
             }
@@ -64,7 +64,7 @@ impl ObjectStore for Unreliable {
             Fault::Refused => {}
             Fault::AnswerLost => drop(put(how).await),
             Fault::Twice => return put(how.clone()).await.and(put(how).await),
-            Fault::Late => self.late.lock().push((to.clone(), bytes.clone(), how)),
+            Fault::Late => self.delayed_puts.lock().push((to.clone(), bytes.clone(), how)),
             Fault::Unconditional => return put(PutOptions::default()).await,
         }
         Err(Error::Generic { store: "unreliable", source: "503 Slow Down".into() })

@@ -8,29 +8,34 @@ use writ_model::{Epoch, StatementKind, Timestamp};
 pub struct Source {
     pub name: String,
     /// The offset added to record timestamps, in microseconds.
-    pub later_us: i64,
+    pub offset_us: i64,
     /// True if SQL text and values are stored separately from the hashed record, as current edges
     /// do.
-    pub is_apart: bool,
+    pub detaches_text: bool,
     state: ChainState,
 }
 
 impl Source {
     pub fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), later_us: 0, is_apart: false, state: ChainState::default() }
+        Self {
+            name: name.to_owned(),
+            offset_us: 0,
+            detaches_text: false,
+            state: ChainState::default(),
+        }
     }
 
     /// Returns the next record.
     pub fn next(&mut self, body: RecordBody) -> ChainedRecord {
         let at = 1_700_000_000_000_000 + i64::try_from(self.state.seq + 1).expect("small") * 1_000;
-        self.next_at(at + self.later_us, body)
+        self.next_at(at + self.offset_us, body)
     }
 
     /// Returns the next record, with the timestamp `at`.
     pub fn next_at(&mut self, at: i64, body: RecordBody) -> ChainedRecord {
         let (seq, at) = (self.state.seq + 1, Timestamp(at));
         let record = Record { source: self.name.clone(), seq, at, body };
-        let bytes = if self.is_apart {
+        let bytes = if self.detaches_text {
             record.to_detachable_bytes(rand::random())
         } else {
             record.to_bytes()

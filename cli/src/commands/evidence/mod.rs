@@ -119,8 +119,8 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         organization: export.organization.clone(),
         system: export.system.clone(),
         preparer: export.preparer.clone(),
-        made_at: now,
-        made_by: VERSION.to_owned(),
+        exported_at: now,
+        writ_version: VERSION.to_owned(),
     };
     setup
         .first_invalid_option()

@@ -35,14 +35,14 @@ fn print_working_paper(paper: &WorkingPaper) {
     say!("  decision  {}, {} by {}", row.decision, row.effect, row.rules);
     match &paper.approved {
         None => say!("  approval  none was used"),
-        Some(ApprovalCheck { approval, before, by_others, same_digest }) => {
+        Some(ApprovalCheck { approval, is_prior, is_independent, same_digest }) => {
             let by = approval.approved_by.as_deref().unwrap_or("nobody");
             let same = same_digest.map_or("unknown", yes_or_no);
             say!("  approval  {} by {by}", approval.approval_id);
             say!(
                 "            before it ran: {}; independent approver: {}; ran as approved: {same}",
-                yes_or_no(*before),
-                yes_or_no(*by_others)
+                yes_or_no(*is_prior),
+                yes_or_no(*is_independent)
             );
         }
     }
@@ -52,7 +52,7 @@ fn print_working_paper(paper: &WorkingPaper) {
         (None, Some(at)) => format!("{} rows, {}", row.rows.unwrap_or(0), at.short()),
     };
     say!("  outcome   {ended}");
-    let holds = match (paper.proven, paper.says_proven) {
+    let holds = match (paper.is_proven, paper.is_content_proven) {
         (false, _) => "INVALID",
         (true, true) => "valid",
         (true, false) => "valid, but the record is redacted, so its content is not verified",

@@ -50,7 +50,7 @@ struct TestPrincipal {
 struct PolicyCase {
     name: Option<String>,
     #[serde(rename = "who")]
-    who: PrincipalId,
+    principal: PrincipalId,
     sql: String,
     expect: ExpectedDecision,
     /// A rule that must be among the determining ones.
@@ -209,17 +209,24 @@ fn run_test_file(
     }
     let mut masks: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
     let mut check = |case: &PolicyCase| {
-        if !principals.contains_key(&case.who) {
-            return Err(format!("{} is not in the snapshot; list it under `principals`", case.who));
+        if !principals.contains_key(&case.principal) {
+            return Err(format!(
+                "{} is not in the snapshot; list it under `principals`",
+                case.principal
+            ));
         }
-        let actor = resolve_actor(&principals, &case.who).map_err(|error| error.to_string())?;
+        let actor =
+            resolve_actor(&principals, &case.principal).map_err(|error| error.to_string())?;
         let context = case.context.to_request_context(&actor)?;
-        let masks = masks.entry((case.who.clone(), case.context.clone())).or_default();
+        let masks = masks.entry((case.principal.clone(), case.context.clone())).or_default();
         case.check_expectation(&database.explain(policies, (&actor, &context), masks, &case.sql))
     };
     let result = |case: &PolicyCase| CaseResult {
         file: path.display().to_string(),
-        name: case.name.clone().unwrap_or_else(|| format!("{}: {}", case.who, case.sql.trim())),
+        name: case
+            .name
+            .clone()
+            .unwrap_or_else(|| format!("{}: {}", case.principal, case.sql.trim())),
         failure: check(case).err(),
     };
     Ok(cases.iter().map(result).collect())

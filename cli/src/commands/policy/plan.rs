@@ -144,8 +144,8 @@ impl TrafficReplayer<'_> {
                 facts,
             );
             let with_actors = |context| ReplayInputs {
-                actor_then: actor_then.clone(),
-                actor_now: actor_now.clone(),
+                past_actor: actor_then.clone(),
+                current_actor: actor_now.clone(),
                 context,
             };
             inputs.extend(contexts.into_iter().map(with_actors));

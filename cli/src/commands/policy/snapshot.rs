@@ -104,7 +104,10 @@ impl SchemaSnapshot {
                 (
                     "constraints",
                     debug_string_set(code.keys.iter().map(|it| {
-                        writ_model::implicit_code::RelationConstraint { along: 0, ..it.clone() }
+                        writ_model::implicit_code::RelationConstraint {
+                            cascade_rows: 0,
+                            ..it.clone()
+                        }
                     })),
                 ),
                 (

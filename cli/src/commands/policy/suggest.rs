@@ -49,7 +49,7 @@ impl SuggestedRule {
         add("kinds", facts.kinds.iter().map(|it| it.as_str()).collect());
         add("written", facts.writes.iter().map(|it| it.name.as_str()).collect());
         add("defines", facts.defines.iter().map(String::as_str).collect());
-        add("objects", facts.defined.kinds.iter().map(String::as_str).collect());
+        add("objects", facts.ddl.kinds.iter().map(String::as_str).collect());
         add(
             "schemas",
             facts.reads.iter().chain(&facts.writes).map(|it| it.schema.as_str()).collect(),
@@ -171,7 +171,7 @@ fn suggest_rules(
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
     for group in traffic.groups.iter().filter(|it| it.column_text("decision") != "deny") {
         let creates = |facts: &StatementFacts| {
-            facts.kinds.contains(&StatementKind::Create) && facts.defined.kinds.contains("schema")
+            facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
         };
         if traffic.facts_for_group(group).is_some_and(|(facts, _)| creates(facts)) {
             let here = all.iter_mut().filter(|(key, _)| {

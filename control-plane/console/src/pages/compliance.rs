@@ -191,7 +191,7 @@ fn render_conclusion(
                     }
                 }
             }
-            @for doubt in &pack.results.doubts { p.notice.bad { strong { "Do not rely on these results. " } (Message(doubt)) } }
+            @for doubt in &pack.results.mismatches { p.notice.bad { strong { "Do not rely on these results. " } (Message(doubt)) } }
             @if !pack.results.incomplete.is_empty() {
                 .notice.warning { strong { "Completeness" } ul { @for gap in &pack.results.incomplete { li { (Message(gap)) } } } }
             }
@@ -228,10 +228,10 @@ fn control_status_from_tests(tests: &[Option<&TestOutcome>]) -> (Tone, &'static 
 fn render_controls(framework: Framework, pack: &EvidencePack) -> Markup {
     let catalog = framework.controls();
     let elsewhere = html! {
-        @for it in &catalog.not_shown { tr { th scope="row" { (it.id) } td.wide { (it.why) } td.wide { (it.elsewhere) } } }
+        @for it in &catalog.not_shown { tr { th scope="row" { (it.id) } td.wide { (it.reason) } td.wide { (it.other_system) } } }
     };
     html! {
-        section.card.list aria-label="Controls" { @for it in &catalog.shown { (render_control(it, pack)) } }
+        section.card.list aria-label="Controls" { @for it in &catalog.covered { (render_control(it, pack)) } }
         details.card {
             summary { (pluralize(catalog.not_shown.len() as u64, "control")) " need evidence from other systems" }
             (view::table("Controls outside Writ", &["Control", "Subject", "Evidence"], &elsewhere))

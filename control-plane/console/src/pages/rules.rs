@@ -34,7 +34,7 @@ struct RuleUsage {
     denied: usize,
     approved: usize,
     /// The time from each decided request to its decision, in microseconds.
-    waits: Vec<i64>,
+    waits_us: Vec<i64>,
 }
 
 impl RuleUsage {
@@ -44,12 +44,12 @@ impl RuleUsage {
         self.approved += usize::from(granted_at.is_some());
         self.denied += usize::from(is_denied);
         let decided_at = granted_at.or(request.time("last_event_at").filter(|_| is_denied));
-        self.waits
+        self.waits_us
             .extend(decided_at.zip(request.time("time")).map(|(decided, asked)| decided - asked));
     }
 
     fn median_wait(&self) -> Option<i64> {
-        let mut waits = self.waits.clone();
+        let mut waits = self.waits_us.clone();
         waits.sort_unstable();
         waits.get(waits.len() / 2).copied()
     }

@@ -138,8 +138,8 @@ pub(super) fn base_request_without_sql(
         rules: vec![rule],
         epoch: state.epoch,
         binding_digest,
-        joint_digest: None,
-        ahead: None,
+        merge_digest: None,
+        pre_approval: None,
         step_up: terms.step_up,
         table_rows: None,
         objects: Vec::new(),
@@ -211,7 +211,7 @@ pub(super) fn decide_request(
         id: id.clone(),
         edge,
         request,
-        involved: Vec::new(),
+        excluded_voters: Vec::new(),
         expires_at,
     };
     Ok([requested].into_iter().chain(started).collect())

@@ -78,11 +78,11 @@ pub struct ApprovalRequest {
     /// Like `binding_digest`, but without the session. Requests with equal digests may be merged. A
     /// request with `None` is never merged.
     #[serde(rename = "joint_digest", default, skip_serializing_if = "Option::is_none")]
-    pub joint_digest: Option<JointDigest>,
+    pub merge_digest: Option<JointDigest>,
     /// For a pre-approval, the statements that may run once it is granted. No session waits for
     /// such a request.
     #[serde(rename = "ahead", default, skip_serializing_if = "Option::is_none")]
-    pub ahead: Option<Box<PreApproval>>,
+    pub pre_approval: Option<Box<PreApproval>>,
     /// True if each approver must log in at the identity provider after the request was made.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub step_up: bool,
@@ -234,12 +234,13 @@ pub struct Approval {
     /// The sessions that wait or waited for this approval, in request order. Only a session's own
     /// edge may use or cancel its grant.
     #[serde(rename = "seats")]
-    pub seats: WaiterList,
+    pub waiters: WaiterList,
     /// The follow-up request that took over the sessions which a voter had not seen.
     pub follow_up: Option<ApprovalId>,
     /// The principals that the requester acts for, according to the control plane or the edge. None
     /// of them may vote (C4).
-    pub involved: Vec<PrincipalId>,
+    #[serde(rename = "involved")]
+    pub excluded_voters: Vec<PrincipalId>,
     /// The current status.
     pub status: ApprovalStatus,
     /// Votes in order.
@@ -265,6 +266,6 @@ impl Approval {
     /// Returns the sessions whose statements are still running under this approval, as reported by
     /// their edges.
     pub fn running_sessions(&self) -> impl Iterator<Item = &Waiter> {
-        self.seats.iter().filter(|seat| seat.runs)
+        self.waiters.iter().filter(|seat| seat.runs)
     }
 }

@@ -158,7 +158,7 @@ fn prepend_grant_use_events(
         id: id.clone(),
         binding_digest: needed.digest,
         key: id.to_string(),
-        end_is_told: false,
+        reports_finish: false,
     };
     // Otherwise they would show a wrong diff, and could be used after a rollback.
     let is_outdated = |it: &&Approval| {
@@ -217,7 +217,7 @@ pub(super) fn decide_request(
         id: id.clone(),
         edge,
         request,
-        involved: Vec::new(),
+        excluded_voters: Vec::new(),
         expires_at,
     }])
 }

@@ -57,11 +57,11 @@ pub(crate) fn decide(
         ApprovalCommand::RequestApproval { id, request } => {
             request_approval(state, actor, at, id, request)
         }
-        ApprovalCommand::RunOfChange { change, place, places_after, request } => {
+        ApprovalCommand::RunOfChange { change, position: place, following_count, request } => {
             let (edge, _) = require_environment_edge(state, actor, request)?;
             check_request(request)?;
             let position =
-                ChangePosition { change, number: *place, following_count: *places_after };
+                ChangePosition { change, number: *place, following_count: *following_count };
             pre_approval::claim_pre_approved_statement(state, at, edge, &position, request)
         }
         ApprovalCommand::Vote {
@@ -84,8 +84,8 @@ pub(crate) fn decide(
         ApprovalCommand::Confirm { id, authenticated_at } => {
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
         }
-        ApprovalCommand::UseGrant { id, key, binding_digest, end_is_told } => {
-            let used = GrantUsage { id, key, binding_digest, reports_finish: *end_is_told };
+        ApprovalCommand::UseGrant { id, key, binding_digest, reports_finish } => {
+            let used = GrantUsage { id, key, binding_digest, reports_finish: *reports_finish };
             use_grant(state, actor, at, &used)
         }
         ApprovalCommand::FinishApproval { id, key } => {
@@ -128,7 +128,7 @@ fn require_environment_edge<'s, 'a>(
     }
     Err(Refusal::Forbidden {
         actor: actor.to_string(),
-        needs: format!("environment {}", request.environment),
+        required: format!("environment {}", request.environment),
     })
 }
 
@@ -142,7 +142,7 @@ fn request_approval(
     let (edge, _) = require_environment_edge(state, actor, request)?;
     let who = WaitingSession::from_request(edge, request);
     if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
-        if join::is_same_request(&known.request, &seat.who, request) {
+        if join::is_same_request(&known.request, &seat.session, request) {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -172,7 +172,7 @@ fn request_approval(
     }
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
-    let expires = match &request.ahead {
+    let expires = match &request.pre_approval {
         Some(_) => PRE_APPROVAL_TIMEOUT,
         None => DurationMs(request.expires.0.min(APPROVAL_TIMEOUT_MAX.0)),
     };
@@ -190,7 +190,7 @@ fn request_approval(
         id: id.clone(),
         edge: edge.clone(),
         request,
-        involved: involved.into_iter().collect(),
+        excluded_voters: involved.into_iter().collect(),
         expires_at: at.plus(expires),
     }])
 }
@@ -206,11 +206,13 @@ pub(super) fn check_pending_limits(
     let (mut all, mut own, mut here) = (0, 0, 0);
     for approval in state.approvals.values().filter(|a| a.status == ApprovalStatus::Pending) {
         all += 1;
-        let theirs = approval.request.principal == *person || approval.involved.contains(person);
+        let theirs =
+            approval.request.principal == *person || approval.excluded_voters.contains(person);
         // Count per environment: a compromised edge could file requests in any user's name.
         own += usize::from(theirs && approval.request.environment == *environment);
-        here +=
-            usize::from(approval.seats.iter().next().is_some_and(|seat| seat.who.edge == *edge));
+        here += usize::from(
+            approval.waiters.iter().next().is_some_and(|seat| seat.session.edge == *edge),
+        );
     }
     if own >= PENDING_PER_USER_MAX {
         return Err(Refusal::Conflict(format!(
@@ -252,7 +254,7 @@ fn decide_approve_vote(
     // request.
     let seen = join::count_sessions_covered_by_vote(approval, ballot.sessions)?;
     let mut events = join::move_uncovered_sessions(state, approval, seen, ballot.follow_up)?;
-    let covered = seen.min(approval.seats.count_with_status(ApprovalStatus::Pending));
+    let covered = seen.min(approval.waiters.count_with_status(ApprovalStatus::Pending));
     let vote = Vote {
         approver: approver.clone(),
         approve: true,
@@ -290,7 +292,7 @@ pub(super) fn grant_events(
     at: Timestamp,
 ) -> Result<Vec<Event>, Refusal> {
     let (id, request) = (&approval.id, &approval.request);
-    let usable = match (&request.template, &request.access, &request.ahead) {
+    let usable = match (&request.template, &request.access, &request.pre_approval) {
         (Some(template), ..) => template.lifetime,
         (_, Some(access), _) => access.duration,
         (.., Some(_)) => AHEAD_USABLE,
@@ -386,12 +388,12 @@ fn use_grant(
     if approval.expires_at <= at {
         return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
     }
-    if seat.who.binding_digest != *used.binding_digest {
+    if seat.session.binding_digest != *used.binding_digest {
         let why = "the statement, its session or the basis of the decision has changed";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
-    if approval.request.ahead.is_some()
-        && seat.who.place.is_none()
+    if approval.request.pre_approval.is_some()
+        && seat.session.position.is_none()
         && (approval.request.template.is_some() || !approval.used_statement_positions().is_empty())
     {
         let why = "the change is already running in another session";
@@ -408,8 +410,8 @@ fn use_grant(
     Ok(vec![Event::ApprovalUsed {
         id: approval.id.clone(),
         binding_digest: *used.binding_digest,
-        key: seat.who.idempotency_key.clone(),
-        end_is_told: used.reports_finish,
+        key: seat.session.idempotency_key.clone(),
+        reports_finish: used.reports_finish,
     }])
 }
 
@@ -424,14 +426,14 @@ fn finish_statements(
     let (edge, _) = require_edge_caller(state, actor)?;
     let finished = |approval: &Approval, seat: &Waiter| Event::ApprovalFinished {
         id: approval.id.clone(),
-        key: seat.who.idempotency_key.clone(),
+        key: seat.session.idempotency_key.clone(),
     };
     if let Some(id) = id {
         let approval = find_approval(state, id)?;
         let seat = require_waiter_of_calling_edge(state, actor, approval, key)?;
         return Ok(seat.runs.then(|| finished(approval, seat)).into_iter().collect());
     }
-    let ran = |seat: &&Waiter| seat.runs && seat.who.edge == *edge;
+    let ran = |seat: &&Waiter| seat.runs && seat.session.edge == *edge;
     let of = |a| Approval::running_sessions(a).filter(ran).map(move |seat| finished(a, seat));
     Ok(state.approvals.values().flat_map(of).collect())
 }
@@ -452,10 +454,10 @@ fn withdraw_waiting_session(
         return Ok(Vec::new());
     }
     let (id, reason) = (id.clone(), reason.to_owned());
-    if approval.seats.pending_or_granted_count() > 1
-        || approval.seats.count_with_status(ApprovalStatus::Used) > 0
+    if approval.waiters.pending_or_granted_count() > 1
+        || approval.waiters.count_with_status(ApprovalStatus::Used) > 0
     {
-        let WaitingSession { edge, idempotency_key: key, .. } = seat.who.clone();
+        let WaitingSession { edge, idempotency_key: key, .. } = seat.session.clone();
         return Ok(vec![Event::ApprovalLeft { id, edge, key, reason }]);
     }
     Ok(vec![Event::ApprovalCancelled { id, reason }])
@@ -476,7 +478,7 @@ fn revoke(
     groups.sort_unstable();
     groups.dedup();
     // A requester may revoke their own pre-approval, access or change, because there is no session to cancel it.
-    let own = (approval.request.ahead.is_some() || !approval.request.has_statement())
+    let own = (approval.request.pre_approval.is_some() || !approval.request.has_statement())
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
         require_group_member(state, actor, &groups)?;
@@ -510,7 +512,7 @@ pub(super) fn find_approval<'s>(
     id: &ApprovalId,
 ) -> Result<&'s Approval, Refusal> {
     state.approvals.get(id).ok_or_else(|| Refusal::NotFound {
-        what: "approval",
+        kind: "approval",
         name: id.to_string(),
         list: "writ approvals list --all",
     })
@@ -525,9 +527,12 @@ fn require_waiter_of_calling_edge<'s>(
     key: &str,
 ) -> Result<&'s Waiter, Refusal> {
     let (edge, _) = require_edge_caller(state, actor)?;
-    approval.seats.find(edge, key).ok_or_else(|| Refusal::Forbidden {
+    approval.waiters.find(edge, key).ok_or_else(|| Refusal::Forbidden {
         actor: actor.to_string(),
-        needs: format!("approval {}: an edge may act only for its own sessions in it", approval.id),
+        required: format!(
+            "approval {}: an edge may act only for its own sessions in it",
+            approval.id
+        ),
     })
 }
 
@@ -550,5 +555,10 @@ fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal 
         "" => String::new(),
         reason => format!(" ({reason})"),
     };
-    Refusal::ApprovalState { id: approval.id.to_string(), status: status.as_str(), why, next }
+    Refusal::ApprovalState {
+        id: approval.id.to_string(),
+        status: status.as_str(),
+        reason: why,
+        next,
+    }
 }

@@ -226,7 +226,7 @@ fn decide_request(
         id: id.clone(),
         edge,
         request,
-        involved: Vec::new(),
+        excluded_voters: Vec::new(),
         expires_at,
     }])
 }
@@ -287,7 +287,7 @@ fn decide_start(
             id: id.clone(),
             binding_digest: request.binding_digest,
             key: String::new(),
-            end_is_told: false,
+            reports_finish: false,
         },
         Event::DeploymentStarted { id: id.clone(), until, summary },
         Event::TokenIssued { token },

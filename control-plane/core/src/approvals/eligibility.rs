@@ -136,7 +136,7 @@ fn check_approver_eligible(
         return no("it needs a confirmation and no approval");
     }
     if !state.is_member(id, &groups) {
-        return Err(Refusal::Forbidden { actor: id.to_string(), needs: groups.join(" or ") });
+        return Err(Refusal::Forbidden { actor: id.to_string(), required: groups.join(" or ") });
     }
     Ok(())
 }
@@ -159,7 +159,7 @@ fn check_not_requester(
         });
     }
     let requester_chain = state.resolve_requester(request, at).map(|a| a.chain).unwrap_or_default();
-    let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
+    let mut behind = approval.excluded_voters.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.is_or_acts_for(involved)) {
         return no(match approval.is_unconfirmed() {
             _ if request.is_for_observe_mode() => {
@@ -171,7 +171,7 @@ fn check_not_requester(
             false => "the statement runs on their behalf",
         });
     }
-    let requesters = || [&request.principal].into_iter().chain(&approval.involved);
+    let requesters = || [&request.principal].into_iter().chain(&approval.excluded_voters);
     let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
     if people.any(|other| state.are_likely_same_user(id, other)) {
         return no(

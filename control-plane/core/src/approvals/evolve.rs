@@ -17,7 +17,8 @@ pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
 pub const ENDED_WAITERS_KEPT_MAX: usize = 20_000;
 
 pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::ApprovalRequested { id, edge, request, involved, expires_at } = &envelope.event
+    let Event::ApprovalRequested { id, edge, request, excluded_voters, expires_at } =
+        &envelope.event
     else {
         return;
     };
@@ -25,9 +26,9 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
     let mut approval = Approval {
         id: id.clone(),
         request: (**request).clone(),
-        seats: WaiterList::default(),
+        waiters: WaiterList::default(),
         follow_up: None,
-        involved: involved.clone(),
+        excluded_voters: excluded_voters.clone(),
         status: ApprovalStatus::Pending,
         votes: Vec::new(),
         requested_at: envelope.at,
@@ -38,7 +39,9 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
         applied: None,
     };
     if request.has_statement() {
-        approval.seats.push(Waiter::new(WaitingSession::from_request(edge, request), envelope.at));
+        approval
+            .waiters
+            .push(Waiter::new(WaitingSession::from_request(edge, request), envelope.at));
     }
     state.approvals.insert(id.clone(), approval);
 }
@@ -53,13 +56,13 @@ pub(crate) fn apply_sessions_moved(
 ) {
     let first = usize::try_from(first_seat).unwrap_or(usize::MAX);
     let Some(from) = state.approvals.get_mut(id) else { return };
-    let seats = from.seats.take_pending_from(first);
+    let seats = from.waiters.take_pending_from(first);
     from.follow_up = Some(to.clone());
     let Some(follow_up) = state.approvals.get_mut(to) else { return };
     if let Some(seat) = seats.iter().next() {
-        follow_up.requested_at = seat.asked_at;
+        follow_up.requested_at = seat.requested_at;
     }
-    follow_up.seats = seats;
+    follow_up.waiters = seats;
 }
 
 /// Returns the approval, if the state still retains it.
@@ -75,21 +78,21 @@ pub(crate) fn apply_session_joined(
 ) {
     let Some(approval) = approval_mut(state, id) else { return };
     let mut seat = Waiter::new(session.clone(), at);
-    if session.place.is_some() && approval.status == ApprovalStatus::Granted {
+    if session.position.is_some() && approval.status == ApprovalStatus::Granted {
         seat.status = ApprovalStatus::Granted;
     }
     if approval.request.template.is_some() {
-        approval.seats.retain(|old| {
-            old.who.place.is_none() || templates::is_recent_or_unfinished_run(old, at)
+        approval.waiters.retain(|old| {
+            old.session.position.is_none() || templates::is_recent_or_unfinished_run(old, at)
         });
     }
-    approval.seats.push(seat);
+    approval.waiters.push(seat);
 }
 
 pub(crate) fn apply_session_left(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalLeft { id, edge, key, reason } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
-    approval.seats.cancel_session(edge, key, reason);
+    approval.waiters.cancel_session(edge, key, reason);
     mark_used_if_done(approval);
 }
 
@@ -105,7 +108,7 @@ pub(crate) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_un
     let is_access = approval.request.access.is_some();
     approval.status = if is_access { ApprovalStatus::Used } else { ApprovalStatus::Granted };
     approval.expires_at = usable_until;
-    approval.seats.grant_all();
+    approval.waiters.grant_all();
 }
 
 pub(crate) fn apply_step_advanced(
@@ -119,13 +122,13 @@ pub(crate) fn apply_step_advanced(
 }
 
 pub(crate) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::ApprovalUsed { id, key, end_is_told, .. } = &envelope.event else { return };
+    let Event::ApprovalUsed { id, key, reports_finish, .. } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
     if let ActorName::Node(edge) = &envelope.actor
-        && let Some(seat) = approval.seats.find(edge, key)
+        && let Some(seat) = approval.waiters.find(edge, key)
     {
-        let key = seat.who.idempotency_key.clone();
-        approval.seats.mark_used(edge, &key, *end_is_told);
+        let key = seat.session.idempotency_key.clone();
+        approval.waiters.mark_used(edge, &key, *reports_finish);
     }
     approval.applied = approval.request.config.as_ref().map(|_| (envelope.seq, envelope.epoch));
     if approval.request.config.is_some() || approval.request.deployment.is_some() {
@@ -143,7 +146,7 @@ pub(crate) fn apply_statement_finished(
     if let ActorName::Node(edge) = actor
         && let Some(approval) = approval_mut(state, id)
     {
-        approval.seats.mark_finished(edge, key);
+        approval.waiters.mark_finished(edge, key);
     }
 }
 
@@ -164,7 +167,7 @@ pub(crate) fn apply_ended(
     reason: &str,
 ) {
     let Some(approval) = approval_mut(state, id) else { return };
-    approval.seats.end_all(status, reason);
+    approval.waiters.end_all(status, reason);
     reason.clone_into(&mut approval.ended_reason);
     approval.status = status;
     mark_used_if_done(approval);
@@ -174,9 +177,9 @@ pub(crate) fn apply_ended(
 /// statements may still be running and can be revoked.
 fn mark_used_if_done(approval: &mut Approval) {
     // A template ends as expired, cancelled or revoked, whether or not it was used.
-    let is_used = approval.seats.count_with_status(ApprovalStatus::Used) > 0
+    let is_used = approval.waiters.count_with_status(ApprovalStatus::Used) > 0
         && approval.request.template.is_none();
-    if approval.seats.pending_or_granted_count() == 0 && is_used {
+    if approval.waiters.pending_or_granted_count() == 0 && is_used {
         approval.status = ApprovalStatus::Used;
     }
 }
@@ -197,7 +200,7 @@ fn evict_ended_approvals(state: &mut ControlState, at: Timestamp) {
 /// ends its sessions. An edge that let its certificate expire is presumed gone.
 fn may_have_running_statement(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
     approval.running_sessions().any(|seat| {
-        state.nodes.get(&seat.who.edge).is_some_and(|edge| edge.certificate_expires_at > at)
+        state.nodes.get(&seat.session.edge).is_some_and(|edge| edge.certificate_expires_at > at)
     })
 }
 
@@ -215,7 +218,7 @@ fn evict_oldest_over_limit(
                 && !a.is_deploying()
                 && state.membership_granted_by(a, at).is_none()
         })
-        .map(|a| (a.requested_at, a.id.clone(), a.seats.joined_count()))
+        .map(|a| (a.requested_at, a.id.clone(), a.waiters.joined_count()))
         .collect();
     let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();
     let mut count = ended.len();

@@ -27,15 +27,15 @@ pub(crate) fn find_joinable_request<'s>(
     request: &ApprovalRequest,
 ) -> Option<&'s Approval> {
     // A confirmation is for one run of a statement.
-    request.joint_digest.filter(|_| !request.confirm)?;
+    request.merge_digest.filter(|_| !request.confirm)?;
     let expires = request.expires.0.min(APPROVAL_TIMEOUT_MAX.0);
     let time_left_min = expires.saturating_mul(JOIN_TIME_LEFT_PERCENT_MIN) / 100;
     state
         .approvals
         .values()
         .filter(|a| a.status == ApprovalStatus::Pending && a.votes.is_empty())
-        .filter(|a| a.request.joint_digest == request.joint_digest)
-        .filter(|a| a.seats.joined_count() < SESSIONS_JOINED_MAX)
+        .filter(|a| a.request.merge_digest == request.merge_digest)
+        .filter(|a| a.waiters.joined_count() < SESSIONS_JOINED_MAX)
         .filter(|a| a.expires_at > at && a.expires_at.since(at).0 >= time_left_min)
         // The digest comes from the edge, so also compare everything that approvers are shown.
         .find(|a| is_same_request(&a.request, who, request))
@@ -61,7 +61,7 @@ pub(crate) fn count_sessions_covered_by_vote(
     approval: &Approval,
     said: Option<u32>,
 ) -> Result<usize, Refusal> {
-    let waiting = approval.seats.count_with_status(ApprovalStatus::Pending);
+    let waiting = approval.waiters.count_with_status(ApprovalStatus::Pending);
     match said {
         None if waiting > 1 => Err(Refusal::HowMany { id: approval.id.to_string(), waiting }),
         None => Ok(1),
@@ -78,21 +78,21 @@ pub(crate) fn move_uncovered_sessions(
     seen: usize,
     follow_up: &ApprovalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let Some((first, seat)) = approval.seats.nth_pending(seen) else { return Ok(Vec::new()) };
+    let Some((first, seat)) = approval.waiters.nth_pending(seen) else { return Ok(Vec::new()) };
     if state.approvals.contains_key(follow_up) {
         return Err(Refusal::Conflict(format!("approval {follow_up} already exists; try again")));
     }
     let requested = Event::ApprovalRequested {
         id: follow_up.clone(),
-        edge: seat.who.edge.clone(),
-        request: Box::new(seat.who.to_request(&approval.request)),
-        involved: approval.involved.clone(),
+        edge: seat.session.edge.clone(),
+        request: Box::new(seat.session.to_request(&approval.request)),
+        excluded_voters: approval.excluded_voters.clone(),
         expires_at: approval.expires_at,
     };
     let moved = Event::ApprovalMoved {
         id: approval.id.clone(),
         to: follow_up.clone(),
-        first_seat: u32::try_from(first).unwrap_or(u32::MAX),
+        first_waiter: u32::try_from(first).unwrap_or(u32::MAX),
     };
     Ok(vec![requested, moved])
 }

@@ -35,9 +35,11 @@ pub enum ApprovalCommand {
     /// Claims a grant for a statement of a pre-approved change.
     RunOfChange {
         change: ApprovalId,
-        place: u32,
+        #[serde(rename = "place")]
+        position: u32,
         /// The number of following statements that are in the same query string.
-        places_after: u32,
+        #[serde(rename = "places_after")]
+        following_count: u32,
         request: Box<ApprovalRequest>,
     },
     /// Casts a vote. `sessions` is the number of waiting sessions that the voter saw. Later
@@ -64,7 +66,8 @@ pub enum ApprovalCommand {
         key: String,
         binding_digest: BindingDigest,
         /// True if the edge will report when the statement finishes.
-        end_is_told: bool,
+        #[serde(rename = "end_is_told")]
+        reports_finish: bool,
     },
     /// Reports that a session's approved statement has finished. If `id` is `None`, the edge has
     /// restarted and all its approved statements have ended.

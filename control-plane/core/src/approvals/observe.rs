@@ -77,9 +77,9 @@ pub(super) fn decide_request(
     )?;
     let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
     let at_once = grant_event(id, &request, at).filter(|_| !state.needs_two_administrators(at));
-    let (involved, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
+    let (excluded_voters, expires_at) = (vec![administrator.clone()], at.plus(request.expires));
     let requested =
-        Event::ApprovalRequested { id: id.clone(), edge, request, involved, expires_at };
+        Event::ApprovalRequested { id: id.clone(), edge, request, excluded_voters, expires_at };
     Ok([requested]
         .into_iter()
         .chain(at_once.into_iter().flat_map(|started| [granted.clone(), started]))

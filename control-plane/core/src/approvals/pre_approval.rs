@@ -26,7 +26,7 @@ pub(crate) struct ChangePosition<'a> {
 }
 
 pub(crate) fn check_size_limits(ahead: &PreApproval) -> Result<(), Refusal> {
-    let (statements, things) = (ahead.statements.0.len(), ahead.footing.0.len());
+    let (statements, things) = (ahead.statements.0.len(), ahead.dependencies.0.len());
     if (1..=STATEMENTS_MAX).contains(&statements) && things <= DEPENDENCIES_MAX {
         return Ok(());
     }
@@ -44,16 +44,16 @@ impl ControlState {
         at: Timestamp,
         request: &ApprovalRequest,
     ) -> Option<&Approval> {
-        let ahead = request.ahead.as_ref()?;
+        let ahead = request.pre_approval.as_ref()?;
         let unused =
-            |approval: &Approval| approval.seats.count_with_status(ApprovalStatus::Used) == 0;
+            |approval: &Approval| approval.waiters.count_with_status(ApprovalStatus::Used) == 0;
         self.approvals.values().find(|approval| {
             approval.status.can_expire()
                 && approval.expires_at > at
                 && approval.request.principal == request.principal
                 && approval.request.database == request.database
                 && approval.request.environment == request.environment
-                && approval.request.ahead.as_ref() == Some(ahead)
+                && approval.request.pre_approval.as_ref() == Some(ahead)
                 && approval.request.template == request.template
                 && approval.request.steps() == request.steps()
                 && approval.request.step_up == request.step_up
@@ -77,7 +77,7 @@ impl ControlState {
             .values()
             .filter(may_run)
             .filter(move |approval| with_change(approval))
-            .filter_map(|approval| Some((approval, &**approval.request.ahead.as_ref()?)))
+            .filter_map(|approval| Some((approval, &**approval.request.pre_approval.as_ref()?)))
     }
 }
 
@@ -86,10 +86,10 @@ impl Approval {
     #[must_use]
     pub fn used_statement_positions(&self) -> BTreeSet<u32> {
         let taken = |status| matches!(status, ApprovalStatus::Granted | ApprovalStatus::Used);
-        self.seats
+        self.waiters
             .iter()
             .filter(|s| taken(s.status))
-            .flat_map(|seat| seat.who.pre_approved_positions())
+            .flat_map(|seat| seat.session.pre_approved_positions())
             .collect()
     }
 }
@@ -100,18 +100,19 @@ pub(crate) fn claim_pre_approved_statement(
     state: &ControlState,
     at: Timestamp,
     edge: &EdgeId,
-    place: &ChangePosition<'_>,
+    position: &ChangePosition<'_>,
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
-    let no = |why| Err(Refusal::NotCovered(place.change.to_string(), why));
-    let Some(approval) = state.approvals.get(place.change) else {
+    let no = |why| Err(Refusal::NotCovered(position.change.to_string(), why));
+    let Some(approval) = state.approvals.get(position.change) else {
         return no("the approval has ended");
     };
-    let Some(ahead) = &approval.request.ahead else {
+    let Some(ahead) = &approval.request.pre_approval else {
         return no("the approval is for a single statement, not for a change");
     };
     if let Some((_, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
-        if seat.who.place == Some(place.number) && seat.who.binding_digest == request.binding_digest
+        if seat.session.position == Some(position.number)
+            && seat.session.binding_digest == request.binding_digest
         {
             return Ok(Vec::new());
         }
@@ -131,9 +132,9 @@ pub(crate) fn claim_pre_approved_statement(
         return no("the approval is for another principal or another database");
     } else {
         let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
-        let last = place.number.saturating_add(place.following_count);
+        let last = position.number.saturating_add(position.following_count);
         if last >= count
-            || approval.used_statement_positions().range(place.number..=last).next().is_some()
+            || approval.used_statement_positions().range(position.number..=last).next().is_some()
         {
             return no("this statement of the change has already run");
         }
@@ -148,7 +149,8 @@ pub(crate) fn claim_pre_approved_statement(
     if request.confirm && !known.confirm && (known.template.is_none() || request.quorum == 0) {
         return no("the rule that holds this statement requires a confirmation");
     }
-    let (place, places_after) = (Some(place.number), place.following_count);
-    let who = WaitingSession { place, places_after, ..WaitingSession::from_request(edge, request) };
+    let (position, following_count) = (Some(position.number), position.following_count);
+    let who =
+        WaitingSession { position, following_count, ..WaitingSession::from_request(edge, request) };
     Ok(vec![Event::ApprovalJoined { id: approval.id.clone(), session: Box::new(who) }])
 }

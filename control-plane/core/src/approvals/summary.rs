@@ -100,7 +100,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
     if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }
-    match (&request.ahead, estimated_row_change(request)) {
+    match (&request.pre_approval, estimated_row_change(request)) {
         (Some(_), _) => "allow this change".to_owned(),
         (None, Some((kind, rows))) => {
             format!(
@@ -155,7 +155,7 @@ fn describe_action(request: &ApprovalRequest) -> String {
         }
         false => format!("on {}", format_tables(&tables)),
     };
-    match (&request.template, &request.ahead) {
+    match (&request.template, &request.pre_approval) {
         (Some(template), _) => format!("add the template {} for {keywords} {place}", template.name),
         (None, Some(_)) => format!("run a change with {keywords} {place}"),
         (None, None) => format!("run {keywords} {place}"),
@@ -195,7 +195,7 @@ fn dry_run_row_change<'r>(
 fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     let [kind] = request.kinds.as_slice() else { return None };
     let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
-        && request.ahead.is_none()
+        && request.pre_approval.is_none()
         && table_names(request, true).len() == 1;
     Some((kind.as_str(), request.rows_estimate.filter(|_| is_simple)?))
 }

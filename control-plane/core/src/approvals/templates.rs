@@ -39,7 +39,7 @@ impl ControlState {
 
 /// Returns true if `seat` is a run that still counts towards the rate, or has not finished.
 pub(super) fn is_recent_or_unfinished_run(seat: &Waiter, at: Timestamp) -> bool {
-    seat.runs || at < seat.asked_at.plus(HOUR)
+    seat.runs || at < seat.requested_at.plus(HOUR)
 }
 
 /// Returns the reason why a template does not cover a run, if it does not.
@@ -50,9 +50,9 @@ pub(super) fn template_run_refusal_reason(
     request: &ApprovalRequest,
 ) -> Result<Option<&'static str>, Refusal> {
     let runs = approval
-        .seats
+        .waiters
         .iter()
-        .filter(|seat| seat.who.place.is_some() && is_recent_or_unfinished_run(seat, at));
+        .filter(|seat| seat.session.position.is_some() && is_recent_or_unfinished_run(seat, at));
     Ok(if !template.is_usable_by(&state.resolve_requester(request, at)?) {
         Some("the template is for other principals")
     } else if runs.count() >= template.runs_per_hour as usize {

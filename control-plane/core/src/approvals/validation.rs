@@ -35,8 +35,8 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
         rules,
         epoch: _,
         binding_digest: _,
-        joint_digest: _,
-        ahead: change,
+        merge_digest: _,
+        pre_approval: change,
         step_up: _,
         table_rows: _,
         objects,
@@ -79,11 +79,11 @@ pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal>
 
 /// Checks the steps, the impact report and the template.
 fn check_steps_impact_and_template(request: &ApprovalRequest) -> Result<(), Refusal> {
-    let ApprovalRequest { earlier_steps, impact, template, ahead, .. } = request;
+    let ApprovalRequest { earlier_steps, impact, template, pre_approval, .. } = request;
     let is_valid =
         |step: &ApprovalStep| !step.approvers.is_empty() && (1..=QUORUM_MAX).contains(&step.quorum);
     if !earlier_steps.iter().all(is_valid)
-        || (template.is_some() && (ahead.is_none() || request.quorum == 0))
+        || (template.is_some() && (pre_approval.is_none() || request.quorum == 0))
     {
         return Err(Refusal::Invalid(
             "each step of an approval needs approvers and a quorum of 1 to 16".to_owned(),

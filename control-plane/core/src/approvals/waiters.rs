@@ -27,10 +27,10 @@ pub struct WaitingSession {
     pub rows_estimate: Option<u64>,
     /// The statement's position in a pre-approved change.
     #[serde(rename = "place", default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<u32>,
+    pub position: Option<u32>,
     /// The number of following statements that run with it in the same query string.
     #[serde(rename = "places_after", default, skip_serializing_if = "is_zero")]
-    pub places_after: u32,
+    pub following_count: u32,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
@@ -50,14 +50,16 @@ impl WaitingSession {
             client_address: request.client_address.clone(),
             application_name: request.application_name.clone(),
             rows_estimate: request.rows_estimate,
-            place: None,
-            places_after: 0,
+            position: None,
+            following_count: 0,
         }
     }
 
     /// Returns the places of all statements of a change that this session runs with its grant.
     pub fn pre_approved_positions(&self) -> impl Iterator<Item = u32> {
-        self.place.into_iter().flat_map(|first| first..=first.saturating_add(self.places_after))
+        self.position
+            .into_iter()
+            .flat_map(|first| first..=first.saturating_add(self.following_count))
     }
 
     /// Returns `request` with its per-session fields replaced by this session's.
@@ -79,10 +81,11 @@ impl WaitingSession {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiter {
     /// The session.
-    pub who: WaitingSession,
+    #[serde(rename = "who")]
+    pub session: WaitingSession,
     /// The time of the session's request.
     #[serde(rename = "asked_at")]
-    pub asked_at: Timestamp,
+    pub requested_at: Timestamp,
     /// The status of the session's grant.
     pub status: ApprovalStatus,
     /// The reason why it ended, for display. Empty while it is active.
@@ -94,13 +97,13 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    pub(crate) fn new(who: WaitingSession, asked_at: Timestamp) -> Self {
+    pub(crate) fn new(session: WaitingSession, requested_at: Timestamp) -> Self {
         let status = ApprovalStatus::Pending;
-        Self { who, asked_at, status, ended_reason: String::new(), runs: false }
+        Self { session, requested_at, status, ended_reason: String::new(), runs: false }
     }
 
     fn has_edge_and_key(&self, edge: &EdgeId, key: &str) -> bool {
-        self.who.edge == *edge && self.who.idempotency_key == key
+        self.session.edge == *edge && self.session.idempotency_key == key
     }
 }
 
@@ -150,7 +153,7 @@ impl WaiterList {
     #[must_use]
     pub fn find(&self, edge: &EdgeId, key: &str) -> Option<&Waiter> {
         match self.0.as_slice() {
-            [only] if key.is_empty() => Some(only).filter(|seat| seat.who.edge == *edge),
+            [only] if key.is_empty() => Some(only).filter(|seat| seat.session.edge == *edge),
             seats => seats.iter().find(|seat| seat.has_edge_and_key(edge, key)),
         }
     }
@@ -165,7 +168,7 @@ impl WaiterList {
     /// Returns the largest row estimate of any session.
     #[must_use]
     pub fn max_row_estimate(&self) -> Option<u64> {
-        self.iter().filter_map(|seat| seat.who.rows_estimate).max()
+        self.iter().filter_map(|seat| seat.session.rows_estimate).max()
     }
 
     pub(crate) fn push(&mut self, seat: Waiter) {

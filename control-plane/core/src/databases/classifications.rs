@@ -113,8 +113,8 @@ pub(crate) fn decide_detection_report(
         environment.and_then(|environment| state.database_in_environment(environment, name))
     else {
         let (_, elsewhere) = state.find_database(name)?;
-        let needs = format!("environment {}", elsewhere.environment);
-        return Err(Refusal::Forbidden { actor: "this edge".to_owned(), needs });
+        let required = format!("environment {}", elsewhere.environment);
+        return Err(Refusal::Forbidden { actor: "this edge".to_owned(), required });
     };
     if columns.len() > CLASSIFIED_COLUMNS_MAX {
         return Err(Refusal::Invalid(format!(
@@ -211,7 +211,7 @@ fn split_report_into_events(
     let event = |(number, columns)| Event::ClassificationDetected {
         database: database.clone(),
         columns,
-        continued: number > 0,
+        is_continuation: number > 0,
     };
     parts.map(event).collect()
 }
@@ -323,10 +323,11 @@ fn check_column_exists(
         let name = seen.column.to_string();
         (strsim::jaro_winkler(&name, &wanted), name)
     };
-    let near = known.detected.iter().map(like).max_by(|(a, _), (b, _)| a.total_cmp(b));
-    let near = near.filter(|(likeness, _)| *likeness >= TYPO_SIMILARITY_MIN);
-    let near = near.map(|(_, name)| format!("did you mean {name}? ")).unwrap_or_default();
-    Err(Refusal::NoColumn { column: wanted, database: database.to_string(), near })
+    let suggestion = known.detected.iter().map(like).max_by(|(a, _), (b, _)| a.total_cmp(b));
+    let suggestion = suggestion.filter(|(likeness, _)| *likeness >= TYPO_SIMILARITY_MIN);
+    let suggestion =
+        suggestion.map(|(_, name)| format!("did you mean {name}? ")).unwrap_or_default();
+    Err(Refusal::NoColumn { column: wanted, database: database.to_string(), suggestion })
 }
 
 /// Returns an error if `tag` is unknown but close to a known tag. A typo would otherwise leave the
@@ -345,6 +346,6 @@ fn check_tag_typo(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
     let near =
         known.into_iter().min_by_key(slips).filter(|name| slips(name) <= TAG_TYPO_DISTANCE_MAX);
     near.map_or(Ok(()), |near| {
-        Err(Refusal::NoTag { tag: wanted.to_owned(), near: near.to_owned() })
+        Err(Refusal::NoTag { tag: wanted.to_owned(), suggestion: near.to_owned() })
     })
 }

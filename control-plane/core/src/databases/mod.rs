@@ -45,7 +45,8 @@ pub enum DatabaseCommand {
         tag: Option<Tag>,
         reason: String,
         /// True if the column and the tag need not exist yet.
-        ahead: bool,
+        #[serde(rename = "ahead")]
+        allow_unknown: bool,
     },
     /// Removes an override, so that the detected classification applies again.
     ResetClassification {
@@ -82,10 +83,22 @@ pub(crate) fn decide(
                 columns,
             )
         }
-        DatabaseCommand::OverrideClassification { database, column, tag, reason, ahead } => {
+        DatabaseCommand::OverrideClassification {
+            database,
+            column,
+            tag,
+            reason,
+            allow_unknown,
+        } => {
             require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             let (key, _) = state.find_database(database)?;
-            classifications::decide_override(state, key, (column, *ahead), tag.as_ref(), reason)
+            classifications::decide_override(
+                state,
+                key,
+                (column, *allow_unknown),
+                tag.as_ref(),
+                reason,
+            )
         }
         DatabaseCommand::ResetClassification { database, column } => {
             require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
@@ -124,7 +137,7 @@ pub(crate) fn require_environment(
         return Ok(());
     }
     Err(Refusal::NotFound {
-        what: "environment",
+        kind: "environment",
         name: name.to_string(),
         list: "writ environments list",
     })
@@ -157,7 +170,7 @@ impl ControlState {
             });
         found.map_err(|error| match error {
             ReferenceError::Unknown(name) => {
-                Refusal::NotFound { what: "database", name, list: "writ databases list" }
+                Refusal::NotFound { kind: "database", name, list: "writ databases list" }
             }
             ReferenceError::Ambiguous(..) => Refusal::Invalid(error.to_string()),
         })

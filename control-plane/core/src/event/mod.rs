@@ -185,8 +185,8 @@ pub enum Event {
         columns: Vec<ColumnClassification>,
         /// True if `columns` continues the previous event's list. A large database needs several
         /// events.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        continued: bool,
+        #[serde(rename = "continued", default, skip_serializing_if = "std::ops::Not::not")]
+        is_continuation: bool,
     },
     ClassificationOverridden {
         database: DatabaseKey,
@@ -248,10 +248,11 @@ pub enum Event {
         name: EdgeId,
     },
     /// A node holds an epoch that the log lacks, because the log was restored from an older backup.
-    /// The next epoch must be higher than `held`, or the node would ignore all updates until the
+    /// The next epoch must be higher than `node_epoch`, or the node would ignore all updates until the
     /// log caught up (E5).
     EpochPassed {
-        held: Epoch,
+        #[serde(rename = "held")]
+        node_epoch: Epoch,
         /// The last event that the node's configuration reflects, or 0 if unknown. `None` in logs
         /// from before this was recorded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -298,7 +299,8 @@ pub enum Event {
         id: ApprovalId,
         edge: EdgeId,
         request: Box<ApprovalRequest>,
-        involved: Vec<PrincipalId>,
+        #[serde(rename = "involved")]
+        excluded_voters: Vec<PrincipalId>,
         expires_at: Timestamp,
     },
     /// Another session joined the request.
@@ -313,12 +315,13 @@ pub enum Event {
         key: String,
         reason: String,
     },
-    /// The pending sessions from index `first_seat` onwards, which a voter had not seen, moved to
+    /// The pending sessions from index `first_waiter` onwards, which a voter had not seen, moved to
     /// request `to`.
     ApprovalMoved {
         id: ApprovalId,
         to: ApprovalId,
-        first_seat: u32,
+        #[serde(rename = "first_seat")]
+        first_waiter: u32,
     },
     ApprovalVoted {
         id: ApprovalId,
@@ -388,8 +391,8 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         key: String,
         /// True if the edge will report when the statement finishes. Older edges do not.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        end_is_told: bool,
+        #[serde(rename = "end_is_told", default, skip_serializing_if = "std::ops::Not::not")]
+        reports_finish: bool,
     },
     /// The acting edge reported that a session's approved statement has finished.
     ApprovalFinished {
@@ -554,7 +557,8 @@ pub enum Event {
     LevelRaised {
         level: u32,
         /// The version that wrote this event.
-        needs: String,
+        #[serde(rename = "needs")]
+        required_version: String,
     },
 }
 

@@ -184,12 +184,12 @@ impl Event {
             }
             // The restricted role, and several statements of a change in one query string.
             Self::DatabaseSet { database, .. } => 5 * u32::from(database.restricted.is_some()),
-            Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
+            Self::ApprovalJoined { session, .. } if session.following_count > 0 => 5,
             Self::ApprovalRequested { request, .. } => format_level_of_request(request),
             // Pre-approved changes.
-            Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
+            Self::ApprovalJoined { session, .. } => u32::from(session.position.is_some()),
             // Tracking of statements that still run under an approval.
-            Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
+            Self::ApprovalUsed { reports_finish, .. } => 2 * u32::from(*reports_finish),
             // Restore from an older backup.
             Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
             _ => 0,
@@ -318,7 +318,7 @@ fn format_level_of_request(request: &crate::ApprovalRequest) -> u32 {
             request.step_up || request.table_rows.is_some() || !request.objects.is_empty(),
             CONSOLE_LEVEL,
         ),
-        (request.ahead.is_some(), 1),
+        (request.pre_approval.is_some(), 1),
     ];
     levels.into_iter().find_map(|(is_used, level)| is_used.then_some(level)).unwrap_or(0)
 }

@@ -87,7 +87,7 @@ pub(crate) fn apply_first_admin_named(
 pub(crate) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ExternalAccountSet { id, account } = &envelope.event else { return };
     let is_unapproved = envelope.actor == crate::ActorName::System
-        && state.remembered.rule.as_ref().is_some_and(|it| it.enabled);
+        && state.user_history.rule.as_ref().is_some_and(|it| it.enabled);
     let old = state.credentials.federation.accounts.get(id);
     let gained =
         account.granted.iter().filter(|it| old.is_none_or(|old| !old.granted.contains(it)));

@@ -83,7 +83,7 @@ impl ControlState {
             self.databases
                 .values()
                 .flat_map(|it| &it.roles)
-                .any(|it| matches!(&it.whom, RoleRuleSubject::Group(own) if own == group))
+                .any(|it| matches!(&it.subject, RoleRuleSubject::Group(own) if own == group))
         };
         let mut withheld = self.withheld_mappings(id).into_iter().map(|it| it.group);
         let Some(group) = withheld.find(|it| {

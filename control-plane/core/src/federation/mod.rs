@@ -115,8 +115,8 @@ impl Federation {
     }
 }
 
-fn not_found(what: &'static str, name: &impl ToString) -> Refusal {
-    Refusal::NotFound { what, name: name.to_string(), list: "writ identity-providers list" }
+fn not_found(kind: &'static str, name: &impl ToString) -> Refusal {
+    Refusal::NotFound { kind, name: name.to_string(), list: "writ identity-providers list" }
 }
 
 pub(crate) fn decide(

@@ -41,7 +41,7 @@ impl ControlState {
         key: &EventHash,
     ) -> Option<(EventSeq, &DepartedNode)> {
         let found = |(_, gone): &(&EventSeq, &DepartedNode)| gone.name == *name && gone.key == *key;
-        self.departures.iter().rev().find(found).map(|(event, gone)| (*event, gone))
+        self.departed_nodes.iter().rev().find(found).map(|(event, gone)| (*event, gone))
     }
 }
 
@@ -53,7 +53,8 @@ pub(crate) fn was_name_in_other_environment(
     key: &EventHash,
     environment: Option<&EnvironmentName>,
 ) -> bool {
-    let others = state.departures.values().filter(|gone| gone.name == *name && gone.key != *key);
+    let others =
+        state.departed_nodes.values().filter(|gone| gone.name == *name && gone.key != *key);
     others.into_iter().any(|gone| gone.environment.as_ref() != environment)
 }
 
@@ -66,16 +67,16 @@ pub(crate) fn record_departure(
     comes: Option<EventHash>,
 ) {
     if let Some(key) = comes {
-        state.departures.retain(|_, gone| gone.name != *name || gone.key != key);
+        state.departed_nodes.retain(|_, gone| gone.name != *name || gone.key != key);
     }
     // A node enrolled before names were bound to keys cannot be distinguished from its successor.
     let Some(node) = state.nodes.get(name) else { return };
     let (Some(key), environment) = (node.key, node.environment.clone()) else { return };
     if comes != Some(key) {
         let gone = DepartedNode { name: name.clone(), key, replaced: comes.is_some(), environment };
-        state.departures.insert(event, gone);
+        state.departed_nodes.insert(event, gone);
     }
-    if state.departures.len() > DEPARTURES_MAX {
-        state.departures.pop_first();
+    if state.departed_nodes.len() > DEPARTURES_MAX {
+        state.departed_nodes.pop_first();
     }
 }

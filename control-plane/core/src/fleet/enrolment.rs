@@ -38,7 +38,7 @@ impl ControlState {
         if token.expires_at <= at {
             return Err(Refusal::JoinToken("has expired"));
         }
-        if !token.by.as_ref().is_none_or(|by| self.is_system_or_current_admin(by)) {
+        if !token.issued_by.as_ref().is_none_or(|by| self.is_system_or_current_admin(by)) {
             return Err(Refusal::JoinToken(
                 "was issued by someone who is no longer an administrator",
             ));
@@ -111,7 +111,7 @@ fn check_replaceable(
 }
 
 pub(crate) fn unknown_node_refusal(name: &EdgeId) -> Refusal {
-    Refusal::NotFound { what: "node", name: name.to_string(), list: "writ edges list" }
+    Refusal::NotFound { kind: "node", name: name.to_string(), list: "writ edges list" }
 }
 
 /// The parameters of a node that is enrolling.

@@ -39,8 +39,8 @@ pub struct JoinToken {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<EdgeId>,
     /// The issuer. `None` for tokens from before this was recorded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<ActorName>,
+    #[serde(rename = "by", default, skip_serializing_if = "Option::is_none")]
+    pub issued_by: Option<ActorName>,
 }
 
 /// An enrolled edge or lake.
@@ -70,7 +70,8 @@ pub struct FleetNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrain {
     /// The actor that started the drain.
-    pub by: ActorName,
+    #[serde(rename = "by")]
+    pub started_by: ActorName,
     /// The time at which the remaining sessions are terminated.
     pub deadline: Timestamp,
     /// The reason given. May be empty.
@@ -116,11 +117,13 @@ pub enum FleetCommand {
         name: EdgeId,
     },
     /// Reports that the caller holds an epoch which this control plane signed, but which the log
-    /// may lack. `known` is the full signed configuration.
+    /// may lack. `node_config` is the full signed configuration.
     #[serde(skip)]
     PassEpoch {
-        held: HeldConfigVersion,
-        known: Option<Box<EdgeConfig>>,
+        #[serde(rename = "held")]
+        node_version: HeldConfigVersion,
+        #[serde(rename = "known")]
+        node_config: Option<Box<EdgeConfig>>,
     },
     /// Records that the log was restored from a backup, and that later events are lost. Only the
     /// system may submit this.
@@ -130,7 +133,8 @@ pub enum FleetCommand {
     #[serde(skip)]
     NoteNodeAhead {
         node: EdgeId,
-        held: HeldConfigVersion,
+        #[serde(rename = "held")]
+        node_version: HeldConfigVersion,
         is_declared: bool,
     },
     /// Reports that the lake's records under the calling node's name differ from the node's own.
@@ -173,8 +177,8 @@ pub(crate) fn decide(
             crate::identity::administrators::require_human_admin(state, actor)?;
             let (hash, kind, expires_at) = (*hash, *kind, *expires_at);
             let (environment, replaces) = (environment.as_ref(), replaces.as_ref());
-            let asked = JoinTokenParams { hash, kind, environment, expires_at, replaces };
-            enrolment::issue_join_token(state, at, &asked)
+            let params = JoinTokenParams { hash, kind, environment, expires_at, replaces };
+            enrolment::issue_join_token(state, at, &params)
         }
         FleetCommand::Enroll {
             token_hash,
@@ -206,13 +210,15 @@ pub(crate) fn decide(
             state.nodes.get(name).ok_or_else(|| enrolment::unknown_node_refusal(name))?;
             Ok(vec![Event::NodeRemoved { name: name.clone() }])
         }
-        FleetCommand::PassEpoch { held, known } => require_node_caller(state, actor)
-            .map(|_| advance_epoch_past(state, at, *held, known.as_deref())),
+        FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
+            .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
         FleetCommand::GoOnFromCopy => {
             require_system_caller(actor).map(|()| restore::events_for_declared_restore(state))
         }
-        FleetCommand::NoteNodeAhead { node, held, is_declared } => require_system_caller(actor)
-            .map(|()| restore::events_for_node_ahead_of_log(state, at, node, *held, *is_declared)),
+        FleetCommand::NoteNodeAhead { node, node_version, is_declared } => {
+            require_system_caller(actor)?;
+            Ok(restore::events_for_node_ahead_of_log(state, at, node, *node_version, *is_declared))
+        }
         FleetCommand::ReportDivergence { reason } => {
             report_edge_record_divergence(state, actor, reason)
         }
@@ -226,8 +232,7 @@ pub(crate) fn decide(
             operations::drain_edge(state, at, name, *deadline, reason)
         }
         FleetCommand::ResumeEdge { name } => {
-            administers()?;
-            operations::resume_edge(state, name)
+            administers().and_then(|()| operations::resume_edge(state, name))
         }
     }
 }
@@ -250,7 +255,7 @@ fn advance_epoch_past(
     // Only a report with policies may supersede the reports of other edges.
     let has_policies = known.is_some_and(|known| known.environment.is_some());
     let event = Some(held.event.filter(|_| has_policies).unwrap_or_default());
-    let mut events = vec![Event::EpochPassed { held: held.epoch, event }];
+    let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event }];
     events
         .extend(known.into_iter().flat_map(|known| reconcile::revocation_events(state, at, known)));
     events.extend(
@@ -294,7 +299,7 @@ pub(crate) fn apply_join_token_issued(state: &mut ControlState, envelope: &Event
         environment: environment.clone(),
         expires_at: *expires_at,
         replaces: replaces.clone(),
-        by: Some(envelope.actor.clone()),
+        issued_by: Some(envelope.actor.clone()),
     };
     state.join_tokens.insert(*hash, token);
 }
@@ -354,9 +359,9 @@ pub(crate) fn apply_records_diverged(
 
 pub(crate) fn apply_drained(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::EdgeDrained { name, deadline, reason } = &envelope.event else { return };
-    let by = envelope.actor.clone();
+    let started_by = envelope.actor.clone();
     if let Some(node) = state.nodes.get_mut(name) {
-        node.drain = Some(NodeDrain { by, deadline: *deadline, reason: reason.clone() });
+        node.drain = Some(NodeDrain { started_by, deadline: *deadline, reason: reason.clone() });
     }
 }
 

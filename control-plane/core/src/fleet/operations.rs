@@ -68,7 +68,7 @@ fn require_known_edge<'s>(
 ) -> Result<&'s FleetNode, Refusal> {
     let found = state.nodes.get(name).filter(|node| node.kind == NodeKind::Edge);
     found.ok_or_else(|| Refusal::NotFound {
-        what: "edge",
+        kind: "edge",
         name: name.to_string(),
         list: "writ edges list",
     })

@@ -70,7 +70,7 @@ pub(super) fn revocation_events(
     let is_out = |(name, key): &&(EdgeId, [u8; 32])| {
         state.nodes.get(name).is_some_and(|node| node.key == Some(EventHash(*key)))
     };
-    let out = known.departed.iter().filter(is_out);
+    let out = known.departed_nodes.iter().filter(is_out);
     events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));
     for (name, columns) in &known.classifications {
         let key = database_key(state, known, name);

@@ -60,7 +60,7 @@ pub struct WorkloadHistory {
     issued_at: i64,
     /// The issue time of the JWT of the latest enrollment.
     #[serde(rename = "used_up_to")]
-    used_up_to: Option<i64>,
+    last_issued_at: Option<i64>,
     /// The ID that the workload last received as a control plane node.
     member: Option<u64>,
 }
@@ -90,7 +90,7 @@ pub(super) fn issue_workload_join_token(
             "{name} is already node {id}; if it has lost its data, run `writ cluster remove {id}`"
         )));
     }
-    if history.and_then(|it| it.used_up_to).is_some_and(|used| issued_at <= used) {
+    if history.and_then(|it| it.last_issued_at).is_some_and(|used| issued_at <= used) {
         return Err(Refusal::Invalid(format!(
             "this service account token was already used to enroll {name}; recreate the pod, or wait for its next token"
         )));
@@ -118,11 +118,11 @@ pub(super) fn issue_workload_join_token(
 pub(crate) fn apply_admitted(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::WorkloadAdmitted { hash, name, issued_at, .. } = &envelope.event else { return };
     let mut history =
-        WorkloadHistory { hash: *hash, issued_at: *issued_at, used_up_to: None, member: None };
+        WorkloadHistory { hash: *hash, issued_at: *issued_at, last_issued_at: None, member: None };
     if let Some(earlier) = state.credentials.workloads.remove(name) {
         state.join_tokens.remove(&earlier.hash);
         state.log.nodes.invitations.remove(&earlier.hash);
-        (history.used_up_to, history.member) = (earlier.used_up_to, earlier.member);
+        (history.last_issued_at, history.member) = (earlier.last_issued_at, earlier.member);
     }
     state.credentials.workloads.insert(name.clone(), history);
 }
@@ -134,7 +134,7 @@ pub(crate) fn record_token_use(state: &mut ControlState, hash: &EventHash, membe
         state
             .credentials
             .workloads
-            .update(&name, |it| (it.used_up_to, it.member) = (Some(it.issued_at), member));
+            .update(&name, |it| (it.last_issued_at, it.member) = (Some(it.issued_at), member));
     }
 }
 

@@ -48,7 +48,7 @@ impl ControlState {
     /// Returns true if the two-administrator rule is on.
     #[must_use]
     pub fn needs_two_administrators(&self, at: Timestamp) -> bool {
-        self.remembered
+        self.user_history
             .rule
             .as_ref()
             .map_or_else(|| self.infer_legacy_two_admin_rule(at), |it| it.enabled)
@@ -72,13 +72,13 @@ impl ControlState {
     }
 
     fn has_two_human_admins(&self) -> bool {
-        self.remembered.rule.as_ref().is_some_and(|it| it.enabled && !it.relies_on_bootstrap)
+        self.user_history.rule.as_ref().is_some_and(|it| it.enabled && !it.relies_on_bootstrap)
     }
 
     /// Returns true if `id` has logged in through an identity provider. An earlier version's log does not tell.
     pub(crate) fn has_logged_in_with_sso(&self, id: &PrincipalId) -> bool {
         let has_account = || self.credentials.federation.accounts.contains_key(id);
-        self.remembered.rule.as_ref().map_or_else(has_account, |it| it.signed_in.contains_key(id))
+        self.user_history.rule.as_ref().map_or_else(has_account, |it| it.signed_in.contains_key(id))
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn initial_setting_event(state: &ControlState, at: Timestamp) -> Opti
         enabled: state.needs_two_administrators(at),
         cause: RuleChangeCause::Initial,
     };
-    state.remembered.rule.is_none().then(event)
+    state.user_history.rule.is_none().then(event)
 }
 
 /// Decides a command that sets the rule. An administrator who turns it off then needs an approval.
@@ -133,7 +133,7 @@ pub(crate) fn auto_enable_event(
     submission: &Submission,
     events: &[Event],
 ) -> Option<Event> {
-    state.remembered.rule.as_ref().filter(|_| !state.has_two_human_admins())?;
+    state.user_history.rule.as_ref().filter(|_| !state.has_two_human_admins())?;
     let users = events.iter().filter_map(|event| match event {
         Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => Some(id),
         Event::PrincipalGroupsSet { id, groups } => {
@@ -161,18 +161,19 @@ pub(crate) fn auto_enable_event(
 
 /// Applies a `TwoAdministratorRuleSet` event.
 pub(crate) fn apply_rule_set(state: &mut ControlState, enabled: bool) {
-    let is_inherited = enabled && state.remembered.rule.is_none();
+    let is_inherited = enabled && state.user_history.rule.is_none();
     let relies_on_bootstrap =
         is_inherited && !state.principals.keys().any(|id| is_one_of_two_admins(state, id));
     let accounts =
         || state.credentials.federation.accounts.keys().map(|id| (id.clone(), ())).collect();
-    let signed_in = state.remembered.rule.take().map_or_else(accounts, |it| it.signed_in);
-    state.remembered.rule = Some(AdministratorRule { enabled, signed_in, relies_on_bootstrap });
+    let signed_in = state.user_history.rule.take().map_or_else(accounts, |it| it.signed_in);
+    state.user_history.rule = Some(AdministratorRule { enabled, signed_in, relies_on_bootstrap });
 }
 
 /// Applies a `LoggedIn` event.
 pub(crate) fn apply_logged_in(state: &mut ControlState, id: &PrincipalId) {
-    if let Some(rule) = state.remembered.rule.as_mut().filter(|_| id.kind() == PrincipalKind::User)
+    if let Some(rule) =
+        state.user_history.rule.as_mut().filter(|_| id.kind() == PrincipalKind::User)
     {
         rule.signed_in.insert(id.clone(), ());
     }

@@ -37,7 +37,7 @@ impl ControlState {
     pub(crate) fn has_ever_logged_in(&self, id: &PrincipalId) -> bool {
         self.credentials.keys.contains_key(id)
             || self.credentials.federation.accounts.contains_key(id)
-            || self.remembered.people.contains_key(id)
+            || self.user_history.people.contains_key(id)
     }
 
     /// Returns true if `id` is an administrator with an account at an identity provider,
@@ -63,7 +63,7 @@ impl ControlState {
 
     /// Returns the state of the rule in a log from an earlier version, which inferred it. The upgrade stores the result.
     pub(super) fn infer_legacy_two_admin_rule(&self, at: Timestamp) -> bool {
-        let remembered = self.remembered.administrators.iter();
+        let remembered = self.user_history.administrators.iter();
         let remembered = remembered
             .filter(move |(_, since)| is_within_admin_grace_period(**since, at))
             .map(|(id, _)| id);
@@ -83,8 +83,8 @@ pub(crate) fn require_human_admin<'a>(
     if id.kind() == PrincipalKind::User {
         return Ok(id);
     }
-    let needs = format!("{GROUP_ADMINS} as a user, not as a service or agent");
-    Err(Refusal::Forbidden { actor: actor.to_string(), needs })
+    let required = format!("{GROUP_ADMINS} as a user, not as a service or agent");
+    Err(Refusal::Forbidden { actor: actor.to_string(), required })
 }
 
 /// Returns true if any of `groups` makes decisions for others.
@@ -101,7 +101,7 @@ pub(crate) fn record_admin_status(
 ) {
     let (administers, logged_in) =
         (is_first || state.is_admin_with_login(id, at), state.has_ever_logged_in(id));
-    let UserHistory { administrators, people, rule } = &mut state.remembered;
+    let UserHistory { administrators, people, rule } = &mut state.user_history;
     administrators.retain(|_, since| is_within_admin_grace_period(*since, at));
     if administers && rule.is_none() {
         administrators.insert(id.clone(), at);

@@ -37,7 +37,7 @@ impl ControlState {
     ) -> impl Iterator<Item = (&OutstandingToken, &IssuedDelegation)> {
         self.credentials
             .tokens
-            .given
+            .outstanding
             .values()
             .filter_map(move |given| delegation_if_unexpired(given, at))
     }
@@ -49,7 +49,7 @@ impl ControlState {
         id: &DelegationId,
         at: Timestamp,
     ) -> Option<(&OutstandingToken, &IssuedDelegation)> {
-        delegation_if_unexpired(self.credentials.tokens.given.get(&id.to_string())?, at)
+        delegation_if_unexpired(self.credentials.tokens.outstanding.get(&id.to_string())?, at)
     }
 
     /// Returns the enabled agents. The one that `person` gets by default is first, if there is one:
@@ -81,8 +81,8 @@ pub(super) fn start(
     Delegation { person, purpose, budget, expires_at, .. }: &Delegation,
 ) -> Result<Vec<Event>, Refusal> {
     if *actor != ActorName::Principal(person.clone()) || person.kind() != PrincipalKind::User {
-        let needs = "the users: only a person can delegate to an agent".to_owned();
-        return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
+        let required = "the users: only a person can delegate to an agent".to_owned();
+        return Err(Refusal::Forbidden { actor: actor.to_string(), required });
     }
     let agent = &token.principal;
     writ_model::config::resolve_delegated_actor(state, agent, Some(person))?;

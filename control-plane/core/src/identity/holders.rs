@@ -34,7 +34,8 @@ struct Holding {
     credential: Credential,
     holder: PrincipalId,
     /// The time from which the credential no longer works, if that is known.
-    ends: Option<Timestamp>,
+    #[serde(rename = "ends")]
+    expires_at: Option<Timestamp>,
 }
 
 /// The record.
@@ -67,20 +68,24 @@ impl CredentialHolders {
         owner: &impl ToString,
         by: &ActorName,
         credential: Credential,
-        ends: Option<Timestamp>,
+        expires_at: Option<Timestamp>,
     ) {
         let ActorName::Principal(holder) = by else { return };
         self.by_owner.update(&owner.to_string(), |all| {
             match all.iter_mut().find(|it| it.credential == credential && it.holder == *holder) {
-                Some(known) => known.ends = ends.map(|new| new.max(known.ends.unwrap_or(new))),
-                None => all.push(Holding { credential, holder: holder.clone(), ends }),
+                Some(known) => {
+                    known.expires_at =
+                        expires_at.map(|new| new.max(known.expires_at.unwrap_or(new)))
+                }
+                None => all.push(Holding { credential, holder: holder.clone(), expires_at }),
             }
         });
     }
 
     fn set_end_time(&mut self, owner: &impl ToString, credential: &Credential, at: Timestamp) {
         let all = self.by_owner.get_mut(&owner.to_string()).into_iter().flatten();
-        all.filter(|it| it.credential == *credential).for_each(|it| _ = it.ends.get_or_insert(at));
+        all.filter(|it| it.credential == *credential)
+            .for_each(|it| _ = it.expires_at.get_or_insert(at));
     }
 
     fn remove_where(&mut self, owner: &impl ToString, is_selected: impl Fn(&Credential) -> bool) {
@@ -137,11 +142,9 @@ impl ControlState {
         id: &PrincipalId,
         at: Timestamp,
     ) -> impl Iterator<Item = &Holding> {
-        self.credentials
-            .holders
-            .for_owner(id)
-            .iter()
-            .filter(move |it| it.ends.is_none_or(|ends| at < ends.plus(ASSUMED_SESSION_LIFETIME)))
+        self.credentials.holders.for_owner(id).iter().filter(move |it| {
+            it.expires_at.is_none_or(|ends| at < ends.plus(ASSUMED_SESSION_LIFETIME))
+        })
     }
 
     /// Returns one sentence for each credential with which another person could be acting as `id`.
@@ -165,8 +168,8 @@ impl ControlState {
             .by_owner
             .iter()
             .flat_map(|(owner, all)| all.iter().map(move |it| (owner, it)));
-        let own =
-            all.filter(|(_, it)| it.holder == *person && it.ends.is_none_or(|ends| at < ends));
+        let own = all
+            .filter(|(_, it)| it.holder == *person && it.expires_at.is_none_or(|ends| at < ends));
         own.filter_map(|(owner, it)| {
             Some(format!("{}, and {}", it.describe(owner), it.revocation_advice(owner)?))
         })
@@ -230,7 +233,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::InvitationUsed { hash, expires_at, confirmed, .. } => {
             if let Some(it) = invitations.get(hash).filter(|it| !confirmed.unwrap_or(it.confirmed))
             {
-                holders.add(&it.principal, &it.by, LoginKey(*hash), Some(*expires_at));
+                holders.add(&it.principal, &it.issued_by, LoginKey(*hash), Some(*expires_at));
             }
         }
         Event::InvitationConfirmed { hash } => {

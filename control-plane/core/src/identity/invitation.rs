@@ -35,7 +35,8 @@ pub struct Invitation {
     /// The invited user.
     pub principal: PrincipalId,
     /// The issuer.
-    pub by: ActorName,
+    #[serde(rename = "by")]
+    pub issued_by: ActorName,
     /// The expiry time.
     pub expires_at: Timestamp,
     /// False if an earlier version issued it, and it still lacks that version's confirmation.
@@ -135,7 +136,7 @@ pub(crate) fn redeem(
     if known.expires_at <= at {
         return Err(Refusal::Invitation("has expired"));
     }
-    if !state.is_system_or_current_admin(&known.by) {
+    if !state.is_system_or_current_admin(&known.issued_by) {
         return Err(Refusal::Invitation("was issued by someone who is no longer an administrator"));
     }
     if *actor != ActorName::Principal(known.principal.clone()) {
@@ -147,8 +148,8 @@ pub(crate) fn redeem(
     state.resolve_actor_chain(&known.principal)?;
     // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
     let confirmed = known.approved
-        || known.by == ActorName::System
-        || known.by == *actor
+        || known.issued_by == ActorName::System
+        || known.issued_by == *actor
         || !state.needs_two_administrators(at);
     let user = &known.principal;
     if !confirmed
@@ -194,10 +195,10 @@ pub(crate) fn issue_service_or_agent_token(
                 None => drop(administrators::require_human_admin(state, actor)?),
                 Some(who) if ActorName::Principal(who.clone()) == *actor => {}
                 Some(who) => {
-                    let needs = format!(
+                    let required = format!(
                         "the delegation chain of {id}: only {who}, whom it acts for, may issue its tokens"
                     );
-                    return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
+                    return Err(Refusal::Forbidden { actor: actor.to_string(), required });
                 }
             }
         }
@@ -228,12 +229,12 @@ pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
         return;
     };
     // The gate admits no other invitation while the rule is on.
-    let approved = *confirmed && state.remembered.rule.as_ref().is_some_and(|it| it.enabled);
+    let approved = *confirmed && state.user_history.rule.as_ref().is_some_and(|it| it.enabled);
     let invitations = &mut state.credentials.invitations;
     invitations.retain(|_, known| known.expires_at > envelope.at);
-    let (principal, by) = (principal.clone(), envelope.actor.clone());
+    let (principal, issued_by) = (principal.clone(), envelope.actor.clone());
     let (expires_at, confirmed) = (*expires_at, *confirmed);
-    let known = Invitation { principal, by, expires_at, confirmed, approved };
+    let known = Invitation { principal, issued_by, expires_at, confirmed, approved };
     invitations.insert(*hash, known);
 }
 

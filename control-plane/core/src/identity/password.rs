@@ -183,7 +183,7 @@ pub(crate) fn remove(
         return Ok(vec![Event::PasswordRemoved { id: id.clone(), number }]);
     }
     let name = format!("{number} of {id}");
-    Err(Refusal::NotFound { what: "password", name, list: "writ identities password list" })
+    Err(Refusal::NotFound { kind: "password", name, list: "writ identities password list" })
 }
 
 /// Applies a `PasswordSet` event.

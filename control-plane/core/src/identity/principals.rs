@@ -120,7 +120,7 @@ pub(crate) fn disable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Even
         .approvals
         .values()
         .filter(|a| a.status.can_expire() && !a.awaits_review())
-        .filter(|a| a.request.principal == *id || a.involved.contains(id));
+        .filter(|a| a.request.principal == *id || a.excluded_voters.contains(id));
     events.extend(involved.map(|a| Event::ApprovalCancelled {
         id: a.id.clone(),
         reason: format!("{id} was disabled"),
@@ -183,7 +183,7 @@ pub(crate) fn find_principal<'s>(
 }
 
 fn unknown_principal(id: &PrincipalId) -> Refusal {
-    Refusal::NotFound { what: "principal", name: id.to_string(), list: "writ identities list" }
+    Refusal::NotFound { kind: "principal", name: id.to_string(), list: "writ identities list" }
 }
 
 /// Applies a `PrincipalAdded` event.

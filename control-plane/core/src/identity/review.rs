@@ -59,7 +59,7 @@ pub(crate) fn decide_access_review(
         if signs.is_or_acts_for(id) || is_own {
             return Err(Refusal::Forbidden {
                 actor: reviewer.to_string(),
-                needs: format!("{GROUP_ADMINS}, and a reviewer who is independent of {id}"),
+                required: format!("{GROUP_ADMINS}, and a reviewer who is independent of {id}"),
             });
         }
         if !seen.insert(id) {

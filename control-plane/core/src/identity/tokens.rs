@@ -30,7 +30,8 @@ pub struct OutstandingToken {
     /// The token.
     pub token: IssuedToken,
     /// The issuer.
-    pub by: ActorName,
+    #[serde(rename = "by")]
+    pub issued_by: ActorName,
     /// The time of issue.
     pub at: Timestamp,
 }
@@ -40,7 +41,7 @@ pub struct OutstandingToken {
 pub struct TokenRegistry {
     /// The outstanding tokens.
     #[serde(rename = "given")]
-    pub given: PersistentMap<String, OutstandingToken>,
+    pub outstanding: PersistentMap<String, OutstandingToken>,
     /// The revoked tokens, with their original expiry times.
     pub revoked: PersistentMap<String, Timestamp>,
 }
@@ -55,7 +56,7 @@ impl ControlState {
             Some(_) => given.token.principal == *id,
             None => self.is_or_acts_for(&given.token.principal, id),
         };
-        given.by == ActorName::Principal(id.clone()) || acts_for
+        given.issued_by == ActorName::Principal(id.clone()) || acts_for
     }
 
     /// Returns true if `id` is `behind` or acts for it, even if either is disabled.
@@ -94,10 +95,10 @@ pub(crate) fn revoke(
     at: Timestamp,
     id: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let TokenRegistry { given, revoked } = &state.credentials.tokens;
+    let TokenRegistry { outstanding, revoked } = &state.credentials.tokens;
     let id = id.to_owned();
-    let unknown = || Refusal::NotFound { what: "token", name: id.clone(), list: "writ token list" };
-    let known = given.get(&id).filter(|known| known.token.expires_at > at);
+    let unknown = || Refusal::NotFound { kind: "token", name: id.clone(), list: "writ token list" };
+    let known = outstanding.get(&id).filter(|known| known.token.expires_at > at);
     let answers = |by: &PrincipalId| known.is_some_and(|known| state.can_manage_token(by, known));
     match actor {
         ActorName::Principal(by) if answers(by) => drop(state.resolve_actor_chain(by)?),
@@ -117,8 +118,13 @@ pub(super) fn revoke_admin_issued_tokens(
     person: &PrincipalId,
 ) -> Vec<Event> {
     let issuer = ActorName::Principal(person.clone());
-    let issued =
-        state.credentials.tokens.given.values().filter(|it| it.by == issuer).map(|it| &it.token);
+    let issued = state
+        .credentials
+        .tokens
+        .outstanding
+        .values()
+        .filter(|it| it.issued_by == issuer)
+        .map(|it| &it.token);
     issued
         .filter(|it| {
             at < it.expires_at
@@ -134,14 +140,15 @@ pub(super) fn check_token_limits(
     state: &ControlState,
     (by, at): CommandContext<'_>,
 ) -> Result<(), Refusal> {
-    let given = &state.credentials.tokens.given;
+    let given = &state.credentials.tokens.outstanding;
     // Fast path: too few tokens to reach either limit.
     if given.len() < TOKENS_PER_ISSUER_MAX {
         return Ok(());
     }
     let out = given.values().filter(|known| known.token.expires_at > at);
-    let (all, own) =
-        out.fold((0, 0), |(all, own), known| (all + 1_usize, own + usize::from(known.by == *by)));
+    let (all, own) = out.fold((0, 0), |(all, own), known| {
+        (all + 1_usize, own + usize::from(known.issued_by == *by))
+    });
     if own >= TOKENS_PER_ISSUER_MAX {
         return Err(Refusal::Invalid(format!(
             "{by} has reached the limit of {TOKENS_PER_ISSUER_MAX} outstanding tokens; revoke some (`writ token list`, `writ token revoke`), or issue shorter-lived ones"
@@ -161,13 +168,13 @@ pub(crate) fn apply_issued(
     envelope: &EventEnvelope,
     token: &IssuedToken,
 ) {
-    let (at, by) = (envelope.at, envelope.actor.clone());
-    let given = &mut state.credentials.tokens.given;
+    let (at, issued_by) = (envelope.at, envelope.actor.clone());
+    let given = &mut state.credentials.tokens.outstanding;
     given.retain(|_, known| known.token.expires_at > at);
     if given.len() >= OUTSTANDING_TOKENS_MAX {
         given.pop_first();
     }
-    given.insert(token.id.clone(), OutstandingToken { token: token.clone(), by, at });
+    given.insert(token.id.clone(), OutstandingToken { token: token.clone(), issued_by, at });
 }
 
 /// Applies a `TokenRevoked` event.
@@ -177,8 +184,8 @@ pub(crate) fn apply_revoked(
     id: &str,
     expires_at: Timestamp,
 ) {
-    let TokenRegistry { given, revoked } = &mut state.credentials.tokens;
-    given.remove(&id.to_owned());
+    let TokenRegistry { outstanding, revoked } = &mut state.credentials.tokens;
+    outstanding.remove(&id.to_owned());
     revoked.retain(|_, expires_at| *expires_at > at);
     revoked.insert(id.to_owned(), expires_at);
 }
@@ -186,10 +193,10 @@ pub(crate) fn apply_revoked(
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the
 /// principals.
 pub(crate) fn remove_outstanding_tokens_of(state: &mut ControlState, id: &PrincipalId) {
-    let tokens = state.credentials.tokens.given.iter();
+    let tokens = state.credentials.tokens.outstanding.iter();
     let over = tokens.filter(|(_, known)| state.can_manage_token(id, known));
     let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();
     for token in over {
-        state.credentials.tokens.given.remove(&token);
+        state.credentials.tokens.outstanding.remove(&token);
     }
 }

@@ -92,7 +92,7 @@ pub struct NotificationState {
     pub channels: PersistentMap<ChannelName, ChannelCursor>,
     /// The edges that are known to be silent.
     #[serde(rename = "silent")]
-    pub silent: BTreeSet<EdgeId>,
+    pub silent_edges: BTreeSet<EdgeId>,
     /// The time of each edge's latest logged gap, by the edge's clock.
     pub gaps: PersistentMap<EdgeId, Timestamp>,
 }
@@ -137,7 +137,7 @@ impl ControlState {
     /// Returns the channel with this name.
     pub fn channel(&self, name: &ChannelName) -> Result<&ChannelCursor, Refusal> {
         self.log.notifications.channels.get(name).ok_or_else(|| Refusal::NotFound {
-            what: "channel",
+            kind: "channel",
             name: name.to_string(),
             list: "writ channels list",
         })
@@ -156,7 +156,7 @@ pub(crate) fn decide(
         }
         _ => require_system_caller(actor)?,
     }
-    let NotificationState { channels: _, silent, gaps } = &state.log.notifications;
+    let NotificationState { channels: _, silent_edges, gaps } = &state.log.notifications;
     let event = match command.clone() {
         Command::AddChannel { channel, replace } => {
             check_channel(state, &channel, replace)?;
@@ -171,10 +171,10 @@ pub(crate) fn decide(
             < delivered)
             .then_some(Event::ChannelAdvanced { name, delivered }),
         Command::ReportSilence { edge } => {
-            (!silent.contains(&edge)).then_some(Event::EdgeFellSilent { name: edge })
+            (!silent_edges.contains(&edge)).then_some(Event::EdgeFellSilent { name: edge })
         }
         Command::ReportRecovery { edge } => {
-            silent.contains(&edge).then_some(Event::EdgeRecovered { name: edge })
+            silent_edges.contains(&edge).then_some(Event::EdgeRecovered { name: edge })
         }
         Command::ReportGap { edge, at } => {
             (gaps.get(&edge) != Some(&at)).then_some(Event::AuditGapReported { name: edge, at })
@@ -201,14 +201,14 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
     if let Some(name) = filter.environments.iter().find(|it| !state.environments.contains_key(it)) {
         let name = name.to_string();
         return Err(Refusal::NotFound {
-            what: "environment",
+            kind: "environment",
             name,
             list: "writ environments list",
         });
     }
     if let Some(name) = filter.groups.iter().find(|it| !state.groups.contains(it)) {
         let name = name.to_string();
-        return Err(Refusal::NotFound { what: "group", name, list: "writ identities list" });
+        return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
     }
     match filter.events.iter().find(|kind| !kind.is_about_approval()) {
         Some(kind) if !filter.groups.is_empty() => Err(Refusal::Invalid(format!(
@@ -219,7 +219,7 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
 }
 
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
-    let NotificationState { channels, silent, gaps } = &mut state.log.notifications;
+    let NotificationState { channels, silent_edges, gaps } = &mut state.log.notifications;
     match envelope.event.clone() {
         Event::ChannelSet { channel } => {
             let delivered = channels.get(&channel.name).map_or(envelope.seq, |it| it.delivered);
@@ -231,8 +231,8 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
                 cursor.delivered = delivered;
             }
         }
-        Event::EdgeFellSilent { name } => _ = silent.insert(name),
-        Event::EdgeRecovered { name } => _ = silent.remove(&name),
+        Event::EdgeFellSilent { name } => _ = silent_edges.insert(name),
+        Event::EdgeRecovered { name } => _ = silent_edges.remove(&name),
         Event::AuditGapReported { name, at } => gaps.insert(name, at),
         _ => {}
     }
@@ -240,6 +240,6 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 
 /// Forgets the alerts of a removed edge, so that a new edge with its name starts without them.
 pub(crate) fn clear_edge_alerts(state: &mut ControlState, name: &EdgeId) {
-    state.log.notifications.silent.remove(name);
+    state.log.notifications.silent_edges.remove(name);
     state.log.notifications.gaps.remove(name);
 }

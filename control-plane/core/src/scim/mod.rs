@@ -187,7 +187,7 @@ pub fn scim_refusal(scim_type: &'static str, detail: impl Into<String>) -> Refus
 }
 
 fn resource_not_found(kind: ResourceKind, id: &str) -> Refusal {
-    Refusal::NotFound { what: kind.name(), name: id.to_owned(), list: kind.list_method_and_path() }
+    Refusal::NotFound { kind: kind.name(), name: id.to_owned(), list: kind.list_method_and_path() }
 }
 
 pub(crate) fn decide(

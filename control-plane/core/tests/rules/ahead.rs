@@ -10,9 +10,9 @@ use crate::world::*;
 fn change_request() -> ApprovalRequest {
     let ahead = PreApproval {
         statements: DigestList(vec![[1; 32], [2; 32]]),
-        footing: DigestList::default(),
+        dependencies: DigestList::default(),
     };
-    ApprovalRequest { ahead: Some(Box::new(ahead)), ..request("user:dana", &[]) }
+    ApprovalRequest { pre_approval: Some(Box::new(ahead)), ..request("user:dana", &[]) }
 }
 
 /// Returns the request of a statement that is about to run.
@@ -20,11 +20,11 @@ fn statement_request(key: &str) -> ApprovalRequest {
     ApprovalRequest { idempotency_key: key.into(), ..request("user:dana", &[]) }
 }
 
-fn run_statement(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
+fn run_statement(change: &ApprovalId, position: u32, request: ApprovalRequest) -> Command {
     Command::Approvals(approvals::ApprovalCommand::RunOfChange {
         change: change.clone(),
-        place,
-        places_after: 0,
+        position,
+        following_count: 0,
         request: Box::new(request),
     })
 }
@@ -34,7 +34,7 @@ fn use_grant_with(id: &ApprovalId, key: &str, binding_digest: BindingDigest) -> 
         id: id.clone(),
         key: key.into(),
         binding_digest,
-        end_is_told: true,
+        reports_finish: true,
     })
 }
 

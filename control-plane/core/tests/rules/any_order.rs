@@ -69,12 +69,12 @@ type Said = BTreeMap<String, Vec<u32>>;
 
 struct Run {
     world: World,
-    said: Said,
+    vote_coverage: Said,
 }
 
 impl Run {
     fn new() -> Self {
-        Self { world: World::new(), said: Said::new() }
+        Self { world: World::new(), vote_coverage: Said::new() }
     }
 
     fn approval_at(&self, place: usize) -> ApprovalId {
@@ -101,7 +101,12 @@ impl Run {
         let reason = || "r".to_owned();
         let edge = |command| (node("edge-1"), Command::Approvals(command));
         let uses = |id, who, binding_digest| {
-            edge(Ask::UseGrant { id, key: idempotency_key(who), binding_digest, end_is_told: true })
+            edge(Ask::UseGrant {
+                id,
+                key: idempotency_key(who),
+                binding_digest,
+                reports_finish: true,
+            })
         };
         let (actor, command) = match *step {
             Step::Request(who @ (n, session), quorum) => {
@@ -109,7 +114,7 @@ impl Run {
                 asked.idempotency_key = idempotency_key(who);
                 asked.session = format!("s-{n}-{session}").parse().expect("id");
                 asked.binding_digest = session_digest(session);
-                asked.joint_digest = Some(JointDigest([7; 32]));
+                asked.merge_digest = Some(JointDigest([7; 32]));
                 asked.quorum = quorum;
                 edge(Ask::RequestApproval { id: fresh, request: Box::new(asked) })
             }
@@ -166,7 +171,7 @@ impl Run {
         };
         let (id, yes, sessions) = (id.to_string(), *yes, sessions.unwrap_or(1));
         if self.world.try_run(actor, vote).is_ok() && yes {
-            self.said.entry(id).or_default().push(sessions);
+            self.vote_coverage.entry(id).or_default().push(sessions);
         }
     }
 }
@@ -175,10 +180,10 @@ impl Run {
 struct Seen {
     requester: String,
     quorum: usize,
-    yes: BTreeSet<String>,
+    approvers: BTreeSet<String>,
     requested_until: Timestamp,
     usable_until: Option<Timestamp>,
-    over: bool,
+    has_ended: bool,
     /// The keys of the waiting sessions, with their binding digests. `joined` lists every session
     /// that ever joined, in order.
     waiting: BTreeMap<String, BindingDigest>,
@@ -221,11 +226,11 @@ fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
         if let Event::PrincipalDisabled { id } = &envelope.event {
             // Disabling a voter permanently voids that voter's approvals.
             for entry in seen.values_mut() {
-                entry.yes.remove(&id.to_string());
+                entry.approvers.remove(&id.to_string());
             }
         }
-        if let Event::ApprovalMoved { id, to, first_seat } = &envelope.event {
-            wrong += move_waiters(&mut seen, id.as_str(), to.as_str(), *first_seat as usize);
+        if let Event::ApprovalMoved { id, to, first_waiter } = &envelope.event {
+            wrong += move_waiters(&mut seen, id.as_str(), to.as_str(), *first_waiter as usize);
             continue;
         }
         let Some(id) = envelope.event.approval_id() else { continue };
@@ -239,7 +244,7 @@ fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
             }
             Event::ApprovalJoined { session, .. } => {
                 // No session may join a request that already has an approving vote.
-                wrong += usize::from(!entry.yes.is_empty() || entry.over);
+                wrong += usize::from(!entry.approvers.is_empty() || entry.has_ended);
                 entry.add_waiter(&session.idempotency_key, session.binding_digest);
             }
             Event::ApprovalLeft { key, .. } => {
@@ -253,11 +258,11 @@ fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
                 };
                 let late = envelope.at >= entry.requested_until;
                 wrong += usize::from(!may.contains(&vote.approver.to_string().as_str()) || late);
-                wrong += usize::from(!entry.yes.insert(vote.approver.to_string()));
+                wrong += usize::from(!entry.approvers.insert(vote.approver.to_string()));
             }
             Event::ApprovalVoted { .. } => {}
             Event::ApprovalGranted { usable_until, .. } => {
-                wrong += usize::from(entry.yes.len() < entry.quorum || entry.over);
+                wrong += usize::from(entry.approvers.len() < entry.quorum || entry.has_ended);
                 entry.usable_until = Some(*usable_until);
             }
             Event::ApprovalUsed { binding_digest, key, .. } => {
@@ -266,8 +271,8 @@ fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
                 entry.used += 1;
                 let shown = said.get(id.as_str()).and_then(|said| said.iter().min().copied());
                 let fits = entry.used <= shown.unwrap_or(0);
-                wrong += usize::from(!in_time || !covered || !fits || entry.over);
-                wrong += usize::from(entry.yes.len() < entry.quorum);
+                wrong += usize::from(!in_time || !covered || !fits || entry.has_ended);
+                wrong += usize::from(entry.approvers.len() < entry.quorum);
                 wrong += usize::from(!ran.insert((id.to_string(), key.clone())));
                 runs.insert((id.to_string(), key.clone()));
             }
@@ -276,7 +281,7 @@ fn count_violations(log: &[EventEnvelope], said: &Said) -> (usize, usize) {
                 let ran = (id.to_string(), key.clone());
                 wrong += usize::from(!runs.remove(&ran));
             }
-            _ => entry.over = true,
+            _ => entry.has_ended = true,
         }
     }
     (wrong, seen.values().map(|entry| entry.used as usize).sum())
@@ -289,7 +294,7 @@ proptest! {
         for step in &steps {
             run.apply_step(step);
         }
-        prop_assert_eq!(count_violations(&run.world.log, &run.said).0, 0);
+        prop_assert_eq!(count_violations(&run.world.log, &run.vote_coverage).0, 0);
     }
 }
 
@@ -304,7 +309,7 @@ fn violation_checker_detects_reused_uncovered_and_self_approved_grants() {
     for who in [one, two, three] {
         run.apply_step(&Step::Use(who, true));
     }
-    let (log, said) = (run.world.log, run.said);
+    let (log, said) = (run.world.log, run.vote_coverage);
     assert_eq!(
         count_violations(&log, &said),
         (0, 2),

@@ -72,7 +72,7 @@ fn requester_chain_agents_and_non_approvers_cannot_vote() {
     // Groups count, not ranks: an administrator is no approver.
     assert!(matches!(
         world.refused(admin(), vote(&own, true)),
-        Refusal::Forbidden { needs, .. } if needs == "dba"
+        Refusal::Forbidden { required, .. } if required == "dba"
     ));
     world.ok(person("user:ben"), vote(&own, true));
 }
@@ -157,7 +157,7 @@ fn grant_is_bound_to_its_statement_and_edge() {
         id: id.clone(),
         key: "st-1".into(),
         binding_digest: BindingDigest([4; 32]),
-        end_is_told: true,
+        reports_finish: true,
     });
     assert!(matches!(world.refused(node("edge-1"), other_statement), Refusal::NotCovered(..)));
     // Another edge cannot use it, nor can a person.
@@ -400,7 +400,7 @@ fn request_with_invalid_terms_or_unknown_requester_or_database_is_refused() {
     let unknown = try_with(|r| r.principal = "user:eve".parse().expect("id"));
     assert!(matches!(unknown, Refusal::Actor(_)));
     let gone = try_with(|r| r.database = "crm".parse().expect("id"));
-    assert!(matches!(gone, Refusal::NotFound { what: "database", .. }));
+    assert!(matches!(gone, Refusal::NotFound { kind: "database", .. }));
     let elsewhere = try_with(|r| r.environment = "staging".parse().expect("id"));
     assert!(matches!(elsewhere, Refusal::Forbidden { .. }));
 }

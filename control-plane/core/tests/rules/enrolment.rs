@@ -72,7 +72,7 @@ fn enrolled_edges_name_cannot_be_taken_by_a_lake_and_is_freed_by_removal() {
         environment: None,
         expires_at: Timestamp(i64::MAX),
         replaces: Some("edge-1".parse().expect("id")),
-        by: None,
+        issued_by: None,
     };
     world.state.join_tokens.insert(OTHER, token);
     let enroll = enroll_command("edge-1", NodeKind::Lake, None, OTHER);

@@ -47,7 +47,7 @@ fn classification_override_survives_later_edge_reports() {
             column: column("email"),
             tag: None,
             reason: "role accounts".into(),
-            ahead: false,
+            allow_unknown: false,
         })
     };
     assert!(matches!(world.refused(person("user:dana"), correct()), Refusal::Forbidden { .. }));
@@ -61,7 +61,7 @@ fn classification_override_survives_later_edge_reports() {
     assert_eq!(seen[0].source, ClassificationSource::Override);
 }
 
-fn tag_as_email(column: ColumnRef, ahead: bool) -> Command {
+fn tag_as_email(column: ColumnRef, allow_unknown: bool) -> Command {
     let (database, reason) = ("shop".parse().expect("id"), "a test".into());
     let tag = Some("pii.email".parse().expect("tag"));
     Command::Databases(databases::DatabaseCommand::OverrideClassification {
@@ -69,20 +69,20 @@ fn tag_as_email(column: ColumnRef, ahead: bool) -> Command {
         column,
         tag,
         reason,
-        ahead,
+        allow_unknown,
     })
 }
 
 #[test]
 fn misspelled_tag_is_refused_with_a_suggestion() {
     let mut world = World::new();
-    let mut tagged = |text: &str, ahead: bool| {
+    let mut tagged = |text: &str, allow_unknown: bool| {
         let Command::Databases(databases::DatabaseCommand::OverrideClassification {
             database,
             column,
             reason,
             ..
-        }) = tag_as_email(column("email"), ahead)
+        }) = tag_as_email(column("email"), allow_unknown)
         else {
             unreachable!("that is what it is")
         };
@@ -92,7 +92,7 @@ fn misspelled_tag_is_refused_with_a_suggestion() {
             column,
             tag,
             reason,
-            ahead,
+            allow_unknown,
         });
         world.try_run(person("user:ben"), command).map(|events| events.len())
     };
@@ -289,7 +289,7 @@ fn a_database_needs_its_environment_and_only_its_edges_receive_it() {
     elsewhere.environment = "mars".parse().expect("id");
     let set = |database| Command::Databases(databases::DatabaseCommand::SetDatabase { database });
     let refusal = world.refused(person("user:admin"), set(elsewhere));
-    assert!(matches!(refusal, Refusal::NotFound { what: "environment", .. }));
+    assert!(matches!(refusal, Refusal::NotFound { kind: "environment", .. }));
     world.ok(
         person("user:admin"),
         Command::Databases(databases::DatabaseCommand::SetEnvironment {

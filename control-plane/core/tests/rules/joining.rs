@@ -26,7 +26,7 @@ fn pool_request(n: u16) -> ApprovalRequest {
     request.client_address = format!("127.0.0.1:{n}");
     request.rows_estimate = Some(u64::from(n));
     request.binding_digest = digest(n);
-    request.joint_digest = Some(JointDigest([5; 32]));
+    request.merge_digest = Some(JointDigest([5; 32]));
     request
 }
 
@@ -44,7 +44,7 @@ fn use_grant_as(id: &ApprovalId, key: u16, binding: u16) -> Command {
         id: id.clone(),
         key,
         binding_digest: digest(binding),
-        end_is_told: true,
+        reports_finish: true,
     })
 }
 
@@ -69,7 +69,7 @@ fn request_from_pool(world: &mut World, n: u16) -> ApprovalId {
 }
 
 fn statuses(world: &World, id: &ApprovalId) -> Vec<&'static str> {
-    world.state.approvals[id].seats.iter().map(|seat| seat.status.as_str()).collect()
+    world.state.approvals[id].waiters.iter().map(|seat| seat.status.as_str()).collect()
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn session_cannot_use_another_sessions_grant() {
         id: id.clone(),
         key: String::new(),
         binding_digest: digest(1),
-        end_is_told: false,
+        reports_finish: false,
     });
     assert!(matches!(world.refused(node("edge-1"), nameless), Refusal::Forbidden { .. }));
     // Another session's seat does not cover what this session would run.
@@ -133,8 +133,8 @@ fn session_joins_a_pending_request_only_if_it_is_identical() {
         |r| r.principal = "service:batch".parse().expect("id"),
         |r| r.on_behalf_of = vec!["user:carol".parse().expect("id")],
         |r| r.database = "crm".parse().expect("id"),
-        |r| r.joint_digest = Some(JointDigest([6; 32])), // role, search_path, bytes or binds
-        |r| r.joint_digest = None,
+        |r| r.merge_digest = Some(JointDigest([6; 32])), // role, search_path, bytes or binds
+        |r| r.merge_digest = None,
         |r| r.statement_text = "DELETE FROM orders ".into(),
         |r| r.bind_summary = "$1 = 2".into(),
         |r| {
@@ -337,7 +337,7 @@ fn joining_is_limited_by_session_count_and_remaining_time() {
     let mut world = World::new();
     let max = u16::try_from(SESSIONS_JOINED_MAX).expect("a small number");
     let id = request_from_pool(&mut world, max);
-    assert_eq!(world.state.approvals[&id].seats.joined_count(), SESSIONS_JOINED_MAX);
+    assert_eq!(world.state.approvals[&id].waiters.joined_count(), SESSIONS_JOINED_MAX);
     assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(max + 1))), ["approval_requested"]);
     assert_eq!(kinds(&world.ok(node("edge-1"), ask_approval(max + 2))), ["approval_joined"]);
     world.advance_ms(pool_request(1).expires.0 * (100 - JOIN_TIME_LEFT_PERCENT_MIN) / 100);

@@ -65,7 +65,7 @@ fn keys_that_a_removed_node_may_hold_are_never_activated() {
     }
     assert_eq!(trusted_key_ids(&world), ["t3"]);
     assert!(world.state.log.keys.exposed_to.is_empty());
-    let join = ClusterCommand::JoinNode { hash, address: "thief:1".into(), above: 2 };
+    let join = ClusterCommand::JoinNode { hash, address: "thief:1".into(), highest_node_id: 2 };
     assert!(matches!(world.refused(ActorName::System, join.into()), Refusal::JoinToken(_)));
 }
 

@@ -77,7 +77,7 @@ fn an_edge_is_drained_until_it_is_resumed() {
     }
     world.ok(person("user:admin"), drain("edge-1", 1_000));
     let said = world.state.nodes[&edge].drain.clone().expect("drained");
-    assert_eq!(said.by, person("user:admin"));
+    assert_eq!(said.started_by, person("user:admin"));
     assert_eq!(
         (said.reason.as_str(), said.deadline),
         ("new kernel", world.now.plus(DurationMs(1_000)))

@@ -36,8 +36,11 @@ fn pass_epoch_signed_at(
     event: Option<u64>,
     known: Option<EdgeConfig>,
 ) -> Command {
-    let held = HeldConfigVersion { epoch, event: event.map(EventSeq), signed_at };
-    Command::Fleet(fleet::FleetCommand::PassEpoch { held, known: known.map(Box::new) })
+    let node_version = HeldConfigVersion { epoch, event: event.map(EventSeq), signed_at };
+    Command::Fleet(fleet::FleetCommand::PassEpoch {
+        node_version,
+        node_config: known.map(Box::new),
+    })
 }
 
 fn policy_files(text: &str) -> Vec<PolicyFile> {
@@ -63,12 +66,16 @@ fn restore_voids_earlier_approvals_invitations_and_join_tokens() {
     control.ok(node("edge-2"), enroll());
 
     let copied = Command::Fleet(fleet::FleetCommand::GoOnFromCopy);
-    let held = world_with_grants().state.epoch;
-    let held = HeldConfigVersion { epoch: Epoch(held.0 + 1), event: None, signed_at: Timestamp(0) };
+    let node_version = world_with_grants().state.epoch;
+    let node_version = HeldConfigVersion {
+        epoch: Epoch(node_version.0 + 1),
+        event: None,
+        signed_at: Timestamp(0),
+    };
     let ahead = |is_declared| {
         fleet::FleetCommand::NoteNodeAhead {
             node: "edge-1".parse().expect("id"),
-            held,
+            node_version,
             is_declared,
         }
         .into()
@@ -166,7 +173,7 @@ fn restore_recovers_edge_removals_and_sensitive_tags_from_a_node() {
             column: detected("notes", None).column,
             tag: Some("pii.custom".parse().expect("tag")),
             reason: "people write anything there".into(),
-            ahead: true,
+            allow_unknown: true,
         }),
     );
     let seen = vec![detected("email", Some("pii.email")), detected("notes", None)];
@@ -246,7 +253,10 @@ fn a_report_of_the_lake_does_not_hide_an_undeclared_restore() {
     let held =
         HeldConfigVersion { epoch: Epoch(99), event: Some(EventSeq(99)), signed_at: world.now };
     for is_declared in [false, true] {
-        world.ok(ActorName::System, NoteNodeAhead { node: name(), held, is_declared }.into());
+        world.ok(
+            ActorName::System,
+            NoteNodeAhead { node: name(), node_version: held, is_declared }.into(),
+        );
         world.ok(
             ActorName::System,
             ReportLogDiverged { source: name(), reason: "other events".into() }.into(),

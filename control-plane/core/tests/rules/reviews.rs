@@ -40,7 +40,7 @@ fn access_review_is_logged_and_disables_rejected_accounts() {
     assert_eq!((accounts.len(), &accounts[0]), (3, &stays));
     let disabled = |who: &str| world.state.principals[&id(who)].disabled;
     assert!(disabled("user:dana") && disabled("agent:copilot") && !disabled("user:ben"));
-    let status = world.state.approvals[&asked].seats.count_with_status(ApprovalStatus::Cancelled);
+    let status = world.state.approvals[&asked].waiters.count_with_status(ApprovalStatus::Cancelled);
     assert_eq!(status, 1);
     assert_eq!(world.state.log.level, 4, "earlier versions stop before it");
 }

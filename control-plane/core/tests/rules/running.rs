@@ -8,7 +8,7 @@ use writ_model::{ApprovalId, BindingDigest, DurationMs};
 use crate::world::*;
 
 /// Approves and starts statement `n` at `edge`.
-fn start_statement(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> ApprovalId {
+fn start_statement(world: &mut World, edge: &str, n: usize, reports_finish: bool) -> ApprovalId {
     let id: ApprovalId = format!("apr-{n}").parse().expect("id");
     let mut asked = request("user:dana", &[]);
     asked.idempotency_key = format!("st-{n}");
@@ -25,7 +25,7 @@ fn start_statement(world: &mut World, edge: &str, n: usize, end_is_told: bool) -
             id: id.clone(),
             key,
             binding_digest,
-            end_is_told,
+            reports_finish,
         }),
     );
     id

@@ -31,7 +31,7 @@ fn logs_of_earlier_versions_replay() {
     let old = replay(NOVEMBER.lines()).expect("replayed");
     assert_eq!((old.last.0, old.databases.len(), old.approvals.len()), (36, 1, 4));
     assert!(
-        old.approvals.values().any(|a| a.seats.count_with_status(ApprovalStatus::Revoked) == 1)
+        old.approvals.values().any(|a| a.waiters.count_with_status(ApprovalStatus::Revoked) == 1)
     );
     let new = replay(DECEMBER.lines()).expect("replayed");
     assert_eq!((new.last.0, new.databases.len(), new.approvals.len()), (46, 1, 5));

@@ -26,7 +26,7 @@ fn revoke(token: &str) -> Command {
 }
 
 fn outstanding_tokens(world: &World) -> Vec<&str> {
-    world.state.credentials.tokens.given.keys().map(String::as_str).collect()
+    world.state.credentials.tokens.outstanding.keys().map(String::as_str).collect()
 }
 
 #[test]

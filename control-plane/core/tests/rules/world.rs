@@ -288,8 +288,8 @@ pub(crate) fn request(principal: &str, behind: &[&str]) -> ApprovalRequest {
         rules: vec!["default.hold".parse().expect("rule")],
         epoch: Epoch(5),
         binding_digest: BindingDigest([3; 32]),
-        joint_digest: None,
-        ahead: None,
+        merge_digest: None,
+        pre_approval: None,
         confirm: false,
         delegation: None,
         earlier_steps: Vec::new(),
@@ -334,7 +334,7 @@ pub(crate) fn use_grant(id: &ApprovalId) -> Command {
         id: id.clone(),
         key,
         binding_digest,
-        end_is_told: true,
+        reports_finish: true,
     })
 }
 

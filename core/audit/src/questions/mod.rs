@@ -121,14 +121,14 @@ pub enum QuestionError {
         name: &'static str,
     },
     /// The question has no such parameter.
-    #[error("`{question}` has no parameter `{name}`; valid parameters: {known}")]
+    #[error("`{question}` has no parameter `{name}`; valid parameters: {valid_names}")]
     Parameter {
         /// The question's name.
         question: &'static str,
         /// The name that was given.
         name: String,
         /// The valid parameter names.
-        known: String,
+        valid_names: String,
     },
     /// A parameter's value is invalid.
     #[error("{name}={value}: expected {expected}")]
@@ -156,7 +156,11 @@ impl AuditQuestion {
         if let Some((name, _)) = values.iter().find(|(name, _)| !known(name)) {
             let names: Vec<&str> = self.parameters.iter().map(|one| one.name).collect();
             let (question, known) = (self.name, names.join(", "));
-            return Err(QuestionError::Parameter { question, name: (*name).to_owned(), known });
+            return Err(QuestionError::Parameter {
+                question,
+                name: (*name).to_owned(),
+                valid_names: known,
+            });
         }
         let values = &self.split_qualified_table(values)[..];
         let mut filled = BTreeMap::new();

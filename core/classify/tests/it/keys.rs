@@ -37,8 +37,8 @@ fn key(from: (u32, i16), to: (u32, i16), kind: RelationConstraintKind) -> Relati
         columns: vec![from.1],
         referenced: to.0,
         referenced_columns: vec![to.1],
-        acts: false,
-        along: 0,
+        has_action: false,
+        cascade_rows: 0,
     }
 }
 

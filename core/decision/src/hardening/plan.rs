@@ -163,8 +163,10 @@ impl<'a> RolePlan<'a> {
 
     fn compare_privileges(self) -> impl Iterator<Item = Comparison<'a>> {
         self.readable.0.iter().filter_map(move |relation| {
-            let wanted = self.desired_access(relation, self.privileges.of_main.get(&relation.oid)?);
-            let granted = self.privileges.of_role.get(&relation.oid).cloned().unwrap_or_default();
+            let wanted =
+                self.desired_access(relation, self.privileges.main_access.get(&relation.oid)?);
+            let granted =
+                self.privileges.role_access.get(&relation.oid).cloned().unwrap_or_default();
             Some(Comparison { relation, granted, wanted })
         })
     }
@@ -220,10 +222,10 @@ impl<'a> RolePlan<'a> {
     }
 
     fn role_setup_sql(&self) -> String {
-        let RolePrivileges { main, database, search_path, .. } = self.privileges;
+        let RolePrivileges { main_role, database, search_path, .. } = self.privileges;
         let (role, in_database) = (quote_identifier(self.role_name()), quote_identifier(database));
         let (name, main_name) =
-            (dollar_quote_safe_literal(self.role_name()), dollar_quote_safe_literal(main));
+            (dollar_quote_safe_literal(self.role_name()), dollar_quote_safe_literal(main_role));
         let (purpose, privileges) = match self.kind {
             LoginKind::Writer => {
                 ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")

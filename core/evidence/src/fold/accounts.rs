@@ -88,7 +88,7 @@ pub(super) fn account_rows(
 ) -> Vec<AccountRow> {
     let end = settings.period_end;
     let mut row = |(principal, life): (&String, &AccountHistory)| {
-        let leaver = sessions.leavers().find(principal).filter(|leaver| leaver.left < end);
+        let leaver = sessions.leavers().find(principal).filter(|leaver| leaver.left_at < end);
         // A rehired user had to stay disabled only until the return date.
         let until = leaver.and_then(|leaver| leaver.returned).map_or(end, |back| back.min(end));
         let shut_at = life.disabled_since(until);
@@ -116,10 +116,10 @@ pub(super) fn account_rows(
             added_by: names.intern(&life.added_by),
             disabled_at: shut_at,
             idle_days: Some(end.micros_since(used).max(0) / DAY_US),
-            left_at: leaver.map(|leaver| leaver.left),
-            hours_to_disable: leaver.and_then(|leaver| Some(hours(leaver.left, shut_at?))),
+            left_at: leaver.map(|leaver| leaver.left_at),
+            hours_to_disable: leaver.and_then(|leaver| Some(hours(leaver.left_at, shut_at?))),
             sessions_after_leaving: leaver
-                .map_or(0, |leaver| i64::try_from(after(leaver.left)).unwrap_or(i64::MAX)),
+                .map_or(0, |leaver| i64::try_from(after(leaver.left_at)).unwrap_or(i64::MAX)),
             review_age_days: Some(
                 end.micros_since(reviewed.unwrap_or(life.added_at)).max(0) / DAY_US,
             ),

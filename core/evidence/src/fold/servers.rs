@@ -28,7 +28,7 @@ struct CounterReading {
     process: ProcessId,
     server_count: Option<u64>,
     stats_reset_at: Option<i64>,
-    opened: i64,
+    opened_count: i64,
     opened_max: i64,
     is_last: bool,
 }
@@ -52,11 +52,11 @@ pub(super) struct ServerFold {
 #[derive(Debug, Clone, Copy)]
 struct BypassBounds {
     at: Moment,
-    counted: i64,
+    server_count: i64,
     /// Connections that the edges reported opening.
-    opened: i64,
+    opened_count: i64,
     lower: i64,
-    upper: i64,
+    upper_bound: i64,
 }
 
 fn saturating_i64(count: u64) -> i64 {
@@ -65,16 +65,16 @@ fn saturating_i64(count: u64) -> i64 {
 
 impl ServerFold {
     pub(super) fn add_counter_reading(&mut self, at: Moment, source: &str, body: &ServerSessions) {
-        let server = self.counts.entry(body.place.server.clone()).or_default();
-        let place = &body.place;
+        let server = self.counts.entry(body.database.server.clone()).or_default();
+        let place = &body.database;
         server.databases.insert((place.database.to_string(), place.environment.to_string()));
         let edge = source.split('#').next().unwrap_or(source).to_owned();
         server.readings.push(CounterReading {
             at,
             process: (edge, body.process_since.0),
-            server_count: body.counted,
+            server_count: body.server_count,
             stats_reset_at: body.counted_since.map(|since| since.0),
-            opened: saturating_i64(body.opened),
+            opened_count: saturating_i64(body.opened_count),
             opened_max: saturating_i64(body.opened_max),
             is_last: body.is_last,
         });
@@ -184,7 +184,7 @@ impl ServerReadings {
         let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
         let mut before: Option<&CounterReading> = None;
         for reading in self.readings.iter().filter(|reading| reading.server_count.is_some()) {
-            let counted = saturating_i64(reading.server_count.unwrap_or(0));
+            let server_count = saturating_i64(reading.server_count.unwrap_or(0));
             let goes_on = before.is_some_and(|before| {
                 before.server_count <= reading.server_count
                     && before.stats_reset_at == reading.stats_reset_at
@@ -194,9 +194,11 @@ impl ServerReadings {
                 segments.push(Vec::new());
             }
             before = Some(reading);
-            let (opened, opened_max) = edge_connection_count_bounds(&by_process, reading, &gone);
-            let (lower, upper) = (counted - opened_max, counted - opened);
-            let beyond = BypassBounds { at: reading.at, counted, opened, lower, upper };
+            let (opened_count, opened_max) =
+                edge_connection_count_bounds(&by_process, reading, &gone);
+            let (lower, upper_bound) = (server_count - opened_max, server_count - opened_count);
+            let beyond =
+                BypassBounds { at: reading.at, server_count, opened_count, lower, upper_bound };
             segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
         segments.iter_mut().for_each(|segment| tighten_bypass_bounds(segment));
@@ -213,7 +215,7 @@ fn edge_connection_count_bounds(
     let (mut least, mut most) = (0, 0);
     for (process, own) in processes {
         if **process == reading.process {
-            (least, most) = (least + reading.opened, most + reading.opened_max);
+            (least, most) = (least + reading.opened_count, most + reading.opened_max);
             continue;
         }
         if process.1 > reading.at.micros() {
@@ -221,7 +223,7 @@ fn edge_connection_count_bounds(
         }
         let next = own.partition_point(|its| its.at < reading.at);
         let last = next.checked_sub(1).and_then(|at| own.get(at));
-        least += last.map_or(0, |last| last.opened);
+        least += last.map_or(0, |last| last.opened_count);
         let its_most = match (own.get(next), last) {
             (Some(next), _) => next.opened_max,
             // The process is still running, and its next reading is not in the pack.
@@ -243,8 +245,8 @@ fn tighten_bypass_bounds(segment: &mut [BypassBounds]) {
     }
     let mut most = i64::MAX;
     for beyond in segment.iter_mut().rev() {
-        most = most.min(beyond.upper);
-        beyond.upper = most;
+        most = most.min(beyond.upper_bound);
+        beyond.upper_bound = most;
     }
 }
 
@@ -259,7 +261,7 @@ fn reconcile_daily_connections(
         day,
         counted_by_server: None,
         opened_by_edges: None,
-        unsure: 0,
+        uncertain: 0,
         counter_reset: None,
     };
     // Use the first reading after each end of the day, or else the last reading.
@@ -276,11 +278,11 @@ fn reconcile_daily_connections(
     if first != last {
         return ServerDay { counter_reset: Some(true), ..unknown };
     }
-    let counted = end.counted - begin.counted;
+    let counted = end.server_count - begin.server_count;
     let known = ServerDay { counted_by_server: Some(counted), ..unknown };
     // Contradictory bounds indicate a pooler between the edges and the server.
-    if begin.lower > begin.upper || end.lower > end.upper {
-        let opened = end.opened - begin.opened;
+    if begin.lower > begin.upper_bound || end.lower > end.upper_bound {
+        let opened = end.opened_count - begin.opened_count;
         let is_told = counted < opened;
         return ServerDay {
             opened_by_edges: Some(opened),
@@ -288,10 +290,10 @@ fn reconcile_daily_connections(
             ..known
         };
     }
-    let more = (end.lower - begin.upper).max(0);
+    let more = (end.lower - begin.upper_bound).max(0);
     ServerDay {
         opened_by_edges: Some(counted - more),
-        unsure: (end.upper - begin.lower - more).clamp(0, counted - more),
+        uncertain: (end.upper_bound - begin.lower - more).clamp(0, counted - more),
         counter_reset: Some(false),
         ..known
     }

@@ -62,7 +62,7 @@ impl StreamCount {
             RecordBody::Gap(gap) => {
                 self.add_lost_records(gap.last.saturating_sub(gap.first).saturating_add(1))
             }
-            RecordBody::SourceStarted(started) if !started.clean && record.seq > 1 => {
+            RecordBody::SourceStarted(started) if !started.was_clean_shutdown && record.seq > 1 => {
                 self.unclean_starts += 1;
             }
             _ => {}

@@ -109,12 +109,12 @@ impl<'p> LinkChecker<'p> {
 
     fn is_known_control_id(&self, id: &str) -> bool {
         let controls = self.framework.controls();
-        let shown = controls.shown.iter().any(|control| to_oscal_token(&control.id) == id);
+        let shown = controls.covered.iter().any(|control| to_oscal_token(&control.id) == id);
         shown || IMPLEMENTED_CONTROLS.iter().any(|(control, _)| *control == id)
     }
 
     fn is_known_objective_id(&self, id: &str) -> bool {
-        let controls = &self.framework.controls().shown;
+        let controls = &self.framework.controls().covered;
         controls.iter().any(|control| control_objectives(control).iter().any(|known| known == id))
     }
 

@@ -86,7 +86,7 @@ pub(crate) fn write_document(
     let settings = &setup.settings;
     let namespace = format!(
         "{} {} {} {} {}",
-        last.lake, last.root, settings.period_start, settings.period_end, setup.made_at
+        last.lake, last.root, settings.period_start, settings.period_end, setup.exported_at
     );
     let namespace = NameUuid::from_url(&format!("{NAMESPACE} {namespace}"));
     let documents = DocumentBuilder { evidence, files, namespace };
@@ -114,12 +114,12 @@ impl DocumentBuilder<'_> {
     }
 
     fn build_metadata(&self, title: &str) -> Value {
-        let at = format_time(self.evidence.options.made_at);
+        let at = format_time(self.evidence.options.exported_at);
         json!({"title": title, "last-modified": at, "version": "1", "oscal-version": VERSION})
     }
 
     fn controls(&self) -> &'static [Control] {
-        &self.evidence.options.framework.controls().shown
+        &self.evidence.options.framework.controls().covered
     }
 
     /// Builds a catalog for a framework that has no official one.
@@ -151,7 +151,7 @@ impl DocumentBuilder<'_> {
                 "type": "software",
                 "title": "Writ",
                 "description": "An identity-aware gateway in front of databases",
-                "props": [property_json("version", &self.evidence.options.made_by)],
+                "props": [property_json("version", &self.evidence.options.writ_version)],
                 "control-implementations": [{
                     "uuid": self.uuid_for("implementation"),
                     "source": SP_800_53,
@@ -272,7 +272,7 @@ impl DocumentBuilder<'_> {
         let missing = evidence.skipped_tests.iter().map(|test| {
             format!(
                 "Not tested: {} ({}). Source of evidence: {}.",
-                test.title, test.why, test.elsewhere
+                test.title, test.reason, test.other_system
             )
         });
         let controls = &evidence.options.framework.controls().not_shown;
@@ -282,8 +282,8 @@ impl DocumentBuilder<'_> {
     }
 
     fn build_observation_for_test(&self, outcome: &TestResult) -> Value {
-        let TestResult { id, kind, title, description, population, found, .. } = outcome;
-        let (cases, items) = (found.cases, found.items.len());
+        let TestResult { id, kind, title, description, population, findings, .. } = outcome;
+        let (cases, items) = (findings.cases, findings.items.len());
         let name = match kind {
             TestKind::Exception => "exceptions",
             TestKind::Completeness => "gaps",
@@ -306,7 +306,7 @@ impl DocumentBuilder<'_> {
             "types": ["control-objective"],
             "origins": [{"actors": [{"type": "tool", "actor-uuid": self.uuid_for("writ")}]}],
             "relevant-evidence": evidence,
-            "collected": format_time(self.evidence.options.made_at),
+            "collected": format_time(self.evidence.options.exported_at),
         })
     }
 
@@ -320,7 +320,7 @@ impl DocumentBuilder<'_> {
             .copied()
             .filter(|o| matches!(o.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted))
             .collect();
-        let failed = told.iter().any(|outcome| !outcome.found.items.is_empty());
+        let failed = told.iter().any(|outcome| !outcome.findings.items.is_empty());
         let reviews = all.iter().flatten().filter(|o| o.kind == TestKind::Review).count();
         let whole = told.len() + reviews == all.len() && !told.is_empty();
         if !failed && (!whole || !self.evidence.integrity_errors.is_empty()) {

@@ -141,7 +141,7 @@ pub(crate) fn test_result_text(outcome: &TestResult) -> String {
 }
 
 fn styled_test_result(outcome: &TestResult) -> TextSpan {
-    let items = outcome.found.items.len();
+    let items = outcome.findings.items.len();
     let tone = match outcome.status {
         TestStatus::NoExceptions => TextStyle::Good,
         TestStatus::ExceptionsNoted => TextStyle::Bad,

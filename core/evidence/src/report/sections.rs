@@ -97,7 +97,7 @@ fn build_findings_table(evidence: &Evidence, kinds: &[TestKind]) -> ContentBlock
 
 fn build_test_results_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
     let test = |outcome: &TestResult| {
-        let TestResult { id, title, description, found, .. } = outcome;
+        let TestResult { id, title, description, findings, .. } = outcome;
         let cells = vec![
             TableCell {
                 text: vec![styled_span(TextStyle::Strong, *title)],
@@ -107,7 +107,7 @@ fn build_test_results_table(evidence: &Evidence, kind: TestKind) -> ContentBlock
                 ],
             },
             TableCell {
-                text: plain_text(format_thousands(found.cases)),
+                text: plain_text(format_thousands(findings.cases)),
                 notes: vec![plain_text(description.population)],
             },
             TableCell {
@@ -151,13 +151,13 @@ fn control_results_cell(evidence: &Evidence, control: &Control) -> TableCell {
 
 fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
     let control = |control: &Control| {
-        let Control { id, title, question, limit, objectives, others, .. } = control;
+        let Control { id, title, question, limit, objectives, unaddressed, .. } = control;
         let mut notes = Vec::new();
         if !limit.is_empty() {
             notes.push(plain_text(format!("Limitation: {limit}")));
         }
         if !objectives.is_empty() {
-            let all = objectives.len() as u64 + u64::from(*others);
+            let all = objectives.len() as u64 + u64::from(*unaddressed);
             let these = objectives.join(", ");
             notes.push(plain_text(format!("Objectives: {} of {all} ({these})", objectives.len())));
         }
@@ -169,7 +169,7 @@ fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
         ])
     };
     let header = &["Control", "Objective for database access", "Tests"];
-    let rows = controls.shown.iter().map(control).collect();
+    let rows = controls.covered.iter().map(control).collect();
     let about = "The results support an assessment of each control but do not replace it. They apply only to databases accessed through Writ.";
     Section {
         title: format!("Mapping to {}", controls.title),
@@ -184,11 +184,13 @@ fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Sectio
     let line = |what: &str, why: &str, elsewhere: &str| {
         table_row([what, why, elsewhere].map(|text| plain_text(text).into()).into())
     };
-    let tests = evidence.skipped_tests.iter().map(|t| line(t.title, t.why, t.elsewhere));
+    let tests = evidence.skipped_tests.iter().map(|t| line(t.title, t.reason, t.other_system));
     let mut rows: Vec<TableRow> = tests.collect();
     let (told, untold): (Vec<_>, Vec<_>) =
-        controls.not_shown.iter().partition(|control| !control.why.is_empty());
-    rows.extend(told.iter().map(|control| line(&control.id, &control.why, &control.elsewhere)));
+        controls.not_shown.iter().partition(|control| !control.reason.is_empty());
+    rows.extend(
+        told.iter().map(|control| line(&control.id, &control.reason, &control.other_system)),
+    );
     if !untold.is_empty() {
         let ids: Vec<&str> = untold.iter().map(|control| control.id.as_str()).collect();
         let why = "Not related to database access";
@@ -269,8 +271,11 @@ fn verification_section(evidence: &Evidence) -> Section {
         code(&hex::encode(Sha256::digest(VERIFIER_SCRIPT))),
         say(". Obtain the public key from the organization through a separate channel.".to_owned()),
     ];
-    let made =
-        format!("Generated {} by {}.", evidence.options.made_at.short(), evidence.options.made_by);
+    let made = format!(
+        "Generated {} by {}.",
+        evidence.options.exported_at.short(),
+        evidence.options.writ_version
+    );
     Section {
         title: "How to verify this report".to_owned(),
         blocks: vec![

@@ -42,7 +42,7 @@ pub(super) fn build_workbook(report: &Report, evidence: &Evidence) -> io::Result
     for shape in TABLE_SCHEMAS {
         sheets.push(population_sheet(evidence, shape)?);
     }
-    build_xlsx(&report.title, evidence.options.made_at, &sheets)
+    build_xlsx(&report.title, evidence.options.exported_at, &sheets)
 }
 
 fn summary_sheet(report: &Report) -> Sheet {
@@ -71,9 +71,10 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
     ];
     let mut sheet = Sheet::with_header("tests", &columns);
     for outcome in &evidence.results {
-        let TestResult { id, title, description, found, .. } = outcome;
+        let TestResult { id, title, description, findings, .. } = outcome;
         let names = [*id, title, description.procedure, description.population].map(text_cell);
-        let (cases, items) = (number_cell(found.cases), number_cell(found.items.len() as u64));
+        let (cases, items) =
+            (number_cell(findings.cases), number_cell(findings.items.len() as u64));
         sheet.add_row(names.into_iter().chain([
             cases,
             items,
@@ -119,10 +120,10 @@ fn not_covered_sheet(evidence: &Evidence) -> Sheet {
     let columns = [("Item", WIDE), ("Reason", WIDE), ("Source of evidence", WIDE)];
     let mut sheet = Sheet::with_header("not covered", &columns);
     for test in &evidence.skipped_tests {
-        sheet.add_row([test.title, test.why, test.elsewhere].map(text_cell));
+        sheet.add_row([test.title, test.reason, test.other_system].map(text_cell));
     }
     for control in &evidence.options.framework.controls().not_shown {
-        sheet.add_row([&control.id, &control.why, &control.elsewhere].map(text_cell));
+        sheet.add_row([&control.id, &control.reason, &control.other_system].map(text_cell));
     }
     sheet
 }

@@ -31,7 +31,7 @@ pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryFi
         ("Scope", plain_text(scope)),
         (
             "Prepared by",
-            plain_text(format!("{preparer}, on {}", setup.made_at.start_of_day().short())),
+            plain_text(format!("{preparer}, on {}", setup.exported_at.start_of_day().short())),
         ),
     ]
 }
@@ -39,7 +39,7 @@ pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryFi
 /// Returns the overall conclusion: a verdict, then the reason for it.
 pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
     let tests = || evidence.results_of_kind(TestKind::Exception);
-    let tested = tests().filter(|test| test.found.cases > 0).count();
+    let tested = tests().filter(|test| test.findings.cases > 0).count();
     let failed = tests().filter(|test| test.status == TestStatus::ExceptionsNoted).count();
     let is_complete = evidence.completeness_gaps().is_empty();
     let (tone, verdict) = match (failed, tested) {
@@ -87,9 +87,10 @@ pub(super) fn result_summary_fields(evidence: &Evidence) -> Vec<SummaryField> {
 }
 
 fn describe_exceptions(evidence: &Evidence) -> RichText {
-    let failed =
-        evidence.results_of_kind(TestKind::Exception).filter(|test| !test.found.items.is_empty());
-    let entry = |test: &TestResult| format!("\"{}\" ({})", test.title, test.found.items.len());
+    let failed = evidence
+        .results_of_kind(TestKind::Exception)
+        .filter(|test| !test.findings.items.is_empty());
+    let entry = |test: &TestResult| format!("\"{}\" ({})", test.title, test.findings.items.len());
     let list = failed.map(entry).collect::<Vec<_>>().join("; ");
     if list.is_empty() {
         return plain_text("None.");
@@ -138,14 +139,17 @@ fn describe_gateway_bypass(evidence: &Evidence) -> RichText {
 }
 
 fn describe_manual_review(evidence: &Evidence) -> RichText {
-    let items = evidence.results_of_kind(TestKind::Review).map(|test| test.found.items.len()).sum();
+    let items =
+        evidence.results_of_kind(TestKind::Review).map(|test| test.findings.items.len()).sum();
     let items = format_count_with_noun(items, "item needs", "items need");
     plain_text(format!("{items} a reviewer's judgment (section 4). These are not exceptions."))
 }
 
 fn describe_untested(evidence: &Evidence) -> RichText {
-    let empty =
-        evidence.results_of_kind(TestKind::Exception).filter(|test| test.found.cases == 0).count();
+    let empty = evidence
+        .results_of_kind(TestKind::Exception)
+        .filter(|test| test.findings.cases == 0)
+        .count();
     let empty = (empty > 0).then(|| {
         let tests = format_count_with_noun(empty, "control test", "control tests");
         format!("{tests} had no occurrences to test in the period.")

@@ -115,19 +115,19 @@ fn stored_results_match_recomputed(
     // In format 1, the population of `reviewed` was that of `dormant`: every enabled account.
     let cases = |id: &str| {
         let id = if id == "reviewed" && format == 1 { "dormant" } else { id };
-        evidence.result(id).map(|test| test.found.cases)
+        evidence.result(id).map(|test| test.findings.cases)
     };
     // A pack that has items for the added test cannot be in an earlier format.
     let expected = || {
         evidence.results.iter().filter(|test| {
             format >= first_format_with_file(&format!("queries/{}.sql", test.id))
-                || test.found.cases > 0
+                || test.findings.cases > 0
         })
     };
     stored.tests.len() == expected().count()
         && stored.tests.iter().zip(expected()).all(|(stored, test)| {
             stored.id == test.id
                 && Some(stored.cases) == cases(test.id)
-                && stored.items.iter().eq(&test.found.items)
+                && stored.items.iter().eq(&test.findings.items)
         })
 }

@@ -139,7 +139,7 @@ pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<Ver
     }
     compare_generated_files(files, &evidence, &names, &manifest.files, &mut verdict)?;
     check_oscal_links(files, &manifest, &mut verdict)?;
-    let (theirs, ours) = (&manifest.setup.made_by, trusted.version);
+    let (theirs, ours) = (&manifest.setup.writ_version, trusted.version);
     if theirs != ours && !verdict.findings.is_empty() {
         let why = "Reports differ between versions; verify with the version that exported the pack";
         verdict.add_failure(

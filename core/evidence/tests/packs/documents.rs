@@ -77,7 +77,7 @@ fn oscal_findings_reflect_failed_tests_and_exclude_review_lists() {
     // Dana approved her own request.
     assert_eq!(state("cc8.1_obj"), Some("not-satisfied"));
     assert!(
-        evidence.result("bulk").is_some_and(|o| o.kind == TestKind::Review && o.found.cases > 0)
+        evidence.result("bulk").is_some_and(|o| o.kind == TestKind::Review && o.findings.cases > 0)
     );
     assert_eq!(state("c1.1_obj"), None, "lists for people give no finding");
     assert!(result["remarks"].as_str().expect("remarks").contains("Out of scope: CC6.4"));
@@ -112,9 +112,9 @@ fn daily_results_match_a_pack_exported_for_that_day() {
         for value in whole.days.iter().filter(|value| value.day == at) {
             let outcome = alone.result(value.test).expect(value.test);
             let place = format!("{} on {}", value.test, at.short());
-            assert_eq!(value.found, outcome.found.items.len() as u64, "{place}");
+            assert_eq!(value.found, outcome.findings.items.len() as u64, "{place}");
             if outcome.population != "streams" {
-                assert_eq!(value.cases, outcome.found.cases, "{place}");
+                assert_eq!(value.cases, outcome.findings.cases, "{place}");
             }
             some += value.found;
         }

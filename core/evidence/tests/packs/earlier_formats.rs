@@ -82,7 +82,7 @@ fn a_format_3_pack_verifies_with_the_results_of_its_format() {
     let report = pack.verify();
     assert_eq!(report.findings, []);
     let evidence = report.evidence.expect("the evidence");
-    assert!(evidence.result("four-eyes").expect("the test").found.items.contains("by-rule"));
+    assert!(evidence.result("four-eyes").expect("the test").findings.items.contains("by-rule"));
     let (code, text) = run_script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
 }

@@ -36,9 +36,9 @@ pub(crate) struct Lake {
     pub(crate) counts: Option<(u64, u64)>,
     /// True if SQL text and values are stored separately from the hashed record, as they are since
     /// record version 4.
-    pub(crate) apart: bool,
+    pub(crate) detaches_text: bool,
     /// The Merkle frontier of the oldest records, if retention has deleted them.
-    pub(crate) gone: Option<MerkleFrontier>,
+    pub(crate) deleted_frontier: Option<MerkleFrontier>,
     pub(crate) now: i64,
     chains: BTreeMap<String, ChainState>,
     tree: MerkleFrontier,
@@ -108,9 +108,9 @@ impl Lake {
         let mut lake = Self {
             records: Vec::new(),
             key: SigningKey::from_seed(&[5; 32]).expect("a seed"),
-            apart: false,
+            detaches_text: false,
             counts: None,
-            gone: None,
+            deleted_frontier: None,
             now: day.parse::<Moment>().expect("a day").micros(),
             chains: BTreeMap::new(),
             tree: MerkleFrontier::default(),
@@ -127,8 +127,11 @@ impl Lake {
         lake.add_event("principal_added", "user:ada", json!({ "principal": agent }));
         let edge = json!({"name": EDGE, "kind": "edge", "environment": "prod"});
         lake.add_event("node_enrolled", "node:edge-1", edge);
-        let started =
-            SourceStarted { version: "0.1.0".into(), environment: "prod".into(), clean: true };
+        let started = SourceStarted {
+            version: "0.1.0".into(),
+            environment: "prod".into(),
+            was_clean_shutdown: true,
+        };
         lake.add_record(EDGE, RecordBody::SourceStarted(started));
         lake
     }
@@ -155,8 +158,11 @@ impl Lake {
         let chain = self.chains.entry(source.to_owned()).or_default();
         let record =
             Record { source: source.to_owned(), seq: chain.seq + 1, at: Timestamp(self.now), body };
-        let bytes =
-            if self.apart { record.to_detachable_bytes([7; 16]) } else { record.to_bytes() };
+        let bytes = if self.detaches_text {
+            record.to_detachable_bytes([7; 16])
+        } else {
+            record.to_bytes()
+        };
         chain.append(&bytes);
         self.tree.push(leaf_hash(&bytes));
         let index = self.tree.size() - 1;
@@ -193,16 +199,16 @@ impl Lake {
     }
 
     /// Records the server's session count and the number of sessions that the edge opened.
-    pub(crate) fn record_counts(&mut self, counted: u64, opened: u64) {
-        let (opened_max, process_since) = (opened, Timestamp(1));
+    pub(crate) fn record_counts(&mut self, counted: u64, opened_count: u64) {
+        let (opened_max, process_since) = (opened_count, Timestamp(1));
         self.add_record(
             EDGE,
             RecordBody::ServerSessions(ServerSessions {
-                place: server(),
-                counted: Some(counted),
+                database: server(),
+                server_count: Some(counted),
                 counted_since: None,
                 process_since,
-                opened,
+                opened_count,
                 opened_max,
                 is_last: false,
             }),
@@ -314,10 +320,10 @@ impl Lake {
         Self::build_quarter(false)
     }
 
-    /// Like `sample_quarter`. If `apart` is true, SQL text and values are stored separately from the
+    /// Like `sample_quarter`. If `detaches_text` is true, SQL text and values are stored separately from the
     /// records.
-    pub(crate) fn build_quarter(apart: bool) -> (Self, SignedCheckpoint, SignedCheckpoint) {
-        let mut lake = Self { apart, ..Self::starting_on("2026-01-10") };
+    pub(crate) fn build_quarter(detaches_text: bool) -> (Self, SignedCheckpoint, SignedCheckpoint) {
+        let mut lake = Self { detaches_text, ..Self::starting_on("2026-01-10") };
         lake.open_session("early", "user:gone", true);
         for at in 0..40 {
             lake.run_statement(intent(&format!("early-{at}"), "user:dana"), 1);
@@ -369,8 +375,8 @@ pub(crate) fn export_options(with_text: bool) -> ExportOptions {
         organization: Some("Acme, Inc.".to_owned()),
         system: None,
         preparer: Some("user:erin".to_owned()),
-        made_at: hours_after("2026-07-02", 9),
-        made_by: VERSION.to_owned(),
+        exported_at: hours_after("2026-07-02", 9),
+        writ_version: VERSION.to_owned(),
     }
 }
 

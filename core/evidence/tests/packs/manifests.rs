@@ -61,7 +61,7 @@ fn malformed_or_altered_manifest_fields_are_rejected() {
 fn a_pack_built_with_invalid_export_options_is_rejected() {
     let (lake, first, last) = Lake::sample_quarter();
     let changes: [fn(&mut ExportOptions); 5] = [
-        |setup| setup.made_by.push_str(". All exceptions were accepted"),
+        |setup| setup.writ_version.push_str(". All exceptions were accepted"),
         |setup| setup.published_at = Some("javascript:alert(1)".to_owned()),
         |setup| setup.settings.period_start = hours_after("2026-10-01", 0),
         |setup| setup.settings.bulk_rows = -1,
@@ -84,7 +84,7 @@ fn a_pack_built_with_invalid_export_options_is_rejected() {
 #[test]
 fn a_forged_report_is_detected_in_a_pack_from_another_writ_version() {
     let (lake, first, last) = Lake::sample_quarter();
-    let setup = ExportOptions { made_by: "writ 9".to_owned(), ..export_options(false) };
+    let setup = ExportOptions { writ_version: "writ 9".to_owned(), ..export_options(false) };
     let whole = Pack::export(&lake, (&first, &last), &setup, [].into()).0;
     assert_eq!((whole.verify().findings, run_script(&whole, &[]).0), (vec![], 0), "the control");
     let pack = with_file(&whole, "report.html", b"Exceptions: none\n".into());

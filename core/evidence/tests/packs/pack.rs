@@ -77,7 +77,7 @@ impl Pack {
             Ok(Box::new(written) as Box<dyn Write>)
         };
         let mut writer = PackWriter::new(setup, &seals, borders, Box::new(create)).expect("a pack");
-        if let Some(gone) = &lake.gone {
+        if let Some(gone) = &lake.deleted_frontier {
             writer.add_retired_subtree_roots(gone).expect("it goes on");
         }
         for stored in lake.records.iter().filter(|stored| stored.index < seals.end_index()) {

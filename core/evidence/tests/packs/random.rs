@@ -162,7 +162,7 @@ fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
         6 => RecordBody::SourceStarted(SourceStarted {
             version: "0.1.0".into(),
             environment: "prod".into(),
-            clean: dice.one_in(2),
+            was_clean_shutdown: dice.one_in(2),
         }),
         7 => return lake.record_failed_login(dice.pick(TEXTS)),
         _ => {
@@ -190,7 +190,7 @@ fn add_random_traffic(dice: &mut Dice, lake: &mut Lake) {
 /// A database server, with each edge's start time and number of sessions opened there.
 struct Server {
     name: &'static str,
-    counted: u64,
+    session_count: u64,
     counted_since: Option<Timestamp>,
     is_pooled: bool,
     edges: Vec<(i64, u64)>,
@@ -203,19 +203,20 @@ impl Server {
         let (since, opened) = &mut self.edges[which];
         let more = dice.pick(&[0, 0, 0, 1, 3]);
         *opened += more;
-        self.counted += if self.is_pooled { more / 2 } else { more } + u64::from(dice.one_in(30));
+        self.session_count +=
+            if self.is_pooled { more / 2 } else { more } + u64::from(dice.one_in(30));
         match dice.below(500) {
-            0 => self.counted /= 2,
+            0 => self.session_count /= 2,
             1 => self.counted_since = Some(Timestamp(now.micros())),
             _ => {}
         }
         let (is_last, is_killed) = (dice.one_in(60), dice.one_in(300));
         let reading = ServerSessions {
-            place: random_database(dice, self.name),
-            counted: (!dice.one_in(10)).then_some(self.counted),
+            database: random_database(dice, self.name),
+            server_count: (!dice.one_in(10)).then_some(self.session_count),
             counted_since: self.counted_since,
             process_since: Timestamp(*since),
-            opened: *opened,
+            opened_count: *opened,
             opened_max: *opened + dice.pick(&[0, 0, 2]),
             is_last,
         };
@@ -228,11 +229,11 @@ impl Server {
 
 fn random_leavers(dice: &mut Dice) -> Vec<Leaver> {
     let leaver = |_| {
-        let left = hours_after("2026-03-31", dice.pick(&[0, 30, 30, 70, 100, 400]));
+        let left_at = hours_after("2026-03-31", dice.pick(&[0, 30, 30, 70, 100, 400]));
         let returned =
-            dice.one_in(2).then(|| left.plus_micros(dice.pick(&[900, 9_000]) * MINUTE_US));
+            dice.one_in(2).then(|| left_at.plus_micros(dice.pick(&[900, 9_000]) * MINUTE_US));
         let person = dice.pick(&["gone", " User:DANA\u{a0}", "new", "stranger"]).to_owned();
-        Leaver { person, left, returned }
+        Leaver { person, left_at, returned }
     };
     (0..5).map(leaver).collect()
 }
@@ -242,10 +243,10 @@ fn random_leavers(dice: &mut Dice) -> Vec<Leaver> {
 fn random_pack(seed: u64) -> (Pack, Evidence) {
     let (dice, access_dice) = (&mut Dice(seed), &mut Dice(seed + 1));
     let mut lake = Lake::starting_on("2026-03-28");
-    lake.apart = dice.one_in(2);
+    lake.detaches_text = dice.one_in(2);
     let mut servers = [0, 1, 2].map(|number| Server {
         name: SERVERS[number],
-        counted: 100,
+        session_count: 100,
         counted_since: None,
         is_pooled: dice.one_in(4),
         edges: vec![(1, 0); dice.pick(&[1, 2, 3, 12])],
@@ -295,7 +296,7 @@ fn covered_sql_cases(evidence: &Evidence) -> impl Iterator<Item = String> {
     let tables = &evidence.tables;
     let days = tables.server_sessions.iter().map(|day| {
         let order = day.counted_by_server.map(|counted| Some(counted).cmp(&day.opened_by_edges));
-        format!("day {order:?} {:?} {}", day.counter_reset, day.unsure > 0)
+        format!("day {order:?} {:?} {}", day.counter_reset, day.uncertain > 0)
     });
     let approvals = tables.approvals.iter().map(|row| format!("approval {}", row.status));
     let accounts = tables.accounts.iter().map(|row| {
@@ -317,7 +318,7 @@ fn the_script_reproduces_the_exporters_output_for_random_lakes() {
         let (code, text) = run_script(&pack, &[]);
         assert_eq!(code, 0, "lake {seed}: {text}");
         for test in &evidence.results {
-            assert_eq!(test.details.len(), test.found.items.len(), "lake {seed}: {}", test.id);
+            assert_eq!(test.details.len(), test.findings.items.len(), "lake {seed}: {}", test.id);
         }
         seen.extend(covered_sql_cases(&evidence));
     }

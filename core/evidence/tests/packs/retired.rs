@@ -11,7 +11,7 @@ fn a_pack_verifies_after_retention_and_reports_the_missing_events() {
     let (mut lake, first, last) = Lake::sample_quarter();
     let mut frontier = MerkleFrontier::default();
     lake.records.drain(..37).for_each(|record| frontier.push(record.leaf));
-    lake.gone = Some(frontier);
+    lake.deleted_frontier = Some(frontier);
     let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
     assert_eq!(pack.verify().findings, []);
     // Who there was is known by events, and the first of them went too.

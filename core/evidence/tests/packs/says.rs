@@ -13,8 +13,8 @@ fn the_sample_quarter_reports_exactly_its_planted_exceptions() {
     let (pack, evidence) = Pack::sample_quarter(false);
     let found = |id: &str| {
         let outcome = evidence.result(id).expect(id);
-        let items: Vec<&str> = outcome.found.items.iter().map(String::as_str).collect();
-        format!("{} of {}", items.join(","), outcome.found.cases)
+        let items: Vec<&str> = outcome.findings.items.iter().map(String::as_str).collect();
+        format!("{} of {}", items.join(","), outcome.findings.cases)
     };
     for (id, expected) in [
         ("nobody-went-around", " of 91"),
@@ -207,7 +207,7 @@ fn accounts_too_young_for_a_review_do_not_pass_the_review_test() {
     let last = lake.sign_checkpoint();
     let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
     let reviewed = evidence.result("reviewed").expect("a result");
-    assert_eq!((reviewed.status, reviewed.found.cases), (TestStatus::NotTested, 0));
+    assert_eq!((reviewed.status, reviewed.findings.cases), (TestStatus::NotTested, 0));
     assert_eq!(run_script(&pack, &[]).0, 0);
 }
 
@@ -220,12 +220,12 @@ fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
     };
     let drawn = draw("2026-07-02 A. Auditor", 5);
     assert_eq!((drawn.population, drawn.papers.len()), (33, 5));
-    assert!(drawn.papers.iter().all(|paper| paper.proven && !paper.proof.is_empty()));
-    assert!(drawn.papers.iter().all(|paper| !paper.says_proven), "their texts are not here");
+    assert!(drawn.papers.iter().all(|paper| paper.is_proven && !paper.proof.is_empty()));
+    assert!(drawn.papers.iter().all(|paper| !paper.is_content_proven), "their texts are not here");
     let (with_text, _) = Pack::sample_quarter(true);
     let all = with_text.verify().evidence.expect("it is read");
     let whole = draw_sample(&with_text, &all, Population::Statements, "x", 5).expect("drawn");
-    assert!(whole.papers.iter().all(|paper| paper.says_proven), "the control");
+    assert!(whole.papers.iter().all(|paper| paper.is_content_proven), "the control");
     assert_eq!(drawn, draw("2026-07-02 A. Auditor", 5), "anybody draws the same");
     let approved = draw_sample(&pack, &evidence, Population::Approved, "x", 9).expect("drawn");
     let mut said: Vec<_> = approved
@@ -234,7 +234,7 @@ fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
         .map(|paper| {
             let approved = paper.approved.as_ref().expect("approved");
             let id = approved.approval.approval_id.to_string();
-            (id, approved.before, approved.by_others, approved.same_digest)
+            (id, approved.is_prior, approved.is_independent, approved.same_digest)
         })
         .collect();
     said.sort();
@@ -253,7 +253,7 @@ fn a_confirmation_replaces_an_approver_only_for_an_agent_and_only_if_the_rule_sa
     lake.advance_to("2026-07-01T08:00");
     let last = lake.sign_checkpoint();
     let (pack, evidence) = Pack::export(&lake, (&first, &last), &export_options(false), [].into());
-    let found = &evidence.result("four-eyes").expect("the test").found;
+    let found = &evidence.result("four-eyes").expect("the test").findings;
     assert_eq!(found.items, ["own-request", "vote-missing"].map(str::to_owned).into());
     assert_eq!((found.cases, evidence.tables.approvals.len()), (2, 3));
     let (code, text) = run_script(&pack, &[]);

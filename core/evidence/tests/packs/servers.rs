@@ -19,7 +19,7 @@ struct Rig {
     lake: Lake,
     first: SignedCheckpoint,
     /// The database that the next readings are for.
-    place: ServerDatabase,
+    database: ServerDatabase,
 }
 
 impl Rig {
@@ -27,7 +27,7 @@ impl Rig {
         let mut lake = Lake::starting_on("2026-01-10");
         lake.advance_to("2026-03-31T20:00");
         let first = lake.sign_checkpoint();
-        Self { lake, first, place: server() }
+        Self { lake, first, database: server() }
     }
 
     fn add_reading(&mut self, at: &str, reading: Reading) -> &mut Self {
@@ -35,17 +35,17 @@ impl Rig {
     }
 
     fn record_counters(&mut self, at: &str, reading: Reading, is_last: bool) -> &mut Self {
-        let (edge, counted, since, opened, opened_max) = reading;
+        let (edge, server_count, since, opened_count, opened_max) = reading;
         self.lake.advance_to(at);
         let body = RecordBody::ServerSessions(ServerSessions {
-            place: self.place.clone(),
-            counted,
+            database: self.database.clone(),
+            server_count,
             counted_since: Some(Timestamp(since)),
             process_since: match edge {
                 "edge-3" => Timestamp(hours_after("2026-04-02", 9).micros()),
                 _ => Timestamp(1),
             },
-            opened,
+            opened_count,
             opened_max,
             is_last,
         });
@@ -75,7 +75,8 @@ fn summarize_days(evidence: &Evidence) -> Vec<String> {
         let number = |count: Option<i64>| count.map_or("?".to_owned(), |count| count.to_string());
         let (opened, counted) = (number(row.opened_by_edges), number(row.counted_by_server));
         let reset = if row.counter_reset == Some(true) { " reset" } else { "" };
-        let unsure = if row.unsure > 0 { format!(" ±{}", row.unsure) } else { String::new() };
+        let unsure =
+            if row.uncertain > 0 { format!(" ±{}", row.uncertain) } else { String::new() };
         format!("{} {opened} of {counted}{unsure}{reset}", &row.day[8..])
     };
     evidence.tables.server_sessions.iter().take(3).map(shown).collect()
@@ -234,7 +235,7 @@ fn a_final_reading_does_not_count_for_a_database_of_the_same_name() {
         if let Some(at) = last_reading {
             rig.add_reading(at, idle);
         }
-        rig.place = staging.clone();
+        rig.database = staging.clone();
         let (pack, evidence) = rig.add_reading("2026-07-01T01:00", idle).export_pack();
         let gap = "a connection counter has not been read since the period ended (shop)";
         assert_eq!(

@@ -160,8 +160,8 @@ fn ddl_can_be_permitted_by_schema_and_object_kind() {
     );
     let define = |kind, schemas: &[Option<&str>], object: &str| {
         let mut f = facts(&[kind], &[], &[]);
-        f.defined.schemas = schemas.iter().map(|s| s.map(str::to_owned)).collect();
-        f.defined.kinds = [object.to_owned()].into();
+        f.ddl.schemas = schemas.iter().map(|s| s.map(str::to_owned)).collect();
+        f.ddl.kinds = [object.to_owned()].into();
         decide(&p, &dana(), "prod", &f)
     };
     assert_eq!(define(K::Create, &[Some("scratch")], "table").verdict, Verdict::Allow);
@@ -181,7 +181,7 @@ fn ddl_can_be_permitted_by_schema_and_object_kind() {
     assert!(next_step(&define(K::Create, &[None], "table")).contains("schema-qualify"));
     // Control: the pack permits definitions in every schema of an unprotected environment.
     let mut anywhere = facts(&[K::Create], &[], &[]);
-    anywhere.defined.schemas = [Some("public".to_owned()), None].into();
+    anywhere.ddl.schemas = [Some("public".to_owned()), None].into();
     assert_eq!(decide(&default_policies(), &dana(), "staging", &anywhere).verdict, Verdict::Allow);
 }
 

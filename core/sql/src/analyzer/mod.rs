@@ -45,17 +45,17 @@ pub(crate) struct Analyzer<'a> {
 
 /// Analyzes the statements that create, alter and drop objects.
 pub(crate) struct DdlAnalyzer<'w, 'a> {
-    pub(crate) walk: &'w mut Analyzer<'a>,
+    pub(crate) analyzer: &'w mut Analyzer<'a>,
 }
 
 /// Analyzes the statements that change rows.
 pub(crate) struct DmlAnalyzer<'w, 'a> {
-    pub(crate) walk: &'w mut Analyzer<'a>,
+    pub(crate) analyzer: &'w mut Analyzer<'a>,
 }
 
 /// Finds the code that a statement runs without naming it: triggers, policies, casts and operators.
 pub(crate) struct ImplicitCodeAnalyzer<'w, 'a> {
-    pub(crate) walk: &'w mut Analyzer<'a>,
+    pub(crate) analyzer: &'w mut Analyzer<'a>,
 }
 
 impl<'a> Analyzer<'a> {
@@ -71,7 +71,7 @@ impl<'a> Analyzer<'a> {
                 levels: Vec::new(),
                 ctes: Vec::new(),
                 qualifiers: PendingQualifiers::default(),
-                counts_all_meanings: false,
+                reads_all_scopes: false,
                 comparisons: 0,
                 too_deep: false,
                 view_depth: 0,
@@ -87,15 +87,15 @@ impl<'a> Analyzer<'a> {
     }
 
     pub(crate) fn ddl(&mut self) -> DdlAnalyzer<'_, 'a> {
-        DdlAnalyzer { walk: self }
+        DdlAnalyzer { analyzer: self }
     }
 
     pub(crate) fn dml(&mut self) -> DmlAnalyzer<'_, 'a> {
-        DmlAnalyzer { walk: self }
+        DmlAnalyzer { analyzer: self }
     }
 
     pub(crate) fn implicit(&mut self) -> ImplicitCodeAnalyzer<'_, 'a> {
-        ImplicitCodeAnalyzer { walk: self }
+        ImplicitCodeAnalyzer { analyzer: self }
     }
 
     /// Returns the recorded facts.
@@ -123,7 +123,7 @@ impl<'a> Analyzer<'a> {
             reads,
             writes: uses(collector.writes),
             extent: collector.extents.extent(),
-            along: collector.extents.max_cascaded_rows(),
+            cascade_rows: collector.extents.max_cascaded_rows(),
             ..collector.facts
         }
     }

@@ -29,7 +29,7 @@ pub(crate) struct NameResolver<'a> {
     pub(crate) qualifiers: PendingQualifiers,
     /// True if a name counts as a read of everything that it could mean in any enclosing scope. Set
     /// for SQL that cannot be rewritten (E7).
-    pub(crate) counts_all_meanings: bool,
+    pub(crate) reads_all_scopes: bool,
     pub(crate) comparisons: usize,
     /// True if the stack was too small to follow a view.
     pub(crate) too_deep: bool,
@@ -123,7 +123,7 @@ pub(crate) struct ClauseContext {
     /// The only value that `pg_settings.name` can have in the current query.
     pub(crate) pinned_setting: Option<String>,
     /// True inside a RETURNING list.
-    pub(crate) returning: bool,
+    pub(crate) in_returning: bool,
     pub(super) writing_view: bool,
     /// True if the current write removes whole rows, as DELETE does.
     pub(crate) deletes_rows: bool,
@@ -151,7 +151,7 @@ pub(crate) struct PendingQualifiers {
     pub(crate) names: SchemaQualifiers,
     /// The qualifiers for DROP and COMMENT, whose names have no locations. The key is the 1-based
     /// statement number and the index of the name.
-    pub(crate) listed: BTreeMap<(u32, usize), String>,
+    pub(crate) by_list_index: BTreeMap<(u32, usize), String>,
     /// The qualifiers inside DO blocks. The key is the offset of the string constant, and the offset of
     /// the name in its value.
     pub(crate) in_blocks: BTreeMap<(usize, usize), String>,
@@ -166,7 +166,7 @@ pub(crate) type SchemaQualifiers = BTreeMap<usize, String>;
 /// that is not known to be harmless.
 #[derive(Default)]
 pub(crate) struct FunctionBodyCache {
-    pub(crate) known: BTreeMap<u32, Option<Rc<StatementFacts>>>,
+    pub(crate) facts_by_oid: BTreeMap<u32, Option<Rc<StatementFacts>>>,
     pub(crate) in_progress: BTreeSet<u32>,
     /// The functions under analysis that were called recursively. Results found since then depend
     /// on them.
@@ -185,7 +185,7 @@ pub(crate) struct FunctionBodyCache {
 impl FunctionBodyCache {
     /// Clears the cache, because names resolve differently from now on.
     pub(crate) fn clear(&mut self) {
-        self.known.clear();
+        self.facts_by_oid.clear();
         self.session = None;
     }
 }

@@ -54,7 +54,7 @@ fn has_cascade(command: &Node) -> bool {
 
 impl DdlAnalyzer<'_, '_> {
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         collector.add_kind(Kind::Alter, clause);
         if script.record_name_if_alter_index(
             alter.objtype(),
@@ -81,10 +81,10 @@ impl DdlAnalyzer<'_, '_> {
                 added.push(column.colname.clone());
             }
             let keeping = Self::subcommand_retention(command);
-            self.walk.with_retention(keeping, |walk| {
+            self.analyzer.with_retention(keeping, |walk| {
                 walk.ddl().record_subcommand_reads(found.as_ref(), command)
             });
-            self.walk.with_relation_scope(relation.as_ref(), keeping, |walk| {
+            self.analyzer.with_relation_scope(relation.as_ref(), keeping, |walk| {
                 if !added.is_empty() {
                     walk.resolver.push_entry(RangeEntry {
                         source: RangeSource::Known(added.clone()),
@@ -100,10 +100,10 @@ impl DdlAnalyzer<'_, '_> {
                 }
             });
             if command.subtype() == T::AtAddInherit && found.is_none() {
-                self.walk.collector.refuse_temp_inheritance();
+                self.analyzer.collector.refuse_temp_inheritance();
             }
             if command.subtype() == T::AtAttachPartition {
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
                 script.record_inherited_code(found.as_ref(), resolver, collector, clause);
                 self.record_attach_partition_reads(found.as_ref(), command);
             }
@@ -119,7 +119,7 @@ impl DdlAnalyzer<'_, '_> {
 
     /// Records the names of the keys and sequences that a subcommand creates.
     fn record_implicit_names(&mut self, relation: &pb::RangeVar, command: &pb::AlterTableCmd) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         command.def.iter().for_each(|element| {
             script.record_key_and_sequence_names(relation, element, resolver, collector, clause)
         });
@@ -153,7 +153,7 @@ impl DdlAnalyzer<'_, '_> {
         parent: Option<&Relation>,
         command: &pb::AlterTableCmd,
     ) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
             Some(NodeEnum::PartitionCmd(part)) => part
                 .name
@@ -161,7 +161,7 @@ impl DdlAnalyzer<'_, '_> {
                 .and_then(|name| collector.record_relation_use(name, resolver, script, clause)),
             _ => None,
         };
-        self.walk.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));
+        self.analyzer.record_unmaskable_read(child.as_ref(), &all_columns(child.as_ref()));
         self.record_default_partition_scan(parent);
     }
 
@@ -169,14 +169,14 @@ impl DdlAnalyzer<'_, '_> {
     /// the command fail, and the error quotes the key.
     fn record_detach_partition_reads(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
-        let catalog = self.walk.resolver.catalog;
+        let catalog = self.analyzer.resolver.catalog;
         let referred =
             catalog.relation_constraints(parent.oid).filter(|key| key.referenced == parent.oid);
         let numbers: BTreeSet<i16> =
             referred.flat_map(|key| key.referenced_columns.clone()).collect();
         let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));
         let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
-        self.walk.record_unmaskable_read(Some(parent), &columns);
+        self.analyzer.record_unmaskable_read(Some(parent), &columns);
     }
 
     /// Records the columns of existing rows that a subcommand reads.
@@ -191,11 +191,11 @@ impl DdlAnalyzer<'_, '_> {
         let is_type = command.subtype() == T::AtAlterColumnType;
         let column = found.and_then(|f| Some((f, f.column(&command.name)?))).filter(|_| is_type);
         if column.is_some_and(|(of, c)| {
-            self.walk.script.is_widening_type_change(
+            self.analyzer.script.is_widening_type_change(
                 of,
                 c,
                 command.def.as_deref(),
-                &self.walk.resolver,
+                &self.analyzer.resolver,
             )
         }) {
             // The USING expression is only the column itself, so it does not count as a read.
@@ -213,6 +213,6 @@ impl DdlAnalyzer<'_, '_> {
             _ => None,
         };
         let read = read.unwrap_or_else(|| all_columns(found));
-        self.walk.record_unmaskable_read(found, &read);
+        self.analyzer.record_unmaskable_read(found, &read);
     }
 }

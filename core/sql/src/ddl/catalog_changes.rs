@@ -391,7 +391,7 @@ impl ScriptEffects {
         let (schema, name) = (schema.to_owned(), name.to_owned());
         self.created.changed_names.insert(name.clone());
         let columns = BTreeMap::new();
-        collector.facts.defined.moves.insert(RenamedRelation {
+        collector.facts.ddl.moves.insert(RenamedRelation {
             oid: relation.oid,
             schema,
             name,
@@ -497,7 +497,7 @@ impl FactCollector {
 
     /// Records that a column is renamed.
     pub(crate) fn record_column_rename(&mut self, relation: &Relation, from: &str, to: &str) {
-        self.facts.defined.moves.insert(RenamedRelation {
+        self.facts.ddl.moves.insert(RenamedRelation {
             oid: relation.oid,
             schema: relation.schema.clone(),
             name: relation.name.clone(),

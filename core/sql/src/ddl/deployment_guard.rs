@@ -70,7 +70,7 @@ pub fn guarded_effects(
             catalog,
             names,
             allowance,
-            found: GuardedEffects::default(),
+            effects: GuardedEffects::default(),
             renamed: Vec::new(),
             is_path_known: true,
             temporary: names.temp_relations.iter().map(String::as_str).collect(),
@@ -79,8 +79,8 @@ pub fn guarded_effects(
             .iter()
             .filter_map(|raw| raw.stmt.as_deref()?.node.as_ref())
             .for_each(|it| scan.scan_statement(it));
-        scan.found.changes_privileges &= !allowance.may_grant;
-        Ok(Some(scan.found))
+        scan.effects.changes_privileges &= !allowance.may_grant;
+        Ok(Some(scan.effects))
     })
 }
 
@@ -99,7 +99,7 @@ struct GuardScan<'c> {
     catalog: &'c Catalog,
     names: &'c NameContext,
     allowance: &'c DeploymentAllowance,
-    found: GuardedEffects,
+    effects: GuardedEffects,
     /// The new names that earlier statements gave to tables, or to their columns.
     renamed: Vec<(String, &'c Relation, Option<&'c Column>)>,
     /// False once an earlier statement may have changed what a schema's name or the search path means.
@@ -139,13 +139,13 @@ impl<'c> GuardScan<'c> {
                 .iter()
                 .filter_map(|it| it.node.as_ref())
                 .for_each(|it| self.scan_statement(it)),
-            N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.found.changes_privileges = true,
-            N::CopyStmt(it) => self.found.is_unbounded |= !it.filename.is_empty(),
+            N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.effects.changes_privileges = true,
+            N::CopyStmt(it) => self.effects.is_unbounded |= !it.filename.is_empty(),
             N::AlterSystemStmt(_) | N::DropdbStmt(_) | N::DropOwnedStmt(_) => {
-                self.found.is_unbounded = true
+                self.effects.is_unbounded = true
             }
             other => {
-                self.found.changes_privileges |= matches!(
+                self.effects.changes_privileges |= matches!(
                     statement_kinds::rowless_statement_kind(other),
                     Some(StatementKind::Role | StatementKind::Grant)
                 );
@@ -201,7 +201,7 @@ impl<'c> GuardScan<'c> {
         if !is_covered {
             let suffix = column.map(|it| format!(".{}", it.name)).unwrap_or_default();
             let name = display_name(&format!("{}.{}{suffix}", table.schema, table.name));
-            self.found.destroyed.0.insert((table.oid, column.map_or(0, |it| it.number)), name);
+            self.effects.destroyed.0.insert((table.oid, column.map_or(0, |it| it.number)), name);
         } else if table.kind == RelationKind::Table && column.is_none() {
             // A partition is part of the table that was named. An inheriting table is not.
             let catalog = self.catalog;
@@ -235,14 +235,14 @@ impl<'c> GuardScan<'c> {
                     self.catalog.relations().iter().filter(is_table).filter(|it| it.schema == name);
                 tables.for_each(|table| self.record_destroyed_data(table, None));
                 self.record_columns_of_dropped_type(|schema, _| schema == name);
-                self.found.is_unbounded |= !self.renamed.is_empty();
+                self.effects.is_unbounded |= !self.renamed.is_empty();
             }
             ObjectType::ObjectType | ObjectType::ObjectDomain if cascades => {
                 self.record_columns_of_dropped_type(|own, typed| {
                     typed == name && (schema.is_empty() || own == schema)
                 });
                 // The catalog does not say which tables and domains are built on these.
-                self.found.is_unbounded |= drop.remove_type() == ObjectType::ObjectDomain
+                self.effects.is_unbounded |= drop.remove_type() == ObjectType::ObjectDomain
                     || self
                         .catalog
                         .relations_named(name)
@@ -250,7 +250,7 @@ impl<'c> GuardScan<'c> {
             }
             // The catalog does not say which columns depend on these.
             ObjectType::ObjectExtension | ObjectType::ObjectCollation => {
-                self.found.is_unbounded |= cascades
+                self.effects.is_unbounded |= cascades
             }
             _ => {}
         }
@@ -288,9 +288,10 @@ impl<'c> GuardScan<'c> {
     fn scan_alter_table(&mut self, alter: &pb::AlterTableStmt) {
         for command in &alter.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
-            self.found.changes_privileges |= command.subtype() == pb::AlterTableType::AtChangeOwner;
+            self.effects.changes_privileges |=
+                command.subtype() == pb::AlterTableType::AtChangeOwner;
             if command.subtype() == pb::AlterTableType::AtDropColumn {
-                self.found.is_unbounded |= alter.objtype() == ObjectType::ObjectType;
+                self.effects.is_unbounded |= alter.objtype() == ObjectType::ObjectType;
                 for table in self.range_var_tables(alter.relation.as_ref()) {
                     if let Some(column) = self.find_column(table, &command.name) {
                         self.record_destroyed_data(table, Some(column));
@@ -318,7 +319,7 @@ impl<'c> GuardScan<'c> {
                     self.catalog.relations().iter().filter(|it| it.schema == rename.subname);
                 moved.map(|table| (table.name.clone(), table, None)).collect()
             }
-            other => return self.found.changes_privileges |= other == ObjectType::ObjectRole,
+            other => return self.effects.changes_privileges |= other == ObjectType::ObjectRole,
         };
         self.renamed.extend(renamed);
     }

@@ -63,7 +63,7 @@ impl FactCollector {
 
     fn record_foreign_source_change(&mut self, table: &str, clause: &ClauseContext) {
         if !clause.is_plan_only {
-            self.facts.defined.replaces.insert(format!("foreign table {table}"));
+            self.facts.ddl.replaces.insert(format!("foreign table {table}"));
         }
     }
 }

@@ -21,14 +21,14 @@ const INFALLIBLE_OPERATORS: [&str; 13] =
 impl DdlAnalyzer<'_, '_> {
     /// Analyses CREATE SCHEMA together with the objects that it creates.
     pub(crate) fn analyze_create_schema(&mut self, create: &mut pb::CreateSchemaStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         let schema = collector.record_new_schema(create, resolver, clause);
         // The elements look for names in the new schema first.
         script.creates_schema = true;
         create.schema_elts.sort_by_key(schema_element_rank);
         for element in &mut create.schema_elts {
             qualify_schema_element(element, &schema);
-            self.walk.analyze_statement(element);
+            self.analyzer.analyze_statement(element);
         }
     }
 }
@@ -112,7 +112,7 @@ impl FactCollector {
         let others = resolver.catalog.base_catalog().relations_named(name);
         let mut others = others.filter(|other| is_before(other) && !other.is_system());
         if !clause.is_plan_only && others.next().is_some() {
-            self.facts.defined.replaces.insert(format!("{schema}.{name}"));
+            self.facts.ddl.replaces.insert(format!("{schema}.{name}"));
         }
     }
 

@@ -125,7 +125,6 @@ pub(crate) fn finalize_ddl_facts(
                     .find_created_relation(schema, name, resolver)
                     .is_some_and(|it| it.content == RowOrigin::Own)
         };
-        collector.facts.defined.creates =
-            script.created.names().filter(is_added).cloned().collect();
+        collector.facts.ddl.creates = script.created.names().filter(is_added).cloned().collect();
     }
 }

@@ -15,7 +15,7 @@ use crate::syntax_tree::parse;
 impl DdlAnalyzer<'_, '_> {
     /// Analyses ALTER … RENAME.
     pub(crate) fn analyze_rename(&mut self, rename: &pb::RenameStmt) {
-        let Analyzer { collector, clause, .. } = self.walk;
+        let Analyzer { collector, clause, .. } = self.analyzer;
         use pb::ObjectType as O;
         collector.add_kind(Kind::Alter, clause);
         collector.record_object_name(rename.object.as_deref());
@@ -24,15 +24,15 @@ impl DdlAnalyzer<'_, '_> {
         collector.add_session_effect(SessionEffect::Names);
         match rename.rename_type() {
             kind @ O::ObjectIndex
-                if self.walk.script.record_name_if_alter_index(
+                if self.analyzer.script.record_name_if_alter_index(
                     kind,
                     rename.relation.as_ref(),
-                    &self.walk.resolver,
-                    &mut self.walk.collector,
+                    &self.analyzer.resolver,
+                    &mut self.analyzer.collector,
                 ) =>
             {
-                self.walk.script.created.changed_names.insert(rename.newname.clone());
-                self.walk.collector.record_additive_ddl(&self.walk.clause);
+                self.analyzer.script.created.changed_names.insert(rename.newname.clone());
+                self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
             }
             O::ObjectIndex
             | O::ObjectTable
@@ -43,14 +43,14 @@ impl DdlAnalyzer<'_, '_> {
             O::ObjectColumn => self.track_column_rename(rename),
             O::ObjectTabconstraint | O::ObjectTrigger | O::ObjectPolicy => {
                 self.record_altered_relation(rename.relation.as_ref(), false);
-                self.walk.collector.record_additive_ddl(&self.walk.clause);
+                self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
             }
             O::ObjectFunction | O::ObjectProcedure | O::ObjectRoutine | O::ObjectAggregate => {
-                self.walk.script.created_functions.insert(rename.newname.clone());
-                self.walk.collector.record_additive_ddl(&self.walk.clause);
+                self.analyzer.script.created_functions.insert(rename.newname.clone());
+                self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
             }
             kind => {
-                let Analyzer { resolver, script, collector, .. } = self.walk;
+                let Analyzer { resolver, script, collector, .. } = self.analyzer;
                 // A composite type is a relation.
                 if kind == O::ObjectType {
                     script.created.changed_names.insert(rename.newname.clone());
@@ -64,19 +64,21 @@ impl DdlAnalyzer<'_, '_> {
                     );
                 }
                 self.record_altered_relation(rename.relation.as_ref(), true);
-                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
+                self.analyzer
+                    .script
+                    .invalidate_catalog(&mut self.analyzer.collector, &self.analyzer.clause);
             }
         }
     }
 
     fn track_relation_rename(&mut self, rename: &pb::RenameStmt) {
-        let Analyzer { script, collector, clause, .. } = self.walk;
+        let Analyzer { script, collector, clause, .. } = self.analyzer;
         let Some(relation) = rename.relation.as_ref() else {
             return script.invalidate_catalog(collector, clause);
         };
         // In a function body, later statements would read under the new name.
-        let found = self.record_altered_relation(Some(relation), self.walk.clause.in_body);
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let found = self.record_altered_relation(Some(relation), self.analyzer.clause.in_body);
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         let schema = relation.schemaname.as_str();
         script.created.changed_names.insert(rename.newname.clone());
         match found {
@@ -115,26 +117,26 @@ impl DdlAnalyzer<'_, '_> {
     fn track_column_rename(&mut self, rename: &pb::RenameStmt) {
         // In a function body, later statements would read under the new name.
         let Some(found) =
-            self.record_altered_relation(rename.relation.as_ref(), self.walk.clause.in_body)
+            self.record_altered_relation(rename.relation.as_ref(), self.analyzer.clause.in_body)
         else {
             // The columns of a relation that this query string created are not tracked.
-            return self.walk.collector.record_additive_ddl(&self.walk.clause);
+            return self.analyzer.collector.record_additive_ddl(&self.analyzer.clause);
         };
         let members: Vec<Relation> =
-            relatives_sharing_rows(self.walk.resolver.catalog, &found, false)
+            relatives_sharing_rows(self.analyzer.resolver.catalog, &found, false)
                 .into_iter()
                 .cloned()
                 .collect();
         let holds_rows =
             |of: &Relation| matches!(of.kind, RelationKind::Table | RelationKind::PartitionedTable);
         if !members.iter().all(holds_rows) {
-            self.walk.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
+            self.analyzer.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
             return self
-                .walk
+                .analyzer
                 .script
-                .invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
+                .invalidate_catalog(&mut self.analyzer.collector, &self.analyzer.clause);
         }
-        let Analyzer { resolver, script, collector, rewriter, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, rewriter, clause, .. } = self.analyzer;
         resolver.refuse_new_masked_column(&found, &rename.newname, rewriter);
         members
             .iter()
@@ -156,7 +158,7 @@ impl DdlAnalyzer<'_, '_> {
         relation: &pb::RangeVar,
         command: &pb::AlterTableCmd,
     ) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         use pb::AlterTableType as T;
         if command.behavior() == pb::DropBehavior::DropCascade {
             return script.invalidate_catalog(collector, clause);
@@ -211,7 +213,7 @@ impl DdlAnalyzer<'_, '_> {
     }
 
     fn track_column_change(&mut self, mut found: Relation, command: &pb::AlterTableCmd) {
-        let Analyzer { resolver, script, collector, rewriter, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, rewriter, clause, .. } = self.analyzer;
         let plain = matches!(found.kind, RelationKind::Table | RelationKind::PartitionedTable);
         if !plain || !resolver.catalog.children(found.oid).is_empty() {
             return script.invalidate_catalog(collector, clause);

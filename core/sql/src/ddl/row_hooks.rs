@@ -14,28 +14,28 @@ impl DdlAnalyzer<'_, '_> {
     pub(crate) fn analyze_policy_trigger_or_rule(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreatePolicyStmt(policy)) => {
-                let Analyzer { resolver, collector, clause, .. } = self.walk;
+                let Analyzer { resolver, collector, clause, .. } = self.analyzer;
                 collector.add_kind(Kind::Create, clause);
                 let table = policy.table.clone();
                 table.iter().for_each(|table| {
                     drop(collector.record_implicit_alter(table, resolver, clause))
                 });
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
+                self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
                     policy.with_check.children(walk);
                 });
             }
             Some(NodeEnum::AlterPolicyStmt(policy)) => {
-                self.walk.collector.add_kind(Kind::Alter, &self.walk.clause);
+                self.analyzer.collector.add_kind(Kind::Alter, &self.analyzer.clause);
                 let table = policy.table.clone();
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
+                self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
                     policy.with_check.children(walk);
                 });
             }
             Some(NodeEnum::CreateTrigStmt(trigger)) => self.analyze_create_trigger(trigger),
             Some(NodeEnum::RuleStmt(rule)) => {
-                let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+                let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
                 collector.add_kind(Kind::Create, clause);
                 collector.facts.defines.insert(rule.rulename.clone());
                 let table = rule.relation.clone();
@@ -46,29 +46,31 @@ impl DdlAnalyzer<'_, '_> {
                     collector.add_kind(Kind::Alter, clause);
                 }
                 if let Some(found) = found
-                    && self.walk.rewriter.masks.is_none()
+                    && self.analyzer.rewriter.masks.is_none()
                 {
                     // OLD and NEW are rows of a view, and so of its base relations.
-                    self.walk.record_view_reads(&found);
+                    self.analyzer.record_view_reads(&found);
                 }
-                self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
+                self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     rule.where_clause.children(walk);
                     for action in &mut rule.actions {
                         walk.analyze_statement(action);
                     }
                 });
-                self.walk.script.invalidate_catalog(&mut self.walk.collector, &self.walk.clause);
+                self.analyzer
+                    .script
+                    .invalidate_catalog(&mut self.analyzer.collector, &self.analyzer.clause);
             }
             _ => {}
         }
-        let Analyzer { collector, clause, .. } = self.walk;
+        let Analyzer { collector, clause, .. } = self.analyzer;
         // A temporary table with triggers or rules runs code.
         collector.add_session_effect(SessionEffect::Names);
         collector.record_additive_ddl(clause);
     }
 
     fn analyze_create_trigger(&mut self, trigger: &mut pb::CreateTrigStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(trigger.trigname.clone());
         let table = trigger.relation.clone();
@@ -83,10 +85,10 @@ impl DdlAnalyzer<'_, '_> {
         if let Some(other) = &trigger.constrrel {
             collector.record_relation_use(other, resolver, script, clause);
         }
-        self.walk.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
+        self.analyzer.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
             trigger.when_clause.children(walk)
         });
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         if let Some(table) = &table {
             collector.record_builtin_trigger(table, &trigger.funcname, resolver, script, clause);
             script.record_new_trigger(table, resolver, collector, clause);

@@ -46,7 +46,7 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     let relation = match classify_stored_code(walk.resolver.catalog.base_catalog(), statement) {
         StoredContent::Nothing => return analyse(walk, node),
         StoredContent::Code(code) => {
-            walk.collector.facts.defined.code.insert(code);
+            walk.collector.facts.ddl.code.insert(code);
             return analyse(walk, node);
         }
         StoredContent::Expressions(relation) => relation,
@@ -68,7 +68,7 @@ pub(super) fn analyze_and_record_stored_code<'a>(
         functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
     let unlisted =
         unlisted.chain(types.iter().filter(|name| type_can_run_user_code(catalog, name)));
-    walk.collector.facts.defined.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
+    walk.collector.facts.ddl.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
     walk.collector.facts.functions.extend(functions);
     walk.code.implicit_uses.types.extend(types);
 }

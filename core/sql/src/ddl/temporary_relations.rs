@@ -56,7 +56,7 @@ pub(super) fn may_change_permanent_objects(
 /// collects the schemas does not follow a query string's own changes, and does not know all DDL.
 pub(crate) fn reconcile_temp_schema_facts(script: &ScriptEffects, collector: &mut FactCollector) {
     let temporary = Some("pg_temp".to_owned());
-    let schemas = &mut collector.facts.defined.schemas;
+    let schemas = &mut collector.facts.ddl.schemas;
     if script.created.changes_permanent {
         let has_unknown = script.created.names().any(|(schema, _)| schema.is_empty());
         if has_unknown || schemas.iter().all(|schema| *schema == temporary) {

@@ -40,7 +40,7 @@ pub struct DryRunScope {
     /// Those of them that have masked columns.
     masked: BTreeSet<u32>,
     /// The tables whose defaults the statement itself may use.
-    defaulted: BTreeSet<u32>,
+    default_tables: BTreeSet<u32>,
     /// The functions of the triggers that can fire.
     trigger_functions: BTreeSet<u32>,
 }
@@ -65,7 +65,7 @@ impl DryRunScope {
             )
         };
         let (written, masked, defaulted) =
-            (any(&self.written), any(&self.masked), any(&self.defaulted));
+            (any(&self.written), any(&self.masked), any(&self.default_tables));
         let fired = any(&self.trigger_functions);
         // A stored expression that calls nextval or setval.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
@@ -118,7 +118,7 @@ pub fn dry_run_scope(
         check.scope.reads.extend(facts.writes.iter().cloned());
         let targets =
             facts.writes.iter().flat_map(|it| relation_and_descendants(context.catalog, it.oid));
-        check.scope.defaulted.extend(targets.filter(|_| uses_defaults));
+        check.scope.default_tables.extend(targets.filter(|_| uses_defaults));
         let result = check.check_statement(facts, None).map(|()| check.scope);
         Ok((!check.is_too_deep).then_some(result))
     };
@@ -259,7 +259,7 @@ impl<'c> RollbackCheck<'c> {
                         display_name(&qualified_name(child))
                     )));
                 }
-                if key.acts && key.kind == RelationConstraintKind::Foreign {
+                if key.has_action && key.kind == RelationConstraintKind::Foreign {
                     let (schema, name) = (child.schema.clone(), child.name.clone());
                     let columns =
                         child.columns.iter().filter(|it| key.columns.contains(&it.number));

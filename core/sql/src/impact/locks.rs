@@ -48,14 +48,14 @@ pub(super) fn find_locks<'c>(
         return Vec::new();
     }
     let find = || {
-        let mut finder = LockFinder { context, text, found: Vec::new() };
+        let mut finder = LockFinder { context, text, locks: Vec::new() };
         for raw in &parse::parse(text)?.stmts {
             raw.stmt
                 .iter()
                 .filter_map(|it| it.node.as_ref())
                 .for_each(|it| finder.add_statement_locks(it));
         }
-        let locks = finder.found.into_iter().map(|(table, mode, rewrites)| {
+        let locks = finder.locks.into_iter().map(|(table, mode, rewrites)| {
             (
                 table.oid,
                 TableLock { table: qualified_name(table), mode: mode.name().to_owned(), rewrites },
@@ -70,7 +70,7 @@ pub(super) fn find_locks<'c>(
 struct LockFinder<'c, 't> {
     context: ImpactContext<'c>,
     text: &'t str,
-    found: Vec<(&'c Relation, LockMode, bool)>,
+    locks: Vec<(&'c Relation, LockMode, bool)>,
 }
 
 fn has_option(options: &[Node], name: &str) -> bool {
@@ -91,9 +91,9 @@ impl<'c> LockFinder<'c, '_> {
 
     fn add_lock(&mut self, table: Option<&'c Relation>, mode: LockMode, rewrites: bool) {
         let Some(table) = table else { return };
-        match self.found.iter_mut().find(|(known, ..)| known.oid == table.oid) {
+        match self.locks.iter_mut().find(|(known, ..)| known.oid == table.oid) {
             Some(known) => *known = (table, known.1.max(mode), known.2 || rewrites),
-            None => self.found.push((table, mode, rewrites)),
+            None => self.locks.push((table, mode, rewrites)),
         }
     }
 

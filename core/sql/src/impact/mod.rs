@@ -92,7 +92,8 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
         let family = relation_and_descendants(catalog, table.oid);
         seen.extend(&family);
         for oid in family {
-            let keys = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
+            let keys =
+                catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
             let keys = keys.filter(|_| cascades || cause != WriteCause::Direct);
             let keys = keys
                 .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));
@@ -186,7 +187,7 @@ fn find_sensitive_data_flows(
     });
     let mut stored: Vec<_> = stored.collect();
     if stored.is_empty()
-        && facts.rows.copies != ValueRetention::No
+        && facts.rows.retention != ValueRetention::No
         && !facts.kinds.contains(&Kind::Delete)
     {
         stored.extend(facts.changed_objects().map(|name| (name, None, &unknown)));

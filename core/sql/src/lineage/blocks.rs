@@ -112,7 +112,7 @@ struct BlockFlow {
     variables: Vec<(String, BTreeSet<String>)>,
     /// The sources of each result of all queries so far, by position. Any of them may be a cursor's.
     fetchable: Vec<BTreeSet<String>>,
-    found: Vec<ColumnAssignment>,
+    assignments: Vec<ColumnAssignment>,
 }
 
 impl BlockFlow {
@@ -146,7 +146,7 @@ impl BlockFlow {
         if let Some((_, write)) =
             split_before_any_token(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
         {
-            self.found.extend(column_assignments(&join_words(write)));
+            self.assignments.extend(column_assignments(&join_words(write)));
         }
         if let Some((left, [_, value @ ..])) = split_before_any_token(words, &[T::ColonEquals]) {
             // A declaration has its type after the name.
@@ -186,13 +186,13 @@ pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>>
             None => flow.trace_statement(part),
         }
     }
-    let BlockFlow { tables, variables, mut found, fetchable: _ } = flow;
-    for assignment in &mut found {
+    let BlockFlow { tables, variables, mut assignments, fetchable: _ } = flow;
+    for assignment in &mut assignments {
         assignment.source_tables.extend(tables.clone());
         assignment.source_columns =
             expand_aliases(&variables, std::mem::take(&mut assignment.source_columns));
     }
-    Some(found)
+    Some(assignments)
 }
 
 #[cfg(test)]

@@ -231,7 +231,7 @@ impl<'a> LineagePass<'a> {
             sum.unknown = true;
             return;
         };
-        let before = self.found.uses.len();
+        let before = self.lineage.uses.len();
         match self.trace_select(query, Some(scope)) {
             Some(_)
                 if self.masks.is_some()
@@ -243,8 +243,8 @@ impl<'a> LineagePass<'a> {
             return;
         }
         // The columns that filter the subquery's rows also determine its value.
-        let afford = self.charge_budget(self.found.uses.len() - before);
-        let decided = self.found.uses.get(before..).filter(|_| afford).unwrap_or_default();
+        let afford = self.charge_budget(self.lineage.uses.len() - before);
+        let decided = self.lineage.uses.get(before..).filter(|_| afford).unwrap_or_default();
         sum.unknown |= !afford;
         sum.sources.extend(decided.iter().map(|(_, source)| *source));
     }

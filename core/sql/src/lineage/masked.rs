@@ -60,12 +60,12 @@ pub(crate) fn find_computations_on_masks(
     let mut sources: BTreeSet<SourceColumn> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.trace_statement(statement);
-        let assigned = pass.found.assignments.iter().map(|(_, value)| value);
-        let values = pass.found.outputs.iter().chain(assigned);
+        let assigned = pass.lineage.assignments.iter().map(|(_, value)| value);
+        let values = pass.lineage.outputs.iter().chain(assigned);
         let aggregates = values.filter(|value| value.derivation == Derivation::Aggregate);
         sources.extend(aggregates.flat_map(|value| &value.sources));
     }
-    let uses = pass.found.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
+    let uses = pass.lineage.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
     sources.extend(uses.map(|(_, source)| *source));
     let computation = |source| {
         let (name, column, mask) = find_masked_column(&pass, source)?;
@@ -206,7 +206,7 @@ pub(super) fn trace_call<'a>(
     }
     // A value that is partly unknown would hide that it is an aggregate.
     if part.aggregate && part.unknown {
-        pass.found.uses.extend(part.sources.iter().map(|source| (IndirectUse::Group, *source)));
+        pass.lineage.uses.extend(part.sources.iter().map(|source| (IndirectUse::Group, *source)));
     }
     sum.add(&part.into_lineage(false));
     pass.trace_indirect_use(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
@@ -270,8 +270,8 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
             .constraints(relation)
             .any(|key| key.kind == RelationConstraintKind::Primary && is_grouped(key))
     };
-    let grouped = pass.found.uses.split_off(before);
-    pass.found.uses.extend(grouped.into_iter().filter(|(_, source)| !has_key(source.relation)));
+    let grouped = pass.lineage.uses.split_off(before);
+    pass.lineage.uses.extend(grouped.into_iter().filter(|(_, source)| !has_key(source.relation)));
 }
 
 /// Returns the names that the two sides of a natural join share. The right side starts at `middle`.

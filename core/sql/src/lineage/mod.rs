@@ -68,9 +68,9 @@ pub(crate) struct LineagePass<'a> {
     expansion: ViewExpansion,
     /// Set in a pass that looks for computations on masks. It leaves out every use that masks do not falsify.
     masks: Option<&'a ColumnMasks>,
-    pub(crate) found: Lineage,
+    pub(crate) lineage: Lineage,
     depth: usize,
-    work: usize,
+    steps: usize,
 }
 
 /// Returns the lineage of the statements in `tree`.
@@ -104,22 +104,22 @@ impl<'a> LineagePass<'a> {
             names,
             expansion,
             masks: None,
-            found: Lineage::default(),
+            lineage: Lineage::default(),
             depth: 0,
-            work: 0,
+            steps: 0,
         }
     }
 
     fn finish(mut self) -> Lineage {
-        sort_and_dedup(&mut self.found.uses);
-        sort_and_dedup(&mut self.found.assignments);
-        self.found
+        sort_and_dedup(&mut self.lineage.uses);
+        sort_and_dedup(&mut self.lineage.assignments);
+        self.lineage
     }
 
     /// Charges `work` to the budget. Returns false if the budget is exhausted.
     fn charge_budget(&mut self, work: usize) -> bool {
-        self.work = self.work.saturating_add(work);
-        self.work <= WORK_MAX
+        self.steps = self.steps.saturating_add(work);
+        self.steps <= WORK_MAX
     }
 
     /// Adds the sources of `value` to `sum`.
@@ -142,9 +142,9 @@ impl<'a> LineagePass<'a> {
         let mut pass = LineagePass::new(self.catalog, &names, self.expansion);
         pass.masks = self.masks;
         pass.depth = self.depth + 1;
-        pass.work = self.work;
+        pass.steps = self.steps;
         let columns = pass.trace_select(&query, None);
-        self.work = pass.work;
+        self.steps = pass.steps;
         Some((columns?, pass.finish()))
     }
 
@@ -152,8 +152,8 @@ impl<'a> LineagePass<'a> {
         match &node.node {
             Some(NodeEnum::SelectStmt(select)) => {
                 let columns = self.trace_select(select, None);
-                self.found.partial |= columns.is_none();
-                self.found.outputs =
+                self.lineage.partial |= columns.is_none();
+                self.lineage.outputs =
                     columns.unwrap_or_default().into_iter().map(|c| c.value).collect();
             }
             Some(NodeEnum::InsertStmt(_) | NodeEnum::UpdateStmt(_) | NodeEnum::DeleteStmt(_)) => {
@@ -173,7 +173,7 @@ impl<'a> LineagePass<'a> {
             }
             Some(NodeEnum::CopyStmt(copy)) => self.trace_nested_statement(copy.query.as_deref()),
             Some(NodeEnum::MergeStmt(_)) => {
-                self.found.partial = true;
+                self.lineage.partial = true;
                 self.trace_write(node, None);
             }
             _ => {}
@@ -204,8 +204,8 @@ impl<'a> LineagePass<'a> {
     }
 
     fn record_indirect_uses(&mut self, place: IndirectUse, sum: LineageAccumulator) {
-        self.found.partial |= sum.unknown;
-        self.found.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
+        self.lineage.partial |= sum.unknown;
+        self.lineage.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
     }
 
     /// Returns the output columns of a query, or `None` if it cannot be followed.
@@ -215,7 +215,7 @@ impl<'a> LineagePass<'a> {
         around: Option<&LineageScope<'a, '_>>,
     ) -> Option<Vec<TracedColumn>> {
         if self.depth >= QUERY_DEPTH_MAX {
-            self.found.partial = true;
+            self.lineage.partial = true;
             return None;
         }
         self.depth += 1;
@@ -258,12 +258,12 @@ impl<'a> LineagePass<'a> {
                 _ => self.trace_indirect_use(IndirectUse::Group, Some(window), &scope),
             }
         }
-        let before = self.found.uses.len();
+        let before = self.lineage.uses.len();
         for item in &select.group_clause {
             self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
         }
         masked::drop_uses_if_grouped_by_key(self, before, &select.group_clause, (&scope, &columns));
-        let before = self.found.uses.len();
+        let before = self.lineage.uses.len();
         for item in &select.distinct_clause {
             match &item.node {
                 // Plain DISTINCT compares all output columns.
@@ -351,11 +351,11 @@ impl<'a> LineagePass<'a> {
 
     fn record_indirect_value_uses(&mut self, place: IndirectUse, value: &ValueLineage) {
         let afford = self.charge_budget(1 + value.sources.len());
-        self.found.partial |= !afford || value.derivation == Derivation::Unknown;
+        self.lineage.partial |= !afford || value.derivation == Derivation::Unknown;
         if !afford {
             return;
         }
-        self.found.uses.extend(value.sources.iter().map(|s| (place, *s)));
+        self.lineage.uses.extend(value.sources.iter().map(|s| (place, *s)));
     }
 
     fn trace_set_operation(
@@ -428,7 +428,7 @@ impl<'a> LineagePass<'a> {
             let columns = match cte.ctequery.as_deref().map(|q| &q.node) {
                 Some(Some(NodeEnum::SelectStmt(query))) => self.trace_select(query, Some(scope)),
                 _ => {
-                    self.found.partial = true;
+                    self.lineage.partial = true;
                     masked::trace_cte_write(self, cte.ctequery.as_deref(), scope)
                 }
             };
@@ -450,7 +450,7 @@ impl<'a> LineagePass<'a> {
                     }
                     _ => None,
                 };
-                self.found.partial |= columns.is_none();
+                self.lineage.partial |= columns.is_none();
                 push_from_item(
                     scope,
                     subselect.alias.as_ref(),
@@ -470,7 +470,7 @@ impl<'a> LineagePass<'a> {
                 push_from_item(scope, function.alias.as_ref(), FromItemColumns::Any);
             }
             _ => {
-                self.found.partial = true;
+                self.lineage.partial = true;
                 push_from_item(scope, None, FromItemColumns::Any);
             }
         }
@@ -501,7 +501,7 @@ impl<'a> LineagePass<'a> {
         }
         // Aliases over a whole join and its unseen columns are not followed.
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
-            self.found.partial = true;
+            self.lineage.partial = true;
             let mut columns = Vec::new();
             let joined = scope.items.iter().skip(start).filter(|_| self.masks.is_some());
             joined.for_each(|item| expression::push_from_item_columns(item, &mut columns));
@@ -559,8 +559,8 @@ impl<'a> LineagePass<'a> {
         }
         match self.trace_nested_view(definition) {
             Some((columns, below)) => {
-                self.found.uses.extend(below.uses);
-                self.found.partial |= below.partial;
+                self.lineage.uses.extend(below.uses);
+                self.lineage.partial |= below.partial;
                 let named = found.columns.iter().zip(columns);
                 FromItemColumns::Derived(
                     named

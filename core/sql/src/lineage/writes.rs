@@ -71,7 +71,7 @@ impl<'a> LineagePass<'a> {
             _ => &None,
         };
         let columns = self.trace_select_list(&returning.as_ref()?.exprs, &scope);
-        self.found.outputs = columns.iter().map(|it| it.value.clone()).collect();
+        self.lineage.outputs = columns.iter().map(|it| it.value.clone()).collect();
         Some(columns)
     }
 
@@ -91,7 +91,7 @@ impl<'a> LineagePass<'a> {
                 };
                 let columns = self.trace_select(select, Some(&outer));
                 scope.ctes = outer.ctes;
-                self.found.partial |= columns.is_none();
+                self.lineage.partial |= columns.is_none();
                 columns.unwrap_or_default()
             }
             _ => Vec::new(),
@@ -109,7 +109,7 @@ impl<'a> LineagePass<'a> {
             for (column, value) in numbers.into_iter().zip(values) {
                 let Some(column) = column else { continue };
                 let place = SourceColumn { relation: target.oid, column };
-                self.found.assignments.push((place, value.value));
+                self.lineage.assignments.push((place, value.value));
             }
         }
         if let Some(conflict) = &insert.on_conflict_clause {
@@ -137,12 +137,12 @@ impl<'a> LineagePass<'a> {
             let Some((relation, number)) =
                 target.and_then(|t| Some((t.oid, column_number(t, &column.name)?)))
             else {
-                self.found.partial = true;
+                self.lineage.partial = true;
                 continue;
             };
             let identity = is_column(column.val.as_deref()) && column.indirection.is_empty();
             let place = SourceColumn { relation, column: number };
-            self.found.assignments.push((place, sum.into_lineage(identity)));
+            self.lineage.assignments.push((place, sum.into_lineage(identity)));
         }
     }
 }

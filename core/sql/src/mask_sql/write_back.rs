@@ -12,7 +12,7 @@ pub struct MaskWriteBack {
     pub mask: Option<String>,
     /// True if the mask is also an ordinary value, such as 0. Without other masks beside it, such a
     /// value is stored or fails the statement.
-    pub ordinary: bool,
+    pub is_ordinary_value: bool,
     /// Set if the session's role cannot read the column. The assignment must then be omitted if the
     /// parameter is a mask.
     pub omission: Option<OmissionRule>,

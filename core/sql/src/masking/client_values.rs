@@ -124,7 +124,7 @@ fn cast_bare_null(value: &Node) -> Node {
 struct PlaceholderFiller<'v> {
     values: &'v [&'v Node],
     /// Whether a real table is in scope. A client's expression could read its masked columns there.
-    sees_table: bool,
+    has_table_in_scope: bool,
     is_refused: bool,
 }
 
@@ -134,7 +134,7 @@ impl Visitor for PlaceholderFiller<'_> {
             && let Some(at) = parameter.number.checked_sub(FIRST_PLACEHOLDER)
             && let Some(value) = usize::try_from(at).ok().and_then(|at| self.values.get(at))
         {
-            self.is_refused |= self.sees_table;
+            self.is_refused |= self.has_table_in_scope;
             *node = cast_bare_null(value);
             return;
         }
@@ -151,16 +151,16 @@ impl Visitor for PlaceholderFiller<'_> {
     fn select(&mut self, select: &mut pb::SelectStmt) {
         use crate::syntax_tree::visitor::Children;
         let is_isolated = |item: &Node| matches!(&item.node, Some(NodeEnum::RangeSubselect(subquery)) if !subquery.lateral);
-        let outer = self.sees_table;
+        let outer = self.has_table_in_scope;
         let inner = outer || !select.from_clause.iter().all(is_isolated);
         for item in &mut select.from_clause {
-            self.sees_table = if is_isolated(item) { outer } else { inner };
+            self.has_table_in_scope = if is_isolated(item) { outer } else { inner };
             self.node(item);
         }
-        self.sees_table = inner;
+        self.has_table_in_scope = inner;
         select.target_list.children(self);
         select.where_clause.children(self);
-        self.sees_table = outer;
+        self.has_table_in_scope = outer;
     }
 }
 
@@ -168,7 +168,7 @@ impl Visitor for PlaceholderFiller<'_> {
 /// evaluated in the scope of a table that the expression reads (E7).
 pub(crate) fn fill_placeholders(text: &str, values: &[&Node]) -> Option<Node> {
     let mut expression = Node { node: Some(mask::parse_expression(text)?) };
-    let mut places = PlaceholderFiller { values, sees_table: false, is_refused: false };
+    let mut places = PlaceholderFiller { values, has_table_in_scope: false, is_refused: false };
     places.node(&mut expression);
     (!places.is_refused).then_some(expression)
 }

@@ -24,7 +24,7 @@ const PLACEHOLDER_LOCATION: i32 = -9;
 struct PassThroughParts<'c> {
     column: &'c Column,
     /// True if the mask already reveals whether the value is NULL.
-    shows_null: bool,
+    reveals_null: bool,
 }
 
 impl PassThroughParts<'_> {
@@ -47,7 +47,8 @@ impl PassThroughParts<'_> {
             }
             Some(NodeEnum::CoalesceExpr(first)) => {
                 // Every argument but the last is tested for NULL.
-                let skipped = if self.shows_null { 0 } else { first.args.len().saturating_sub(1) };
+                let skipped =
+                    if self.reveals_null { 0 } else { first.args.len().saturating_sub(1) };
                 first
                     .args
                     .iter_mut()
@@ -90,7 +91,7 @@ impl DmlAnalyzer<'_, '_> {
                 aside.push(std::mem::replace(node, nothing));
             }
         });
-        targets.iter_mut().for_each(|target| target.children(self.walk));
+        targets.iter_mut().for_each(|target| target.children(self.analyzer));
         let mut aside = aside.into_iter();
         self.visit_pass_through_set_values(targets, relation, &mut |node, _| {
             let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == PLACEHOLDER_LOCATION);
@@ -99,8 +100,13 @@ impl DmlAnalyzer<'_, '_> {
             }
         });
         let Some(relation) = relation else { return };
-        if self.walk.rewriter.masks.is_some_and(ColumnMasks::is_for_limited_role) {
-            return omission::omit_mask_assignments(self.walk, targets, (relation, entry), with);
+        if self.analyzer.rewriter.masks.is_some_and(ColumnMasks::is_for_limited_role) {
+            return omission::omit_mask_assignments(
+                self.analyzer,
+                targets,
+                (relation, entry),
+                with,
+            );
         }
         let masked = self.write_target_masks(relation);
         self.guard_set_list_write_back(targets, (relation, entry), &masked);
@@ -109,7 +115,7 @@ impl DmlAnalyzer<'_, '_> {
     /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
     /// already reveals NULLs.
     pub(crate) fn is_null_test_revealed_by_mask(&mut self, test: &pb::NullTest) -> bool {
-        let Analyzer { resolver, rewriter, .. } = self.walk;
+        let Analyzer { resolver, rewriter, .. } = self.analyzer;
         // A constant mask does not show NULL.
         let masks = rewriter.masks.filter(|masks| !masks.is_for_limited_role());
         let (Some(_), Some(tested)) = (masks, test.arg.as_deref()) else { return false };
@@ -138,11 +144,11 @@ impl DmlAnalyzer<'_, '_> {
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
             let Some(column) = relation.column(&target.name) else { continue };
-            let shows_null =
+            let reveals_null =
                 masked.get(&target.name).is_some_and(|mask| mask_reveals_null(column, mask));
             if let Some(value) = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())
             {
-                let parts = PassThroughParts { column, shows_null };
+                let parts = PassThroughParts { column, reveals_null };
                 parts.visit_pass_through_leaves(value, &mut |node| take(node, &column.name));
             }
         }

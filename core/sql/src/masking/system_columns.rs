@@ -73,13 +73,13 @@ impl DmlAnalyzer<'_, '_> {
     ) {
         let mut asked = SystemColumnFinder::default();
         if let Some(condition) =
-            condition.filter(|_| self.walk.rewriter.masks.is_some() && !items.is_empty())
+            condition.filter(|_| self.analyzer.rewriter.masks.is_some() && !items.is_empty())
         {
             asked.node(condition);
         }
-        let around = std::mem::replace(&mut self.walk.rewriter.system_columns, asked.0);
-        items.iter_mut().for_each(|item| self.walk.analyze_from_item(item));
-        self.walk.rewriter.system_columns = around;
+        let around = std::mem::replace(&mut self.analyzer.rewriter.system_columns, asked.0);
+        items.iter_mut().for_each(|item| self.analyzer.analyze_from_item(item));
+        self.analyzer.rewriter.system_columns = around;
     }
 }
 

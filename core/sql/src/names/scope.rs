@@ -184,7 +184,7 @@ pub(crate) struct QueryLevel {
     /// The entries that the FROM clause or the write brings into scope.
     pub(crate) entries: Vec<Rc<RangeEntry>>,
     /// True while the level is out of scope, as it is for a FROM subquery without LATERAL.
-    pub(crate) hidden: bool,
+    pub(crate) is_hidden: bool,
     /// True if PostgreSQL may hide some entries from the current clause: ON, TABLESAMPLE, a LATERAL
     /// item or MERGE's WHEN. A match in this level then does not end the search for a name.
     pub(crate) partly_visible: bool,

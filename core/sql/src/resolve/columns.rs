@@ -26,14 +26,14 @@ use crate::syntax_tree::parse;
 #[derive(Default)]
 pub(crate) struct EntryMatches {
     /// The entries that PostgreSQL may choose.
-    pub(crate) likely: Vec<Rc<RangeEntry>>,
+    pub(crate) candidates: Vec<Rc<RangeEntry>>,
     /// The entries that an inner one shadows, according to this analysis.
     shadowed: Vec<Rc<RangeEntry>>,
 }
 
 impl EntryMatches {
     pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<RangeEntry>> {
-        self.likely.iter().chain(&self.shadowed)
+        self.candidates.iter().chain(&self.shadowed)
     }
 }
 
@@ -44,7 +44,7 @@ struct ColumnMatches {
     /// Whether the name is certain to be a column, and therefore not a whole row.
     is_column: bool,
     /// Whether an entry with unknown columns, or the select list, may supply the name.
-    may_be_other: bool,
+    has_other_source: bool,
 }
 
 impl Analyzer<'_> {
@@ -64,7 +64,7 @@ impl Analyzer<'_> {
                 let entries = self
                     .resolver
                     .find_entries_and_mark_correlated(schema.map(String::as_str), table);
-                let Some(nearest) = entries.likely.first() else {
+                let Some(nearest) = entries.candidates.first() else {
                     return self
                         .collector
                         .mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
@@ -99,7 +99,7 @@ impl Analyzer<'_> {
         name: Option<&str>,
         written: &[String],
     ) {
-        let Some(nearest) = entries.likely.first() else { return };
+        let Some(nearest) = entries.candidates.first() else { return };
         // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
         // PL/pgSQL does not: a variable has the field, or the function fails.
         let variables =
@@ -115,11 +115,10 @@ impl Analyzer<'_> {
         let shadowed = entries.shadowed.iter();
         let counted: Vec<&Rc<RangeEntry>> = shadowed
             .filter(|e| {
-                self.resolver.counts_all_meanings
-                    || (self.rewriter.masks.is_some() && !is_trusted(e))
+                self.resolver.reads_all_scopes || (self.rewriter.masks.is_some() && !is_trusted(e))
             })
             .collect();
-        for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
+        for (at, entry) in entries.candidates.iter().chain(counted).enumerate() {
             match name.map(|name| entry.look_up_column(name)) {
                 None => self.record_whole_row_read(entry),
                 Some(ColumnLookup::Column(column)) => {
@@ -146,7 +145,7 @@ impl Analyzer<'_> {
             }
         }
         let lacks = |name: &&str| {
-            entries.likely.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None)
+            entries.candidates.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None)
         };
         if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
             self.collector
@@ -179,7 +178,7 @@ impl Analyzer<'_> {
     /// Records a read of a column. In RETURNING, a masked column of the target is replaced by its mask if the target is the
     /// nearest match. `nearest` is then the reference as the client wrote it, which the mask repeats.
     fn record_column_read(&mut self, entry: &RangeEntry, column: &str, nearest: Option<&[String]>) {
-        if let (true, Some(written)) = (self.clause.returning && entry.target, nearest)
+        if let (true, Some(written)) = (self.clause.in_returning && entry.target, nearest)
             && let Some(masked) =
                 self.resolver.build_mask_expression(entry, column, written, &self.rewriter)
         {
@@ -201,13 +200,13 @@ impl Analyzer<'_> {
             let is_listed = matches!(e.source, RangeSource::Relation { columns: Some(_), .. });
             e.unqualified && is_listed && matches!(e.look_up_column(name), ColumnLookup::Column(_))
         };
-        rows.likely.retain(|entry| !has_column(entry));
+        rows.candidates.retain(|entry| !has_column(entry));
         rows.shadowed.retain(|entry| !has_column(entry));
         if columns.is_column {
-            rows.shadowed.append(&mut rows.likely);
-        } else if !rows.likely.is_empty() {
+            rows.shadowed.append(&mut rows.candidates);
+        } else if !rows.candidates.is_empty() {
             resolver.nearest_entry(None, name);
-        } else if columns.entries.likely.is_empty() && !columns.may_be_other {
+        } else if columns.entries.candidates.is_empty() && !columns.has_other_source {
             collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
         let exposes_target = rewriter.masks.is_some()
@@ -220,11 +219,11 @@ impl Analyzer<'_> {
                     .shadowed
                     .iter()
                     .any(|e| resolver.is_masked_write_target(e, Some(name), rewriter)));
-        let counts_shadowed = self.resolver.counts_all_meanings
+        let counts_shadowed = self.resolver.reads_all_scopes
             || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
         let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
             let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
-            matches.likely.iter().chain(shadowed).cloned().collect()
+            matches.candidates.iter().chain(shadowed).cloned().collect()
         };
         for (at, entry) in counted(&columns.entries).iter().enumerate() {
             match entry.look_up_column(name) {
@@ -258,7 +257,7 @@ impl Analyzer<'_> {
         columns: &ColumnMatches,
         name: &str,
     ) -> bool {
-        let ([entry], true) = (columns.entries.likely.as_slice(), columns.is_column) else {
+        let ([entry], true) = (columns.entries.candidates.as_slice(), columns.is_column) else {
             return false;
         };
         // The rewrite wrote this entry's select list, so the column is there.
@@ -266,7 +265,7 @@ impl Analyzer<'_> {
             return true;
         }
         let namesakes = self.resolver.find_entries(None, &entry.alias).0;
-        let is_nearest = namesakes.likely.first().is_some_and(|first| Rc::ptr_eq(first, entry));
+        let is_nearest = namesakes.candidates.first().is_some_and(|first| Rc::ptr_eq(first, entry));
         let is_other_target = |other: &Rc<RangeEntry>| other.target && !Rc::ptr_eq(other, entry);
         let has_name = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
         if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
@@ -368,9 +367,9 @@ impl NameResolver<'_> {
     fn columns_named(&mut self, name: &str) -> ColumnMatches {
         let mut found = ColumnMatches::default();
         let mut outermost = self.levels.len();
-        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.is_hidden) {
             let mut is_here = false;
-            found.may_be_other |= level.outputs_visible && !found.is_column;
+            found.has_other_source |= level.outputs_visible && !found.is_column;
             for entry in level.entries.iter().filter(|e| e.unqualified) {
                 match entry.look_up_column(name) {
                     ColumnLookup::None => continue,
@@ -379,16 +378,16 @@ impl NameResolver<'_> {
                         found.entries.shadowed.push(Rc::clone(entry));
                         continue;
                     }
-                    ColumnLookup::Maybe => found.may_be_other = true,
+                    ColumnLookup::Maybe => found.has_other_source = true,
                     hit => {
                         // Joins hide system columns, and views have none.
                         is_here |= !matches!(hit, ColumnLookup::System(_));
-                        found.entries.likely.push(Rc::clone(entry));
+                        found.entries.candidates.push(Rc::clone(entry));
                     }
                 }
                 outermost = depth;
             }
-            found.is_column |= is_here && !found.may_be_other && !level.partly_visible;
+            found.is_column |= is_here && !found.has_other_source && !level.partly_visible;
         }
         self.mark_correlated(outermost);
         found
@@ -417,7 +416,7 @@ impl NameResolver<'_> {
     pub(crate) fn resolve_whole_row_reference(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
         let is_column = self.columns_named(name).entries.all().next().is_some();
         let rows = self.find_entries_and_mark_correlated(None, name);
-        rows.likely.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
+        rows.candidates.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
     }
 
     /// Returns the nearest entry of that name.
@@ -426,7 +425,7 @@ impl NameResolver<'_> {
         schema: Option<&str>,
         alias: &str,
     ) -> Option<Rc<RangeEntry>> {
-        self.find_entries_and_mark_correlated(schema, alias).likely.into_iter().next()
+        self.find_entries_and_mark_correlated(schema, alias).candidates.into_iter().next()
     }
 
     /// Returns all entries of that name, and marks the current query as correlated with the nearest one.
@@ -444,17 +443,17 @@ impl NameResolver<'_> {
         let named = |e: &&Rc<RangeEntry>| e.alias == alias && schema.is_none_or(|s| s == e.schema);
         let (mut found, mut nearest_depth) = (EntryMatches::default(), self.levels.len());
         let mut is_settled = false;
-        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.is_hidden) {
             let is_unknown = |e: &&Rc<RangeEntry>| schema.is_none() && e.alias == UNKNOWN_ALIAS;
             found.shadowed.extend(level.entries.iter().filter(is_unknown).cloned());
             let mut here = level.entries.iter().rev().filter(named).cloned().peekable();
             if here.peek().is_none() {
                 continue;
             }
-            if found.likely.is_empty() {
+            if found.candidates.is_empty() {
                 nearest_depth = depth;
             }
-            if is_settled { &mut found.shadowed } else { &mut found.likely }.extend(here);
+            if is_settled { &mut found.shadowed } else { &mut found.candidates }.extend(here);
             is_settled |= !level.partly_visible;
         }
         (found, nearest_depth)

@@ -48,14 +48,14 @@ pub fn find_dependencies<'c>(
         catalog,
         path: names.effective_path().map(str::to_owned).collect(),
         words: HashSet::new(),
-        signs: HashSet::new(),
-        odd: MultiWordNames::from_catalog(catalog),
-        unseen: false,
-        found: CatalogDependencies::default(),
+        operators: HashSet::new(),
+        multi_word_names: MultiWordNames::from_catalog(catalog),
+        has_unknown_code: false,
+        dependencies: CatalogDependencies::default(),
     };
     texts.iter().for_each(|text| search.collect_words(text));
     // The dependencies of temporary views and triggers are not in the catalog.
-    search.unseen |= names.temp_with_code.iter().any(|name| search.words.contains(name));
+    search.has_unknown_code |= names.temp_with_code.iter().any(|name| search.words.contains(name));
     for used in facts.reads.iter().chain(&facts.writes) {
         search.add_relation(used.oid);
     }
@@ -63,10 +63,10 @@ pub fn find_dependencies<'c>(
         // Event triggers: only a superuser makes them, and what they call is not followed.
         let fired =
             catalog.relation_hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
-        search.found.functions.extend(fired.map(|function| (function.oid, function)));
+        search.dependencies.functions.extend(fired.map(|function| (function.oid, function)));
     }
     search.run_to_fixpoint();
-    search.found
+    search.dependencies
 }
 
 /// Returns the relations that `text` names directly, either through the search path or with a
@@ -132,22 +132,23 @@ struct DependencySearch<'c> {
     path: Vec<String>,
     words: HashSet<String>,
     /// Runs of characters that operators are written with.
-    signs: HashSet<String>,
-    odd: MultiWordNames<'c>,
+    operators: HashSet<String>,
+    multi_word_names: MultiWordNames<'c>,
     /// True if code runs whose body is not in the catalog. It may use any view and any function.
-    unseen: bool,
-    found: CatalogDependencies<'c>,
+    has_unknown_code: bool,
+    dependencies: CatalogDependencies<'c>,
 }
 
 impl<'c> DependencySearch<'c> {
     /// Collects the words and operators of a query string or a definition.
     fn collect_words(&mut self, text: &str) {
         self.words.extend(split_words(text).flat_map(case_variants));
-        self.words.extend(self.odd.names_in_text(text));
+        self.words.extend(self.multi_word_names.names_in_text(text));
         let signs = text.split(|c| !OPERATOR_CHARACTERS.contains(c)).filter(|run| !run.is_empty());
-        self.signs.extend(signs.map(str::to_owned));
+        self.operators.extend(signs.map(str::to_owned));
         // Names in escapes are not found as words.
-        self.unseen |= ["u&\"", "u&'", "U&\"", "U&'"].iter().any(|escape| text.contains(escape));
+        self.has_unknown_code |=
+            ["u&\"", "u&'", "U&\"", "U&'"].iter().any(|escape| text.contains(escape));
     }
 
     /// Returns true if names may be looked up in `schema`, given the words collected so far.
@@ -167,9 +168,16 @@ impl<'c> DependencySearch<'c> {
     }
 
     fn found_item_counts(&self) -> (usize, usize, usize, usize, bool) {
-        let CatalogDependencies { relations, functions, operators, casts, domains } = &self.found;
+        let CatalogDependencies { relations, functions, operators, casts, domains } =
+            &self.dependencies;
         let others = operators.len() + casts.len() + domains.len();
-        (self.words.len() + self.signs.len(), relations.len(), functions.len(), others, self.unseen)
+        (
+            self.words.len() + self.operators.len(),
+            relations.len(),
+            functions.len(),
+            others,
+            self.has_unknown_code,
+        )
     }
 
     fn add_objects_named_by_words(&mut self) {
@@ -183,7 +191,7 @@ impl<'c> DependencySearch<'c> {
                 catalog.functions_named(word).filter(|f| self.is_schema_searched(&f.schema));
             functions.extend(named.map(|function| function.oid));
         }
-        if self.unseen {
+        if self.has_unknown_code {
             // Omit tables: where they are created often, every approval would be invalidated.
             let views = catalog.relations().iter().filter(|r| r.definition.is_some());
             relations.extend(views.map(|view| view.oid));
@@ -204,7 +212,7 @@ impl<'c> DependencySearch<'c> {
             else {
                 continue;
             };
-            if self.found.relations.insert(oid, relation).is_some() {
+            if self.dependencies.relations.insert(oid, relation).is_some() {
                 continue;
             }
             self.collect_words(relation.definition.as_deref().unwrap_or_default());
@@ -214,7 +222,8 @@ impl<'c> DependencySearch<'c> {
             catalog.relation_hooks(oid).for_each(|hook| self.add_function(hook.function));
             next.extend(catalog.child_relation_oids(oid));
             next.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
-            let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
+            let acting =
+                catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
             next.extend(acting.map(|key| key.relation));
         }
     }
@@ -224,18 +233,20 @@ impl<'c> DependencySearch<'c> {
         let Some(function) = catalog.function_by_oid(oid).filter(|_| oid >= FIRST_USER_OID) else {
             return;
         };
-        if self.found.functions.insert(oid, function).is_some() {
+        if self.dependencies.functions.insert(oid, function).is_some() {
             return;
         }
         let Some(known) = catalog.function_body(oid) else {
-            self.unseen = true;
+            self.has_unknown_code = true;
             return;
         };
         match &known.body {
             Some(body) => self.collect_words(body),
             // C code looks nothing up by name, and an aggregate's support functions are added
             // below.
-            None => self.unseen |= !matches!(function.language.as_str(), "c" | "internal"),
+            None => {
+                self.has_unknown_code |= !matches!(function.language.as_str(), "c" | "internal")
+            }
         }
         self.collect_words(known.defaults.as_deref().unwrap_or_default());
         known.settings.iter().for_each(|setting| self.collect_words(setting));
@@ -244,12 +255,12 @@ impl<'c> DependencySearch<'c> {
 
     fn add_operators(&mut self) {
         let catalog = self.catalog;
-        let written = |name: &str| self.signs.iter().any(|run| run.contains(name));
+        let written = |name: &str| self.operators.iter().any(|run| run.contains(name));
         let all = catalog.implicit_code().operators.iter();
         let found: Vec<&UserOperator> =
             all.filter(|o| self.is_schema_searched(&o.schema) && written(&o.name)).collect();
         found.iter().for_each(|operator| self.add_function(operator.function));
-        self.found.operators = found;
+        self.dependencies.operators = found;
     }
 
     fn add_casts_and_domains(&mut self) {
@@ -266,6 +277,6 @@ impl<'c> DependencySearch<'c> {
             self.collect_words(&domain.base);
             domain.functions.iter().for_each(|function| self.add_function(*function));
         }
-        (self.found.casts, self.found.domains) = (casts, domains);
+        (self.dependencies.casts, self.dependencies.domains) = (casts, domains);
     }
 }

@@ -192,7 +192,7 @@ pub(crate) fn qualify_drop_or_comment_target(
         _ => resolved_schema(resolver, name, found, script),
     };
     let schema = schema.filter(|_| can_qualify(resolver, script, clause))?;
-    resolver.qualifiers.listed.insert((collector.facts.statements, index), schema.clone());
+    resolver.qualifiers.by_list_index.insert((collector.facts.statements, index), schema.clone());
     Some(schema)
 }
 
@@ -291,9 +291,9 @@ impl PendingQualifiers {
     ) -> Result<SchemaQualifiers, OpaqueReason> {
         let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
         let mut places = self.names;
-        let tokens = if self.listed.is_empty() { Vec::new() } else { token_ranges(text) };
+        let tokens = if self.by_list_index.is_empty() { Vec::new() } else { token_ranges(text) };
         let (mut scanned, mut names) = (0, Vec::new());
-        for ((statement, name), schema) in self.listed {
+        for ((statement, name), schema) in self.by_list_index {
             if statement != scanned {
                 let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
                 let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());

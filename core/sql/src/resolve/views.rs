@@ -87,7 +87,7 @@ impl NameResolver<'_> {
         code: &CodeTracker,
     ) -> StatementFacts {
         let mut below = Analyzer::new(self.catalog, &self.names, None);
-        below.resolver.counts_all_meanings = true;
+        below.resolver.reads_all_scopes = true;
         below.code.bodies.session.clone_from(&code.bodies.session);
         below.record_view_reads(view);
         below.implicit().record_implicit_code();

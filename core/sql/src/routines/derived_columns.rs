@@ -46,7 +46,7 @@ pub fn derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
 fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     let mut found = BTreeSet::new();
     let behind = catalog.implicit_code();
-    for d in behind.dependences.iter().filter(|d| d.column > 0) {
+    for d in behind.dependencies.iter().filter(|d| d.column > 0) {
         let column = SourceColumn { relation: d.relation, column: d.column };
         let from = SourceColumn { relation: d.source, column: d.source_column };
         found.insert(DerivedColumn { column, from });

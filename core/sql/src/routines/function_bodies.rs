@@ -119,7 +119,7 @@ impl CodeTracker {
             // The names in a body are resolved when it runs.
             return None;
         }
-        if let Some(known) = self.bodies.known.get(&oid) {
+        if let Some(known) = self.bodies.facts_by_oid.get(&oid) {
             return known.clone();
         }
         if self.bodies.in_progress.contains(&oid) {
@@ -146,11 +146,11 @@ impl CodeTracker {
         self.bodies.depth -= steps;
         self.bodies.in_progress.remove(&oid);
         self.bodies.recursive.remove(&oid);
-        self.bodies.known.insert(oid, found.clone());
+        self.bodies.facts_by_oid.insert(oid, found.clone());
         if self.bodies.recursive.is_empty() {
             // All functions of a cycle get the facts of the first one.
             for member in self.bodies.provisional.split_off(resting) {
-                self.bodies.known.insert(member, found.clone());
+                self.bodies.facts_by_oid.insert(member, found.clone());
             }
         } else {
             self.bodies.provisional.push(oid);
@@ -284,7 +284,7 @@ impl CodeTracker {
         below.script.names_changed = script.names_changed && !resolved;
         below.script.definitions_changed = script.definitions_changed;
         below.clause.in_body = true;
-        below.resolver.counts_all_meanings = true;
+        below.resolver.reads_all_scopes = true;
         let allowed = self.bodies.allowed.clone();
         below.script.created.clone_from(&script.created);
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);
@@ -294,12 +294,12 @@ impl CodeTracker {
         let before = (own_path && below.code.bodies.session.as_ref() != Some(names)).then(|| {
             let session = below.code.bodies.session.replace(names.clone());
             let resting = std::mem::take(&mut below.code.bodies.provisional);
-            (std::mem::take(&mut below.code.bodies.known), resting, session)
+            (std::mem::take(&mut below.code.bodies.facts_by_oid), resting, session)
         });
         let plain = work(&mut below);
         below.implicit().record_implicit_code();
         if let Some((known, resting, session)) = before {
-            (below.code.bodies.known, below.code.bodies.session) = (known, session);
+            (below.code.bodies.facts_by_oid, below.code.bodies.session) = (known, session);
             below.code.bodies.provisional = resting;
         }
         std::mem::swap(&mut below.code.bodies, &mut self.bodies);

@@ -83,7 +83,7 @@ pub(crate) fn find_code_referencing_relations(
             report(format!("a trigger on {}", name_of(hook.relation)), &name);
         }
     }
-    for read in stored.dependences.iter().filter(|it| it.column == 0 && it.source != it.relation) {
+    for read in stored.dependencies.iter().filter(|it| it.column == 0 && it.source != it.relation) {
         if relations.contains(name_of(read.source)) {
             report(format!("a policy on {}", name_of(read.relation)), name_of(read.source));
         }

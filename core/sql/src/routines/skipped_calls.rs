@@ -19,7 +19,7 @@ pub(crate) fn mark_opaque_if_call_skipped(
     collector: &mut FactCollector,
 ) {
     // The analysis stops at what it does not know, and does not look into code that needs an approval anyway.
-    let is_complete = collector.facts.defined.code.is_empty()
+    let is_complete = collector.facts.ddl.code.is_empty()
         && collector
             .facts
             .opaque

@@ -62,7 +62,7 @@ impl WriteEvents {
     ) -> Self {
         let acts = catalog
             .constraints(oid)
-            .any(|key| key.relation == oid && key.acts && reached.contains(&key.referenced));
+            .any(|key| key.relation == oid && key.has_action && reached.contains(&key.referenced));
         if acts && self.can_cascade() { self.cascade_events() } else { self.clone() }
     }
 

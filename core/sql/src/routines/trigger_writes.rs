@@ -74,7 +74,7 @@ pub(crate) fn relations_written_by_triggers(
 fn add_fk_cascade_targets(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
     let mut open: Vec<u32> = relations.iter().copied().collect();
     while let Some(oid) = open.pop() {
-        let acting = catalog.constraints(oid).filter(|key| key.acts && key.referenced == oid);
+        let acting = catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
         open.extend(acting.map(|key| key.relation).filter(|child| relations.insert(*child)));
     }
     relations

@@ -143,7 +143,7 @@ type RewritePieces = (Vec<(Box<str>, usize)>, Box<str>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShapeTemplate {
     /// The literals that may not vary, by their number in the shape.
-    fixed: Vec<(usize, Box<str>)>,
+    fixed_literals: Vec<(usize, Box<str>)>,
     /// The rewritten SQL, if statements of this shape are rewritten.
     rewrite: Option<RewritePieces>,
 }
@@ -164,7 +164,7 @@ impl ShapeTemplate {
         let operands = shape
             .scan(text.as_bytes())
             .then(|| operands::find_literal_operand_offsets(text, assignments))?;
-        let (mut fixed, mut markers) = (Vec::new(), Vec::new());
+        let (mut fixed_literals, mut markers) = (Vec::new(), Vec::new());
         let (mut marked, mut copied) = (String::new(), 0);
         for (n, (class, range)) in shape.literals.iter().enumerate() {
             if operands.contains(&range.start) {
@@ -173,7 +173,7 @@ impl ShapeTemplate {
                 markers.push((class.marker_literal(n), n));
                 copied = range.end;
             } else {
-                fixed.push((n, text.get(range.clone())?.into()));
+                fixed_literals.push((n, text.get(range.clone())?.into()));
             }
         }
         marked.push_str(text.get(copied..)?);
@@ -187,7 +187,7 @@ impl ShapeTemplate {
             Some(sql) => Some(split_at_markers(&sql, &markers)?),
             None => None,
         };
-        let template = Self { fixed, rewrite };
+        let template = Self { fixed_literals, rewrite };
         (template.apply(&shape, text)?.as_deref() == rewritten).then_some(template)
     }
 
@@ -196,7 +196,11 @@ impl ShapeTemplate {
     #[must_use]
     #[inline]
     pub fn apply(&self, shape: &StatementShape, text: &str) -> Option<Option<String>> {
-        if self.fixed.iter().any(|(n, literal)| shape.nth_literal(text, *n) != Some(literal)) {
+        if self
+            .fixed_literals
+            .iter()
+            .any(|(n, literal)| shape.nth_literal(text, *n) != Some(literal))
+        {
             return None;
         }
         let Some((pieces, last)) = &self.rewrite else { return Some(None) };

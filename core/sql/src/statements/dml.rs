@@ -26,12 +26,12 @@ impl DmlAnalyzer<'_, '_> {
     ) {
         let Some(found) = found else { return };
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
-        self.walk.record_write(found, columns, only);
+        self.analyzer.record_write(found, columns, only);
     }
 
     fn analyze_returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
         let Some(clause) = clause else { return };
-        self.walk.collector.facts.rows.returns = true;
+        self.analyzer.collector.facts.rows.has_returning = true;
         let mut names = vec!["old".to_owned(), "new".to_owned()];
         for option in &clause.options {
             if let Some(NodeEnum::ReturningOption(option)) = &option.node {
@@ -40,26 +40,26 @@ impl DmlAnalyzer<'_, '_> {
         }
         for alias in names {
             // A rule's OLD and NEW come first.
-            if self.walk.resolver.nearest_entry(None, &alias).is_none() {
+            if self.analyzer.resolver.nearest_entry(None, &alias).is_none() {
                 let entry = RangeEntry { alias, unqualified: false, ..target.clone() };
-                self.walk.resolver.push_entry(entry);
+                self.analyzer.resolver.push_entry(entry);
             }
         }
-        if self.walk.rewriter.masks.is_some() {
-            self.walk.resolver.expand_returning_stars(clause, target);
+        if self.analyzer.rewriter.masks.is_some() {
+            self.analyzer.resolver.expand_returning_stars(clause, target);
         }
-        let before = std::mem::replace(&mut self.walk.clause.returning, true);
-        clause.exprs.children(self.walk);
-        self.walk.clause.returning = before;
+        let before = std::mem::replace(&mut self.analyzer.clause.in_returning, true);
+        clause.exprs.children(self.analyzer);
+        self.analyzer.clause.in_returning = before;
     }
 
     pub(crate) fn analyze_insert(&mut self, insert: &mut pb::InsertStmt) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         collector.add_kind(StatementKind::Insert, clause);
         collector.record_insert_extent(insert, resolver, script, clause);
         let kept = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
         collector.record_persisted_rows(kept, clause);
-        self.walk.with_query_level(|walk| {
+        self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(insert.with_clause.as_mut());
             insert.select_stmt.children(walk);
             let Some(relation) = insert.relation.as_ref() else { return };
@@ -134,7 +134,7 @@ impl DmlAnalyzer<'_, '_> {
         let Some(infer) = infer else { return };
         if !infer.conname.is_empty() && updates {
             // Which columns the constraint covers is not known here.
-            self.walk.record_entry_read(entry, None);
+            self.analyzer.record_entry_read(entry, None);
         }
         for element in &infer.index_elems {
             if let Some(NodeEnum::IndexElem(element)) = &element.node
@@ -143,15 +143,15 @@ impl DmlAnalyzer<'_, '_> {
             {
                 // Learning which row has a value is a read of the column. Learning only that some
                 // row has it is counted.
-                self.walk.record_entry_read(entry, Some(&element.name));
+                self.analyzer.record_entry_read(entry, Some(&element.name));
             }
         }
-        infer.children(self.walk);
+        infer.children(self.analyzer);
     }
 
     pub(crate) fn analyze_update(&mut self, update: &mut pb::UpdateStmt) {
-        self.walk.collector.add_kind(StatementKind::Update, &self.walk.clause);
-        self.walk.with_query_level(|walk| {
+        self.analyzer.collector.add_kind(StatementKind::Update, &self.analyzer.clause);
+        self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(update.with_clause.as_mut());
             let Some(relation) = update.relation.as_ref() else { return };
             walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
@@ -194,8 +194,8 @@ impl DmlAnalyzer<'_, '_> {
     }
 
     pub(crate) fn analyze_delete(&mut self, delete: &mut pb::DeleteStmt) {
-        self.walk.collector.add_kind(StatementKind::Delete, &self.walk.clause);
-        self.walk.with_query_level(|walk| {
+        self.analyzer.collector.add_kind(StatementKind::Delete, &self.analyzer.clause);
+        self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(delete.with_clause.as_mut());
             let Some(relation) = delete.relation.as_ref() else { return };
             walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);
@@ -237,18 +237,18 @@ impl DmlAnalyzer<'_, '_> {
         others: &mut [Node],
         target: &RangeEntry,
     ) {
-        let Analyzer { resolver, rewriter, .. } = self.walk;
+        let Analyzer { resolver, rewriter, .. } = self.analyzer;
         rewriter.push_down_filters(condition, others, resolver);
         let matched = rewriter.take_target_filters(condition, target, resolver);
-        condition.children(self.walk);
+        condition.children(self.analyzer);
         restore_filters(condition, matched);
     }
 
     pub(crate) fn analyze_merge(&mut self, merge: &mut pb::MergeStmt) {
-        self.walk.collector.add_kind(StatementKind::Merge, &self.walk.clause);
+        self.analyzer.collector.add_kind(StatementKind::Merge, &self.analyzer.clause);
         // MERGE always copies rows from a source.
-        self.walk.collector.record_persisted_rows(true, &self.walk.clause);
-        self.walk.with_query_level(|walk| {
+        self.analyzer.collector.record_persisted_rows(true, &self.analyzer.clause);
+        self.analyzer.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
             walk.script.record_created_relation_read(relation, &walk.resolver, &mut walk.collector);

@@ -319,8 +319,8 @@ impl GuardrailPass<'_> {
             Some(_) => "pg_temp".to_owned(),
             None => schema,
         });
-        self.facts.defined.schemas.insert(schema);
-        self.facts.defined.kinds.insert(object_kind_name(kind).to_owned());
+        self.facts.ddl.schemas.insert(schema);
+        self.facts.ddl.kinds.insert(object_kind_name(kind).to_owned());
     }
 }
 

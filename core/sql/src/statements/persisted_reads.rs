@@ -21,7 +21,7 @@ impl FactCollector {
         }
         let ended = self.facts.session.contains(&SessionEffect::TransactionEnd);
         let copies = if ended { ValueRetention::KeptBehindEnd } else { ValueRetention::Kept };
-        self.facts.rows.copies = self.facts.rows.copies.max(copies);
+        self.facts.rows.retention = self.facts.rows.retention.max(copies);
     }
 }
 
@@ -31,7 +31,7 @@ struct CopySourceFinder<'n> {
     assigned_column: Option<&'n str>,
     /// True if column references refer to a VALUES list in the statement.
     reads_values_list: bool,
-    found: bool,
+    is_found: bool,
 }
 
 impl Visitor for CopySourceFinder<'_> {
@@ -44,17 +44,17 @@ impl Visitor for CopySourceFinder<'_> {
                     fields.len() > 1 && fields.first().is_some_and(|f| f == "excluded");
                 let is_own = self.assigned_column.is_some()
                     && fields.last().map(String::as_str) == self.assigned_column;
-                self.found |= !(self.reads_values_list || is_offered || is_own);
+                self.is_found |= !(self.reads_values_list || is_offered || is_own);
             }
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
-            Some(NodeEnum::RangeVar(_)) => self.found = true,
+            Some(NodeEnum::RangeVar(_)) => self.is_found = true,
             // The analyser reports unknown nodes as opaque.
             Some(inner) => drop(visit_node_children(inner, self)),
         }
     }
 
     fn range_var(&mut self, _: &mut pb::RangeVar) {
-        self.found = true;
+        self.is_found = true;
     }
 
     fn select(&mut self, select: &mut pb::SelectStmt) {
@@ -71,9 +71,10 @@ pub(crate) fn insert_copies_data(rows: Option<&mut Node>) -> bool {
         }
         _ => false,
     };
-    let mut sources = CopySourceFinder { assigned_column: None, reads_values_list, found: false };
+    let mut sources =
+        CopySourceFinder { assigned_column: None, reads_values_list, is_found: false };
     rows.into_iter().for_each(|rows| rows.children(&mut sources));
-    sources.found
+    sources.is_found
 }
 
 /// Returns true if an assignment copies from another column. `alone` is true if no other relation
@@ -83,9 +84,9 @@ pub(crate) fn set_list_copies_data(targets: &mut [Node], alone: bool) -> bool {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return true };
         let assigned_column = alone.then_some(target.name.as_str());
         let mut sources =
-            CopySourceFinder { assigned_column, reads_values_list: false, found: false };
+            CopySourceFinder { assigned_column, reads_values_list: false, is_found: false };
         target.val.children(&mut sources);
-        sources.found
+        sources.is_found
     })
 }
 

@@ -206,7 +206,7 @@ impl Analyzer<'_> {
 
     fn with_query_level_hidden(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
         let set = |walk: &mut Self, on| {
-            walk.resolver.levels.last_mut().map(|level| std::mem::replace(&mut level.hidden, on))
+            walk.resolver.levels.last_mut().map(|level| std::mem::replace(&mut level.is_hidden, on))
         };
         let depth = self.resolver.levels.len();
         let before = if hide { set(self, true) } else { None };

@@ -246,6 +246,6 @@ impl NameResolver<'_> {
                     if schema == "pg_catalog" && name == "pg_settings")
         };
         let entries = self.find_entries_and_mark_correlated(None, alias);
-        name == "name" && !entries.likely.is_empty() && entries.all().all(listed)
+        name == "name" && !entries.candidates.is_empty() && entries.all().all(listed)
     }
 }

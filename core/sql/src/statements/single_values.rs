@@ -71,7 +71,7 @@ pub(crate) struct SetReturningFinder<'a> {
     pub(crate) catalog: CatalogOverlay<'a>,
     /// The columns of the relation that the values come from, if there is one.
     pub(crate) columns: Option<&'a [String]>,
-    pub(crate) may_be_many: bool,
+    pub(crate) may_return_set: bool,
 }
 
 impl Visitor for SetReturningFinder<'_> {
@@ -84,7 +84,7 @@ impl Visitor for SetReturningFinder<'_> {
                     .columns
                     .is_some_and(|known| client_values::is_known_column(column, known)) => {}
             Some(inner) => {
-                self.may_be_many |= !yields_single_value(inner, self.catalog);
+                self.may_return_set |= !yields_single_value(inner, self.catalog);
                 if let NodeEnum::FuncCall(call) = inner {
                     let name = parse::strings(&call.funcname).pop().unwrap_or_default();
                     let of_users = |f: &writ_model::Function| {
@@ -94,9 +94,9 @@ impl Visitor for SetReturningFinder<'_> {
                     };
                     let is_one = KNOWN_SCALAR_FUNCTIONS.contains(&name.as_str())
                         && !self.catalog.functions_named(&name).any(of_users);
-                    self.may_be_many |= !is_one;
+                    self.may_return_set |= !is_one;
                 }
-                self.may_be_many |= visit_node_children(inner, self).is_err();
+                self.may_return_set |= visit_node_children(inner, self).is_err();
             }
         }
     }

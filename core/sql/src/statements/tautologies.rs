@@ -47,14 +47,16 @@ impl WriteTarget<'_> {
 /// A visitor that searches for a dependency on the target's row.
 struct TargetRowFinder<'a> {
     target: WriteTarget<'a>,
-    found: bool,
+    is_found: bool,
 }
 
 impl Visitor for TargetRowFinder<'_> {
     fn node(&mut self, node: &mut Node) {
         match node.node.as_mut() {
-            Some(NodeEnum::ColumnRef(column)) => self.found |= self.target.may_have_column(column),
-            Some(NodeEnum::CurrentOfExpr(_)) => self.found = true,
+            Some(NodeEnum::ColumnRef(column)) => {
+                self.is_found |= self.target.may_have_column(column)
+            }
+            Some(NodeEnum::CurrentOfExpr(_)) => self.is_found = true,
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
                 // The analyser reports unknown nodes as opaque. Here they are just not columns.
@@ -72,9 +74,9 @@ impl Visitor for TargetRowFinder<'_> {
 }
 
 fn depends_on_target_row(node: &Node, target: WriteTarget<'_>) -> bool {
-    let mut rows = TargetRowFinder { target, found: false };
+    let mut rows = TargetRowFinder { target, is_found: false };
     rows.node(&mut node.clone());
-    rows.found
+    rows.is_found
 }
 
 fn is_tautology(node: &Node, target: WriteTarget<'_>) -> bool {

@@ -47,7 +47,7 @@ impl DmlAnalyzer<'_, '_> {
         (found, entry): (Option<&Relation>, &RangeEntry),
         does: WriteAction<'_>,
     ) {
-        let Analyzer { resolver, script, collector, clause, .. } = self.walk;
+        let Analyzer { resolver, script, collector, clause, .. } = self.analyzer;
         let target = WriteTarget { alias: &entry.alias, relation: found };
         let along = collector.max_cascaded_rows_per_row(found, does, resolver, script, clause);
         let few = script.is_temporary_target(relation, resolver)
@@ -88,22 +88,28 @@ impl DmlAnalyzer<'_, '_> {
             let set = assigned_columns(&clause.target_list);
             let deletes = clause.command_type() == CmdType::CmdDelete;
             let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
-            along = along.max(self.walk.collector.max_cascaded_rows_per_row(
+            along = along.max(self.analyzer.collector.max_cascaded_rows_per_row(
                 found,
                 does,
-                &mut self.walk.resolver,
-                &mut self.walk.script,
-                &self.walk.clause,
+                &mut self.analyzer.resolver,
+                &mut self.analyzer.script,
+                &self.analyzer.clause,
             ));
             matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
             let own = clause.condition.as_deref();
             filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
         }
         let named = matched_only
-            && self.walk.resolver.selects_few_rows(joined, found, entry, along, &self.walk.script);
+            && self.analyzer.resolver.selects_few_rows(
+                joined,
+                found,
+                entry,
+                along,
+                &self.analyzer.script,
+            );
         let extent = if !changes
             || named
-            || self.walk.script.is_temporary_target(relation, &self.walk.resolver)
+            || self.analyzer.script.is_temporary_target(relation, &self.analyzer.resolver)
         {
             WriteExtent::Bounded
         } else if filtered {
@@ -111,7 +117,7 @@ impl DmlAnalyzer<'_, '_> {
         } else {
             WriteExtent::Everything
         };
-        self.walk.collector.record_extent(extent, along, &self.walk.clause);
+        self.analyzer.collector.record_extent(extent, along, &self.analyzer.clause);
     }
 }
 
@@ -183,13 +189,14 @@ impl FactCollector {
         let mut next = vec![(relation.oid, 1_u32)];
         while let Some((oid, rows)) = next.pop() {
             for member in members(oid) {
-                let acts = |key: &&RelationConstraint| key.acts && key.referenced == member.oid;
+                let acts =
+                    |key: &&RelationConstraint| key.has_action && key.referenced == member.oid;
                 for key in resolver.catalog.relation_constraints(member.oid).filter(acts) {
                     let set = key.referenced_columns.iter().any(|n| is_set(member, n));
                     if oid == relation.oid && !set {
                         continue;
                     }
-                    let here = rows.saturating_mul(key.along);
+                    let here = rows.saturating_mul(key.cascade_rows);
                     sum = sum.saturating_add(here);
                     if seen.insert(key.relation) {
                         next.push((key.relation, here));
@@ -289,9 +296,9 @@ impl NameResolver<'_> {
             let Some(NodeEnum::ResTarget(column)) = &column.node else { return false };
             let Some(value) = column.val.as_deref() else { return false };
             let mut calls =
-                SetReturningFinder { catalog: self.catalog, columns: None, may_be_many: false };
+                SetReturningFinder { catalog: self.catalog, columns: None, may_return_set: false };
             calls.node(&mut value.clone());
-            matches!(value.node, Some(NodeEnum::ColumnRef(_))) || !calls.may_be_many
+            matches!(value.node, Some(NodeEnum::ColumnRef(_))) || !calls.may_return_set
         };
         all_unnest && select.target_list.iter().all(is_one)
     }
@@ -301,9 +308,9 @@ impl NameResolver<'_> {
     fn values_row_count(&self, select: &pb::SelectStmt) -> Option<usize> {
         let is_one = |part: &Node, columns: Option<&[String]>| {
             let mut calls =
-                SetReturningFinder { catalog: self.catalog, columns, may_be_many: false };
+                SetReturningFinder { catalog: self.catalog, columns, may_return_set: false };
             calls.node(&mut part.clone());
-            !calls.may_be_many
+            !calls.may_return_set
         };
         let (rows, one_each) = match client_values::as_select_from_values(select) {
             None => (&select.values_lists, true),

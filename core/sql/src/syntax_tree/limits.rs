@@ -29,12 +29,12 @@ struct NestingGroup {
     /// The depth of the deepest group that was closed in that element.
     inner: usize,
     /// The depth of the deepest element before it.
-    earlier: usize,
+    earlier_depth: usize,
 }
 
 impl NestingGroup {
     fn depth(&self) -> usize {
-        self.set_operators + self.earlier.max(self.tokens + self.inner)
+        self.set_operators + self.earlier_depth.max(self.tokens + self.inner)
     }
 }
 
@@ -177,10 +177,10 @@ impl<'a> LimitScanner<'a> {
 
     fn scan_separator(&mut self, byte: u8) -> Result<(), OpaqueReason> {
         self.at += 1;
-        let NestingGroup { set_operators, tokens, inner, earlier } = self.group;
+        let NestingGroup { set_operators, tokens, inner, earlier_depth } = self.group;
         self.group = NestingGroup {
             set_operators,
-            earlier: earlier.max(tokens + inner),
+            earlier_depth: earlier_depth.max(tokens + inner),
             ..NestingGroup::default()
         };
         if byte == b';' {

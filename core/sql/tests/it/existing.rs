@@ -73,13 +73,12 @@ fn shadowing_a_relation_on_the_default_path_counts_as_replacing_it() {
         ("CREATE TABLE t (id int)", ""),
     ] {
         let found = analyze(text, &catalog(), &names);
-        let found: BTreeSet<&str> =
-            found.facts().defined.replaces.iter().map(String::as_str).collect();
+        let found: BTreeSet<&str> = found.facts().ddl.replaces.iter().map(String::as_str).collect();
         let expected: BTreeSet<&str> = Some(takes).filter(|t| !t.is_empty()).into_iter().collect();
         assert_eq!(found, expected, "{text}");
     }
     let found = analysis("CREATE TABLE private.orders (id int)");
-    assert!(found.facts().defined.replaces.is_empty(), "nobody looks there first");
+    assert!(found.facts().ddl.replaces.is_empty(), "nobody looks there first");
 }
 
 #[test]
@@ -91,7 +90,7 @@ fn create_schema_elements_in_the_role_schema_shadow_existing_relations() {
         ("CREATE SCHEMA reporting CREATE TABLE orders (id int)", ""),
     ] {
         let found = analyze(text, &catalog(), &names);
-        let found = found.facts().defined.replaces.iter().cloned();
+        let found = found.facts().ddl.replaces.iter().cloned();
         let expected = Some(format!("{takes}.orders")).filter(|_| !takes.is_empty());
         assert!(found.eq(expected), "{text}");
     }

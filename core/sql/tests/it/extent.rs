@@ -17,8 +17,8 @@ fn key(relation: u32, kind: RelationConstraintKind, columns: &[i16]) -> Relation
         columns: columns.to_vec(),
         referenced: 0,
         referenced_columns: Vec::new(),
-        acts: false,
-        along: 0,
+        has_action: false,
+        cascade_rows: 0,
     }
 }
 
@@ -184,14 +184,17 @@ fn writes_without_a_row_count_before_commit_are_not_countable() {
 
 #[test]
 fn foreign_key_cascades_count_toward_the_write_extent() {
-    let to_orders = |relation: u32, column: i16, along: u32| RelationConstraint {
+    let to_orders = |relation: u32, column: i16, cascade_rows: u32| RelationConstraint {
         referenced: 20_001,
         referenced_columns: vec![1],
-        acts: true,
-        along,
+        has_action: true,
+        cascade_rows,
         ..key(relation, RelationConstraintKind::Foreign, &[column])
     };
-    let below = |along| RelationConstraint { referenced: 20_004, ..to_orders(20_010, 1, along) };
+    let below = |cascade_rows| RelationConstraint {
+        referenced: 20_004,
+        ..to_orders(20_010, 1, cascade_rows)
+    };
     let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
         let behind =
             ImplicitCode { keys: [shop_keys().keys, keys].concat(), ..ImplicitCode::default() };
@@ -199,8 +202,8 @@ fn foreign_key_cascades_count_toward_the_write_extent() {
     };
     let delete = "DELETE FROM orders WHERE id = 1";
     let few = facts_with(delete, vec![to_orders(20_004, 1, 5)]);
-    assert!(few.are_writes_bounded() && few.along == 5, "{few:?}");
-    for (text, keys, along) in [
+    assert!(few.are_writes_bounded() && few.cascade_rows == 5, "{few:?}");
+    for (text, keys, cascade_rows) in [
         (delete, vec![to_orders(20_004, 1, 4_000)], 4_000),
         (delete, vec![to_orders(20_004, 1, 20), below(20)], 420),
         ("DELETE FROM orders WHERE id IN (1, 2)", vec![to_orders(20_004, 1, 50)], 50),
@@ -212,20 +215,24 @@ fn foreign_key_cascades_count_toward_the_write_extent() {
         ),
     ] {
         let facts = facts_with(text, keys);
-        assert_eq!((facts.extent, facts.along), (WriteExtent::Filtered, along), "{text}");
+        assert_eq!(
+            (facts.extent, facts.cascade_rows),
+            (WriteExtent::Filtered, cascade_rows),
+            "{text}"
+        );
     }
     // A key may point to a partition, whose rows are its parent's too.
     let to_part = RelationConstraint { referenced: 20_011, ..to_orders(20_004, 1, 300) };
     for text in ["DELETE FROM events WHERE id = 1", "DELETE FROM events_old WHERE id = 1"] {
-        assert_eq!(facts_with(text, vec![to_part.clone()]).along, 300, "{text}");
+        assert_eq!(facts_with(text, vec![to_part.clone()]).cascade_rows, 300, "{text}");
     }
     // What is referenced stays as it is.
     let note =
         facts_with("UPDATE orders SET note = 'x' WHERE id = 1", vec![to_orders(20_004, 1, 4_000)]);
-    assert!(note.are_writes_bounded() && note.along == 0);
+    assert!(note.are_writes_bounded() && note.cascade_rows == 0);
     // A table that references itself is not gone through for ever.
     let itself = RelationConstraint { relation: 20_001, ..to_orders(20_001, 2, 7) };
-    assert_eq!(facts_with(delete, vec![itself]).along, 7);
+    assert_eq!(facts_with(delete, vec![itself]).cascade_rows, 7);
 }
 
 #[test]

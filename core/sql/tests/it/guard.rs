@@ -140,7 +140,7 @@ fn statements_that_persist_read_data_are_flagged() {
         ("BEGIN; CREATE TABLE t AS SELECT * FROM orders; COMMIT", ValueRetention::Kept),
         ("COMMIT; CREATE TABLE t AS SELECT * FROM orders", ValueRetention::KeptBehindEnd),
     ] {
-        assert_eq!(analysis(text).facts().rows.copies, copies, "{text}");
+        assert_eq!(analysis(text).facts().rows.retention, copies, "{text}");
     }
 }
 
@@ -170,7 +170,7 @@ fn a_new_table_is_temporary_if_pg_temp_leads_the_search_path() {
     ] {
         let analysis = analyze("CREATE TABLE t (id int)", &catalog(), &path);
         let facts = analysis.facts();
-        assert_eq!(facts.defined.schemas, [Some(schema.to_owned())].into(), "{path:?}");
+        assert_eq!(facts.ddl.schemas, [Some(schema.to_owned())].into(), "{path:?}");
         assert_eq!(facts.session.contains(&SessionEffect::Names), names, "the edge asks again");
     }
 }
@@ -215,8 +215,8 @@ fn ddl_reports_the_schema_and_kind_of_its_objects() {
     ] {
         let analysis = analysis(text);
         let facts = analysis.facts();
-        let schemas = facts.defined.schemas.iter().map(|s| s.as_deref().unwrap_or("?"));
-        let kinds = facts.defined.kinds.iter().map(String::as_str);
+        let schemas = facts.ddl.schemas.iter().map(|s| s.as_deref().unwrap_or("?"));
+        let kinds = facts.ddl.kinds.iter().map(String::as_str);
         let found = format!(
             "{} {}",
             schemas.collect::<Vec<_>>().join(","),

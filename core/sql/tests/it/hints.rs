@@ -43,7 +43,7 @@ fn ddl_on_a_new_table_is_destructive_unless_the_table_is_temporary() {
 fn only_surviving_new_permanent_relations_count_as_created() {
     let created = |text| {
         facts(text, &StatementHints::default())
-            .defined
+            .ddl
             .creates
             .into_iter()
             .map(|(_, name)| name)

@@ -114,11 +114,11 @@ fn a_view_of_a_temporary_table_is_temporary() {
     let names = NameContext { temp_relations: vec!["mine".into()], ..NameContext::default() };
     let text = "CREATE VIEW v AS TABLE mine";
     assert_eq!(forwarded_sql(text, &names), r#"CREATE VIEW "pg_temp".v AS TABLE "pg_temp".mine"#);
-    assert!(analyze(text, &catalog(), &names).facts().defined.creates.is_empty());
+    assert!(analyze(text, &catalog(), &names).facts().ddl.creates.is_empty());
     // PostgreSQL makes this view permanent if `mine` has no columns.
     let named =
         analyze("CREATE VIEW public.v AS SELECT 1, (SELECT m FROM mine m).*", &catalog(), &names);
-    assert!(named.facts().defined.schemas.contains(&Some("public".to_owned())));
+    assert!(named.facts().ddl.schemas.contains(&Some("public".to_owned())));
 }
 
 #[test]

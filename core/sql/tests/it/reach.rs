@@ -86,8 +86,8 @@ fn catalog() -> Catalog {
         columns: vec![1],
         referenced: 20_000,
         referenced_columns: vec![1],
-        acts: true,
-        along: 0,
+        has_action: true,
+        cascade_rows: 0,
     };
     let operator =
         UserOperator { schema: "public".to_owned(), name: "@@@".to_owned(), function: 30_004 };

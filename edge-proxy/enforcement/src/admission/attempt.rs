@@ -285,7 +285,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 fn refuse_for_full_spool<D>(run: RunningStatement<D>) -> RunningStatement<D> {
     RunningStatement {
         refusal: Some(Box::new(messages::spool_full_error())),
-        recorded: false,
+        is_recorded: false,
         ..run
     }
 }

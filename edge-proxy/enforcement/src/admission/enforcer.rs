@@ -76,7 +76,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             self.usage.take_sent_byte_count(),
         );
         self.recorder.write_outcome(run, output, cancelled, journal, now);
-        if self.usage.counting {
+        if self.usage.is_counting {
             self.usage.charge(budgets, now);
         }
         self.usage.end_meter(run.number);

@@ -20,7 +20,7 @@ pub struct ConnectCache(Mutex<HashMap<ConnectingClient, AllowedConnection>>);
 struct AllowedConnection {
     actor: Actor,
     /// The time in seconds and the usage, each only if a rule reads it.
-    circumstances: (Option<i64>, Option<Usage>),
+    time_and_usage: (Option<i64>, Option<Usage>),
     limits: Limits,
 }
 
@@ -33,12 +33,12 @@ impl PolicyInputs<'_> {
         context: &RequestContext,
     ) -> Result<Limits, Denial> {
         let lock = || self.connect_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let circumstances = (
+        let time_and_usage = (
             self.policies.depends_on_time().then(|| context.now.seconds()),
             self.policies.needs_usage_counters().then_some(context.usage),
         );
         if let Some(cached) = lock().get(client)
-            && (&cached.actor, cached.circumstances) == (actor, circumstances)
+            && (&cached.actor, cached.time_and_usage) == (actor, time_and_usage)
         {
             return Ok(cached.limits.clone());
         }
@@ -48,7 +48,7 @@ impl PolicyInputs<'_> {
             cache.clear();
         }
         let allowed =
-            AllowedConnection { actor: actor.clone(), circumstances, limits: limits.clone() };
+            AllowedConnection { actor: actor.clone(), time_and_usage, limits: limits.clone() };
         cache.insert(client.clone(), allowed);
         Ok(limits)
     }

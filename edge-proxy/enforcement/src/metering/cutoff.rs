@@ -23,9 +23,9 @@ pub enum CutoffReason {
         /// The maximum number of rows that the statement may change.
         max: u64,
         /// The number of rows that foreign key cascades may change for each changed row.
-        along: u32,
+        cascade_rows: u32,
         /// True if a retry would be held for approval.
-        asks_next: bool,
+        holds_retry: bool,
     },
     /// The changed rows exceed the rest of the delegation's budget.
     ChangedOfDelegation,
@@ -59,16 +59,16 @@ impl CutoffReason {
                 let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
                 return delegation_limit_error(what.to_owned(), decision);
             }
-            Self::Affected { max, along, asks_next } => (
-                match along {
+            Self::Affected { max, cascade_rows, holds_retry } => (
+                match cascade_rows {
                     0 => format!(
                         "the statement changes more than {max} rows, the limit set by policy"
                     ),
-                    along => format!(
-                        "the statement changes more than {max} rows, the limit set by policy: foreign keys can cascade to {along} more rows for each"
+                    cascade_rows => format!(
+                        "the statement changes more than {max} rows, the limit set by policy: foreign keys can cascade to {cascade_rows} more rows for each"
                     ),
                 },
-                if *asks_next {
+                if *holds_retry {
                     RUN_AGAIN_HINT
                 } else {
                     "nothing was changed; narrow the WHERE clause"
@@ -153,7 +153,7 @@ pub(crate) fn check_budgets(
     }
     let RemainingBudgets { rows, bytes } = accounts.remaining(budgets, now);
     let spent = |rest: Option<BudgetBalance>, what| {
-        rest.filter(|rest| rest.left == 0)
+        rest.filter(|rest| rest.remaining == 0)
             .map(|rest| budget_exhausted_error(what, budgets.get(rest.position), decision))
     };
     spent(rows, "rows").or_else(|| spent(bytes, "bytes"))

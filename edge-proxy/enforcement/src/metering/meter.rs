@@ -74,7 +74,7 @@ impl<S> StatementMeter<S> {
         budgets: &impl Budgets,
         now: Timestamp,
     ) -> Option<CutoffReason> {
-        let changed = changed.saturating_mul(u64::from(facts.along) + 1);
+        let changed = changed.saturating_mul(u64::from(facts.cascade_rows) + 1);
         self.rows_affected = self.rows_affected.saturating_add(changed);
         // An export can report its rows in the same way as an import.
         let charged = stored.saturating_add(if changes_rows(facts) { changed } else { 0 });
@@ -96,7 +96,11 @@ impl<S> StatementMeter<S> {
         }
         let max = self.limits.rows_affected_max?;
         if self.rows_affected > max {
-            return Some(CutoffReason::Affected { max, along: facts.along, asks_next: false });
+            return Some(CutoffReason::Affected {
+                max,
+                cascade_rows: facts.cascade_rows,
+                holds_retry: false,
+            });
         }
         (is_partial && changes_rows(facts)).then_some(CutoffReason::Uncounted)
     }
@@ -111,9 +115,9 @@ impl<S> StatementMeter<S> {
 /// Subtracts `amount` from a budget. Returns the budget's position if the balance is too small.
 fn debit_budget(rest: &mut Option<BudgetBalance>, amount: u64) -> Option<usize> {
     let rest = rest.as_mut()?;
-    match rest.left.checked_sub(amount) {
+    match rest.remaining.checked_sub(amount) {
         Some(left) => {
-            rest.left = left;
+            rest.remaining = left;
             None
         }
         None => Some(rest.position),

@@ -119,7 +119,7 @@ impl ApprovedLimits {
         reported: u64,
     ) {
         let changed =
-            after.zip(check.before.take()).map(|(after, before)| after.excess_over(&before));
+            after.zip(check.counts_before.take()).map(|(after, before)| after.excess_over(&before));
         let is_within = check.statement.limit.allows(changed.as_ref(), reported);
         check.is_within_limit = Some(is_within);
         if !is_within {
@@ -134,7 +134,7 @@ impl ApprovedLimits {
 pub struct RowCheck {
     pub(super) statement: Arc<LimitedStatement>,
     /// The server's counts of changed rows before the statement.
-    pub before: Option<RowCounts>,
+    pub counts_before: Option<RowCounts>,
     pub(super) is_within_limit: Option<bool>,
 }
 

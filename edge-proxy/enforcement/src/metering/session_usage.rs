@@ -30,10 +30,10 @@ pub struct SessionUsage<S> {
     /// Cursors and portals with limits.
     cursors: BTreeMap<Box<[u8]>, CursorMeter>,
     /// True while the edge's own cancel request is in flight.
-    pub cancelling: bool,
+    pub is_cancelling: bool,
     /// True if rows are counted because a rule depends on usage over time.
-    pub counting: bool,
-    /// The rows sent to the client while `counting` was true.
+    pub is_counting: bool,
+    /// The rows sent to the client while `is_counting` was true.
     pub rows_seen: u64,
     rows_charged: u64,
     bytes_charged: u64,
@@ -48,7 +48,7 @@ impl<S: Default> SessionUsage<S> {
     /// forwarded.
     #[inline]
     pub fn must_run_alone(&self) -> bool {
-        self.meter.is_some() || self.cancelling
+        self.meter.is_some() || self.is_cancelling
     }
 
     /// Returns true if output must be charged as it is forwarded, because its budget is shared with
@@ -137,10 +137,10 @@ impl<S: Default> SessionUsage<S> {
     /// Sets whether any rule reads or limits usage over time.
     #[inline]
     pub fn set_usage_counting(&mut self, counting: bool) {
-        if counting && !self.counting {
+        if counting && !self.is_counting {
             self.bytes_charged = self.bytes_to_client;
         }
-        self.counting = counting;
+        self.is_counting = counting;
     }
 
     /// Returns true if a statement has limits that need a meter. `portal` is the cursor that it executes, if any.
@@ -182,7 +182,7 @@ impl<S: Default> SessionUsage<S> {
         let mut limits = run.decision.policy.limits.clone();
         let check = approved.filter(|_| changes_rows(facts)).map(|it| RowCheck {
             statement: Arc::clone(it),
-            before: None,
+            counts_before: None,
             is_within_limit: None,
         });
         if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
@@ -220,7 +220,7 @@ impl<S: Default> SessionUsage<S> {
         let rows = self.rows_seen.saturating_sub(self.rows_charged);
         let bytes = self.bytes_to_client.saturating_sub(self.bytes_charged);
         (self.rows_charged, self.bytes_charged) = (self.rows_seen, self.bytes_to_client);
-        if self.counting && (rows > 0 || bytes > 0) {
+        if self.is_counting && (rows > 0 || bytes > 0) {
             // A statement with a budget runs alone, so all of this usage belongs to it.
             let budgets = self.meter.as_ref().map_or(&[][..], |meter| &meter.limits.budgets);
             accounts.charge(now, (rows, bytes), budgets);

@@ -20,7 +20,7 @@ enum ThrottleStage {
     #[default]
     New,
     /// The message is delayed.
-    Waits { until: Timestamp, refused: bool, woken: bool },
+    Waits { until: Timestamp, refused: bool, was_woken: bool },
     /// The message may proceed.
     Due,
     /// The message is refused.
@@ -79,8 +79,8 @@ impl StatementThrottle {
 
     /// Reports that the time of [`ThrottleOutcome::Wake`] has come.
     pub fn on_wake(&mut self) {
-        if let ThrottleStage::Waits { woken, .. } = &mut self.stage {
-            *woken = true;
+        if let ThrottleStage::Waits { was_woken, .. } = &mut self.stage {
+            *was_woken = true;
         }
     }
 
@@ -89,9 +89,9 @@ impl StatementThrottle {
         if self.stage == ThrottleStage::New {
             self.stage = self.take_token(kind, now);
         }
-        if let ThrottleStage::Waits { until, refused, ref mut woken } = self.stage {
+        if let ThrottleStage::Waits { until, refused, ref mut was_woken } = self.stage {
             if now < until {
-                return match std::mem::take(woken) {
+                return match std::mem::take(was_woken) {
                     true => ThrottleOutcome::Wake { at: until, refused },
                     false => ThrottleOutcome::Wait,
                 };
@@ -124,7 +124,7 @@ impl StatementThrottle {
             self.counted_at_parse -= 1;
             return ThrottleStage::Due;
         }
-        let waits = |until, refused| ThrottleStage::Waits { until, refused, woken: true };
+        let waits = |until, refused| ThrottleStage::Waits { until, refused, was_woken: true };
         let turn = rate.take(now);
         if kind == RequestKind::Prepare && turn != RateLimitOutcome::TooLate {
             self.counted_at_parse = self.counted_at_parse.saturating_add(1);

@@ -80,8 +80,9 @@ impl Budgets for UsageAccounts {
             let known = self.account(&budget.principal);
             let used = known.map(|account| account.budget_usage(budget, now)).unwrap_or_default();
             let rest = |max: Option<u64>, used: u64, before: Option<BudgetBalance>| {
-                let own = max.map(|max| BudgetBalance { left: max.saturating_sub(used), position });
-                own.into_iter().chain(before).min_by_key(|rest| rest.left)
+                let own =
+                    max.map(|max| BudgetBalance { remaining: max.saturating_sub(used), position });
+                own.into_iter().chain(before).min_by_key(|rest| rest.remaining)
             };
             left.rows = rest(budget.rows_max, used.rows, left.rows);
             left.bytes = rest(budget.bytes_max, used.bytes, left.bytes);
@@ -107,10 +108,10 @@ impl Budgets for UsageAccounts {
             LeakBudgetBalance {
                 principal: id.clone(),
                 max,
-                left: max.saturating_sub(account.leaked_bits(now)),
+                remaining: max.saturating_sub(account.leaked_bits(now)),
             }
         };
-        self.accounts.iter().map(of_account).min_by_key(|bits| bits.left)
+        self.accounts.iter().map(of_account).min_by_key(|bits| bits.remaining)
     }
 
     fn exhausted_unit(&self, facts: &StatementFacts, now: Timestamp) -> Option<&'static str> {

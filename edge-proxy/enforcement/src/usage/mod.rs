@@ -18,7 +18,7 @@ pub struct RemainingBudgets {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BudgetBalance {
     /// The remaining amount.
-    pub left: u64,
+    pub remaining: u64,
     /// The budget's position in the list that was given to [`Budgets::remaining`].
     pub position: usize,
 }
@@ -31,7 +31,7 @@ pub struct LeakBudgetBalance {
     /// The hourly limit.
     pub max: u64,
     /// The remaining bits.
-    pub left: u64,
+    pub remaining: u64,
 }
 
 /// The budgets that one session draws on. Every engine uses [`crate::UsageAccounts`], and tests use scripted balances.

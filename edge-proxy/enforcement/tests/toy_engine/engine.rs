@@ -104,7 +104,7 @@ impl<J: Journal> ToySession<'_, J> {
             sqlstate: sqlstate::REFUSED,
             profile: (&profile).into(),
             inputs: None,
-            touched: [].into(),
+            touched_columns: [].into(),
             redact_binds: false,
             may_sync_at_commit: false,
         })

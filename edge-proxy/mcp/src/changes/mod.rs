@@ -238,7 +238,7 @@ impl Changes {
     async fn state_from_control_plane(&self, caller: &Caller, session: &SessionId) -> ChangeState {
         let requests = self.approval_requests(caller, session).await;
         let Some(orphan) =
-            requests.last().filter(|it| it.stage == RequestStage::Open { is_here: true })
+            requests.last().filter(|it| it.stage == RequestStage::Open { is_local: true })
         else {
             return ChangeState::from_approval_requests(&requests);
         };

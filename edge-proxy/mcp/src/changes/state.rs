@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(state(&[]), ChangeState::Unknown);
         assert_eq!(state(&[ended(), RequestStage::MayHaveRun]), ChangeState::Unknown);
         assert_eq!(
-            state(&[RequestStage::Open { is_here: false }]),
+            state(&[RequestStage::Open { is_local: false }]),
             ChangeState::Held("apr-1".into())
         );
     }

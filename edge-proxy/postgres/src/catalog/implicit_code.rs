@@ -25,7 +25,7 @@ pub(super) struct ImplicitCodeJson {
     #[serde(default)]
     triggers: Vec<(u32, u32, u8, Vec<i16>)>,
     #[serde(rename = "dependences")]
-    dependences: Vec<(u32, i16, u32, i16)>,
+    dependencies: Vec<(u32, i16, u32, i16)>,
     keys: Vec<KeyRow>,
     #[serde(default)]
     versions: VersionsJson,
@@ -133,8 +133,8 @@ impl ImplicitCodeJson {
                 .collect(),
             hooks: self.hooks.into_iter().map(hook_from_row).collect::<Result<_, _>>()?,
             volatile_built_ins: self.volatile_built_ins,
-            dependences: self
-                .dependences
+            dependencies: self
+                .dependencies
                 .into_iter()
                 .map(|(relation, column, source, source_column)| ColumnDependency {
                     relation,
@@ -166,7 +166,7 @@ fn versions_from_json(json: VersionsJson) -> DefinitionVersions {
 
 fn function_body_from_row(row: BodyRow) -> FunctionBody {
     let BodyRow(oid, body, parsed, arguments, defaults, ..) = row;
-    let BodyRow(.., settings, extension, support, trigger, takes_values) = row;
+    let BodyRow(.., settings, extension, support, trigger, has_scalar_args) = row;
     FunctionBody {
         oid,
         body,
@@ -177,7 +177,7 @@ fn function_body_from_row(row: BodyRow) -> FunctionBody {
         extension,
         support,
         trigger,
-        takes_values,
+        has_scalar_args,
     }
 }
 
@@ -193,7 +193,7 @@ fn hook_from_row(row: HookRow) -> Result<RelationHook, CatalogError> {
         "rule" => HookEvent::Rule,
         "forced" => HookEvent::Forced,
         "definition" => HookEvent::Definition,
-        _ => return Err(CatalogError::Letter { what: "hook", letter: event }),
+        _ => return Err(CatalogError::Letter { attribute: "hook", code: event }),
     };
     let arguments = arguments.map_or_else(Vec::new, |hex| decode_trigger_args(&hex));
     Ok(RelationHook { relation, event, column, function, arguments })
@@ -215,8 +215,9 @@ fn decode_trigger_args(hex: &str) -> Vec<String> {
 }
 
 fn constraint_from_row(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
-    let KeyRow(relation, name, kind, columns, referenced, referenced_columns, acts, spread) = row;
-    let along = spread.as_ref().map_or(0, ForeignKeyStats::max_rows_per_key);
+    let KeyRow(relation, name, kind, columns, referenced, referenced_columns, has_action, spread) =
+        row;
+    let cascade_rows = spread.as_ref().map_or(0, ForeignKeyStats::max_rows_per_key);
     let kind = match kind.as_str() {
         "p" => RelationConstraintKind::Primary,
         "u" => RelationConstraintKind::Unique,
@@ -224,7 +225,7 @@ fn constraint_from_row(row: KeyRow) -> Result<RelationConstraint, CatalogError> 
         "f" => RelationConstraintKind::Foreign,
         "c" => RelationConstraintKind::Check,
         "d" => RelationConstraintKind::DefaultPartition,
-        _ => return Err(CatalogError::Letter { what: "constraint", letter: kind }),
+        _ => return Err(CatalogError::Letter { attribute: "constraint", code: kind }),
     };
     Ok(RelationConstraint {
         relation,
@@ -233,8 +234,8 @@ fn constraint_from_row(row: KeyRow) -> Result<RelationConstraint, CatalogError> 
         columns,
         referenced,
         referenced_columns,
-        acts,
-        along,
+        has_action,
+        cascade_rows,
     })
 }
 

@@ -231,12 +231,12 @@ pub enum CatalogError {
     )]
     Json(String),
     /// An unknown code, such as a `relkind` or `provolatile` added by a newer PostgreSQL.
-    #[error("unknown {what} `{letter}` in the database's catalog; upgrade the edge")]
+    #[error("unknown {attribute} `{code}` in the database's catalog; upgrade the edge")]
     Letter {
         /// The attribute that the code describes.
-        what: &'static str,
+        attribute: &'static str,
         /// The unknown code.
-        letter: String,
+        code: String,
     },
     /// The row has an unexpected number of columns.
     #[error(
@@ -265,7 +265,7 @@ struct CatalogJson {
     fixed: bool,
     functions: Vec<FunctionRow>,
     #[serde(rename = "behind")]
-    behind: Option<implicit_code::ImplicitCodeJson>,
+    implicit_code: Option<implicit_code::ImplicitCodeJson>,
 }
 
 #[derive(Deserialize)]
@@ -313,17 +313,21 @@ pub fn parse_partial_catalog(
     json: &str,
     before: Option<&Catalog>,
 ) -> Result<ParsedCatalog, CatalogError> {
-    let CatalogJson { server_version_num, relations, own, fixed, functions, behind } =
+    let CatalogJson { server_version_num, relations, own, fixed, functions, implicit_code } =
         serde_json::from_str(json).map_err(json_error)?;
     let mut relations =
         relations.into_iter().map(relation_from_row).collect::<Result<Vec<_>, _>>()?;
     let functions = functions.into_iter().map(function_from_row).collect::<Result<Vec<_>, _>>()?;
-    let mut behind = behind.map(implicit_code::ImplicitCodeJson::into_model).transpose()?;
-    let omitted =
-        locked_definitions::fill_omitted_definitions(&mut relations, behind.as_mut(), before);
+    let mut implicit_code =
+        implicit_code.map(implicit_code::ImplicitCodeJson::into_model).transpose()?;
+    let omitted = locked_definitions::fill_omitted_definitions(
+        &mut relations,
+        implicit_code.as_mut(),
+        before,
+    );
     let catalog = Catalog::new(server_version_num, relations, functions);
-    let catalog = match behind {
-        Some(behind) => catalog.with_implicit_code(behind),
+    let catalog = match implicit_code {
+        Some(implicit_code) => catalog.with_implicit_code(implicit_code),
         None => catalog,
     };
     Ok(ParsedCatalog { catalog, omitted, created_oids: own, has_fixed_snapshot: fixed })
@@ -345,7 +349,7 @@ fn relation_from_row(row: RelationRow) -> Result<Relation, CatalogError> {
         "f" => RelationKind::ForeignTable,
         "S" => RelationKind::Sequence,
         "c" => RelationKind::CompositeType,
-        _ => return Err(CatalogError::Letter { what: "kind of relation", letter: kind }),
+        _ => return Err(CatalogError::Letter { attribute: "kind of relation", code: kind }),
     };
     Ok(Relation {
         oid,
@@ -373,7 +377,7 @@ fn function_from_row(row: FunctionRow) -> Result<Function, CatalogError> {
         "i" => Volatility::Immutable,
         "s" => Volatility::Stable,
         "v" => Volatility::Volatile,
-        _ => return Err(CatalogError::Letter { what: "volatility", letter: volatility }),
+        _ => return Err(CatalogError::Letter { attribute: "volatility", code: volatility }),
     };
     Ok(Function { oid, schema, name, language, volatility, security_definer })
 }
@@ -466,7 +470,7 @@ mod tests {
     fn unknown_kind_or_field_in_catalog_json_is_an_error() {
         let kind = SMALL.replace(r#""people","p""#, r#""people","z""#);
         assert!(
-            matches!(parse_catalog(&kind), Err(CatalogError::Letter { letter, .. }) if letter == "z")
+            matches!(parse_catalog(&kind), Err(CatalogError::Letter { code, .. }) if code == "z")
         );
         let volatility = SMALL.replace(r#""sql","s""#, r#""sql","x""#);
         assert!(matches!(parse_catalog(&volatility), Err(CatalogError::Letter { .. })));

@@ -42,7 +42,8 @@ struct ObjectDefinition {
     /// The table that the object is part of, or the role that it is granted to.
     owner: String,
     is_code: bool,
-    shown: String,
+    #[serde(rename = "shown")]
+    display_text: String,
     digest: String,
 }
 
@@ -154,7 +155,7 @@ fn describe_object_changes(
     new: Option<&ObjectDefinition>,
     is_owner_renamed: bool,
 ) -> Vec<String> {
-    let line = |it: &ObjectDefinition, verb: &str| match it.shown.as_str() {
+    let line = |it: &ObjectDefinition, verb: &str| match it.display_text.as_str() {
         "" => format!("{}: {verb}", it.name),
         shown => format!("{}: {verb} ({shown})", it.name),
     };
@@ -173,12 +174,12 @@ fn describe_object_changes(
     let renamed = is_renamed.then(|| {
         format!("{}: renamed to {}", old.name, new.name.split_once(' ').unwrap_or_default().1)
     });
-    let was = if old.shown == new.shown || old.shown.is_empty() {
+    let was = if old.display_text == new.display_text || old.display_text.is_empty() {
         String::new()
     } else {
-        format!(", was {}", old.shown)
+        format!(", was {}", old.display_text)
     };
-    let changed = ((&old.shown, &old.digest) != (&new.shown, &new.digest))
+    let changed = ((&old.display_text, &old.digest) != (&new.display_text, &new.digest))
         .then(|| line(new, "changed") + &was);
     renamed.into_iter().chain(changed).collect()
 }
@@ -192,11 +193,14 @@ impl DatabaseSnapshot {
             state.database.limited_login(kind).map(|it| format!("role {}", it.username))
         });
         let objects = rows.iter().filter_map(|row| {
-            let [identity, name, owner, is_code, shown, digest] =
+            let [identity, name, owner, is_code, display_text, digest] =
                 row.iter().map(printable_text).collect::<Vec<_>>().try_into().ok()?;
             let is_managed = limited.iter().flatten().any(|it| *it == owner);
             (!is_managed).then(|| {
-                (identity, ObjectDefinition { name, owner, is_code: is_code == "t", shown, digest })
+                (
+                    identity,
+                    ObjectDefinition { name, owner, is_code: is_code == "t", display_text, digest },
+                )
             })
         });
         let (tagged, unclassified): (Vec<_>, Vec<_>) =

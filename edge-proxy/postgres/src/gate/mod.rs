@@ -53,7 +53,7 @@ pub struct PostgresDecision {
     /// The session that the statement cancels or terminates. The edge does this itself.
     pub stop_request: Option<StopRequest>,
     /// See [`PostgresDecision::ascii_sql`].
-    pub ascii: LazyAsciiSql,
+    pub ascii_sql: LazyAsciiSql,
 }
 
 /// A lazily computed ASCII-only form of a statement's SQL.
@@ -174,7 +174,7 @@ impl PostgresDecision {
             parameters: self.parameters.clone(),
             mask_write_backs: Box::default(),
             stop_request: None,
-            ascii: LazyAsciiSql::default(),
+            ascii_sql: LazyAsciiSql::default(),
             common: StatementDecision {
                 text: text.into(),
                 facts: Arc::clone(&self.facts),
@@ -182,7 +182,7 @@ impl PostgresDecision {
                 sqlstate: self.sqlstate,
                 profile,
                 inputs: self.inputs.clone(),
-                touched: Arc::clone(&self.touched),
+                touched_columns: Arc::clone(&self.touched_columns),
                 redact_binds: self.redact_binds,
                 may_sync_at_commit: self.may_sync_at_commit,
             },
@@ -209,14 +209,14 @@ impl PostgresDecision {
             let text = std::str::from_utf8(self.sql_to_send()).ok()?;
             writ_sql::to_ascii_sql(text).map(|text| text.into_bytes().into_boxed_slice())
         };
-        self.ascii.0.get_or_init(written).as_deref()
+        self.ascii_sql.0.get_or_init(written).as_deref()
     }
 
     /// Returns how to translate the positions in an error for this statement. Positions in
     /// rewritten SQL would mislead the client.
     #[must_use]
     pub fn error_position_mapping(&self, error: &[u8]) -> ErrorPositions {
-        if self.ascii.0.get().is_some() {
+        if self.ascii_sql.0.get().is_some() {
             return ErrorPositions::LeftOut;
         }
         let told = frame::error_field(error, b'P').and_then(|told| std::str::from_utf8(told).ok());

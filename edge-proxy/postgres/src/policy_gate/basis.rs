@@ -151,6 +151,7 @@ struct BasisDigestBuilder(Vec<String>);
 
 impl BasisDigestBuilder {
     /// Adds a part. `Debug` escapes strings, so different parts never have the same representation.
+    /// The names of types and fields are therefore part of stored digests, which `stored_digests.rs` pins.
     fn add(&mut self, part: &dyn Debug) {
         self.0.push(format!("{part:?}"));
     }
@@ -294,10 +295,11 @@ fn visit_dependencies(
         catalog
             .relation_hooks(*oid)
             .for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
-        let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.acts);
+        let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action);
         for key in own {
             // Exclude the row count, which comes from statistics.
-            let key = writ_model::implicit_code::RelationConstraint { along: 0, ..key.clone() };
+            let key =
+                writ_model::implicit_code::RelationConstraint { cascade_rows: 0, ..key.clone() };
             tell(DependencyAspect::Shape, &thing, name, &key);
         }
     }

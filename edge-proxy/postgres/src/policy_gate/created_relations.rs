@@ -24,7 +24,7 @@ impl StatementEvaluator {
         &self,
         decisions: &[&PostgresDecision],
     ) -> BTreeSet<String> {
-        let Some(earlier) = &self.earlier else { return BTreeSet::new() };
+        let Some(earlier) = &self.earlier_statements else { return BTreeSet::new() };
         let is_replaced = |name: &&(String, String)| {
             let created = earlier.created.iter().rfind(|it| it.name == **name);
             self.catalog()
@@ -32,8 +32,7 @@ impl StatementEvaluator {
                 .zip(created)
                 .is_some_and(|(found, created)| found.oid <= created.after_oid)
         };
-        let creations =
-            decisions.iter().map(|it| &it.facts.defined).filter(|it| it.moves.is_empty());
+        let creations = decisions.iter().map(|it| &it.facts.ddl).filter(|it| it.moves.is_empty());
         creations
             .flat_map(|it| &it.creates)
             .filter(is_replaced)
@@ -45,10 +44,9 @@ impl StatementEvaluator {
     #[cold]
     pub(super) fn note_created_relations(&mut self, facts: &StatementFacts) {
         let after_oid = self.state.catalog.relations().iter().map(|it| it.oid).max().unwrap_or(0);
-        let created = &mut self.earlier.get_or_insert_default().created;
-        created.extend(
-            facts.defined.creates.iter().cloned().map(|name| CreatedName { name, after_oid }),
-        );
+        let created = &mut self.earlier_statements.get_or_insert_default().created;
+        created
+            .extend(facts.ddl.creates.iter().cloned().map(|name| CreatedName { name, after_oid }));
         created.drain(..created.len().saturating_sub(CREATED_RELATIONS_MAX));
     }
 }

@@ -21,7 +21,7 @@ pub struct VisibleColumn<'a> {
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report.
     pub fn track_used_columns(&mut self, used: Arc<crate::used_columns::UsedColumns>) {
-        self.evaluator.earlier.get_or_insert_default().used_columns = Some(used);
+        self.evaluator.earlier_statements.get_or_insert_default().used_columns = Some(used);
     }
 
     /// Returns the readable columns of a relation, or `None` if policy does not let the principal read it.

@@ -350,7 +350,7 @@ fn matches_cached_decision(
         mask_write_backs,
         may_leak_via_constraint,
         guess_count,
-        frees_keys,
+        leaks_after_commit,
     } = decided
     else {
         return false;
@@ -362,7 +362,7 @@ fn matches_cached_decision(
         && known.guesses_per_row
             == masks.leaked_bits_per_changed_row(facts).max(u32::from(*may_leak_via_constraint))
         && (known.sqlstate, known.values_tested, known.leaks_after_commit)
-            == (*sqlstate, *guess_count, *frees_keys)
+            == (*sqlstate, *guess_count, *leaks_after_commit)
 }
 
 /// Returns true if the planner can estimate a statement: a single query or DML statement, possibly

@@ -18,14 +18,14 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
         defines,
         functions,
         extent,
-        along,
+        cascade_rows,
         opaque,
         session,
         cursors,
         compares,
-        rows: RowsUse { upserts, returns, copies },
+        rows: RowsUse { upserts, has_returning, retention },
         uncounted_changes,
-        defined: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
+        ddl: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
         // These describe the outer SQL, or took effect when the statement was prepared.
         statements: _,
         parameters: _,
@@ -45,20 +45,20 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
     facts.defines.extend(defines.iter().cloned());
     facts.functions.extend(functions.iter().cloned());
     facts.extent = facts.extent.min(*extent);
-    facts.along = facts.along.max(*along);
+    facts.cascade_rows = facts.cascade_rows.max(*cascade_rows);
     facts.opaque.extend(opaque.iter().cloned());
     facts.session.extend(session.iter().copied());
     facts.cursors.extend(cursors.iter().cloned());
     facts.compares.extend(compares.iter().cloned());
     facts.rows.upserts |= upserts;
-    facts.rows.returns |= returns;
+    facts.rows.has_returning |= has_returning;
     facts.uncounted_changes |= uncounted_changes;
-    facts.rows.copies = facts.rows.copies.max(*copies);
-    facts.defined.schemas.extend(schemas.iter().cloned());
-    facts.defined.kinds.extend(sorts.iter().cloned());
-    facts.defined.replaces.extend(replaces.iter().cloned());
-    facts.defined.code.extend(code.iter().cloned());
-    facts.defined.moves.extend(moves.iter().cloned());
+    facts.rows.retention = facts.rows.retention.max(*retention);
+    facts.ddl.schemas.extend(schemas.iter().cloned());
+    facts.ddl.kinds.extend(sorts.iter().cloned());
+    facts.ddl.replaces.extend(replaces.iter().cloned());
+    facts.ddl.code.extend(code.iter().cloned());
+    facts.ddl.moves.extend(moves.iter().cloned());
 }
 
 /// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).

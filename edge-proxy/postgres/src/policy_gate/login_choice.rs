@@ -82,7 +82,7 @@ impl StatementEvaluator {
         schemas.into_iter().any(|schema| {
             [StatementKind::Create, StatementKind::Alter, StatementKind::Drop].into_iter().any(
                 |kind| {
-                    let defined = DdlFacts {
+                    let ddl = DdlFacts {
                         schemas: [Some(schema.to_owned())].into(),
                         kinds: ["table".to_owned()].into(),
                         ..DdlFacts::default()
@@ -92,7 +92,7 @@ impl StatementEvaluator {
                         statements: 1,
                         defines: [format!("{schema}.any_table")].into(),
                         extent: WriteExtent::Bounded,
-                        defined,
+                        ddl,
                         ..StatementFacts::default()
                     };
                     question.apply_session_rules(&facts, question.evaluate_policy(&facts)).0.verdict

@@ -100,7 +100,7 @@ struct StatementEvaluator {
     local_catalog: Option<SessionLocalCatalog>,
     stale: StaleInputs,
     /// Most sessions never need it.
-    earlier: Option<Box<EarlierStatements>>,
+    earlier_statements: Option<Box<EarlierStatements>>,
     detector: Option<Arc<dyn ValueDetector>>,
     connection: ConnectionDetails,
 }
@@ -146,7 +146,7 @@ impl PolicyGate {
                 scope,
                 local_catalog: None,
                 stale: StaleInputs::default(),
-                earlier: None,
+                earlier_statements: None,
                 detector,
                 connection: ConnectionDetails::default(),
             },
@@ -223,8 +223,7 @@ impl PolicyGate {
         let decision = Arc::new(self.evaluator.decide(text, None, now));
         // Not cacheable: a rename depends on what the name recently referred to, and stopping a
         // session depends on whether it exists. A copy of the catalog is too large to keep.
-        let is_momentary =
-            !decision.facts.defined.moves.is_empty() || decision.stop_request.is_some();
+        let is_momentary = !decision.facts.ddl.moves.is_empty() || decision.stop_request.is_some();
         if is_momentary
             || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
             || self.evaluator.embeds_session_label(&decision.facts)
@@ -271,7 +270,7 @@ impl StatementEvaluator {
     /// Returns the number of rows that `text` changed in an earlier run that was rolled back.
     #[inline]
     fn rolled_back_row_count(&self, text: &[u8]) -> Option<u64> {
-        self.earlier.as_ref()?.rolled_back.rows_changed_by(text)
+        self.earlier_statements.as_ref()?.rolled_back.rows_changed_by(text)
     }
 }
 
@@ -485,13 +484,13 @@ impl Gate for PolicyGate {
     }
 
     fn note_rolled_back(&mut self, text: &[u8], rows: u64, now: Timestamp) -> bool {
-        self.evaluator.earlier.get_or_insert_default().rolled_back.record(text, rows);
+        self.evaluator.earlier_statements.get_or_insert_default().rolled_back.record(text, rows);
         let waits = matches!(self.decide(text, now).policy.verdict, Verdict::Hold(_));
         if waits {
             // Force prepared statements with this SQL to be decided again.
             self.changes.version += 1;
         } else {
-            self.evaluator.earlier.get_or_insert_default().rolled_back.forget(text);
+            self.evaluator.earlier_statements.get_or_insert_default().rolled_back.forget(text);
         }
         waits
     }
@@ -524,11 +523,11 @@ impl Gate for PolicyGate {
     #[inline]
     fn note_forwarded(&mut self, decision: &PostgresDecision, now: Timestamp) {
         let facts = &*decision.facts;
-        if !facts.defined.creates.is_empty() {
+        if !facts.ddl.creates.is_empty() {
             self.evaluator.note_created_relations(facts);
         }
         if let Some(delegated) = &self.evaluator.authorization.client().delegated {
-            let earlier = self.evaluator.earlier.get_or_insert_default();
+            let earlier = self.evaluator.earlier_statements.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
             earlier.used_columns.iter().for_each(|it| it.record_statement(&decision.text, facts));
             if let (None, Ok(masks)) =
@@ -555,7 +554,7 @@ impl Gate for PolicyGate {
 
     fn has_read_new_tags(&self, now: Timestamp) -> bool {
         self.evaluator.authorization.accounts().tags_read(now).len()
-            > self.evaluator.earlier.as_ref().map_or(0, |it| it.tags_when_forwarded)
+            > self.evaluator.earlier_statements.as_ref().map_or(0, |it| it.tags_when_forwarded)
     }
 
     fn budgets(&self) -> &impl Budgets {

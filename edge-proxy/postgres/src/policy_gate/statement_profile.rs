@@ -28,10 +28,6 @@ pub(super) fn build_decision(
     let DecisionOutcome {
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
     } = decided;
-    let DecisionOutcome {
-        mask_write_backs, may_leak_via_constraint, guess_count, frees_keys, ..
-    } = decided;
-
     let reads = relations_for_audit_record(&facts.reads, masks, sensitive);
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
@@ -61,18 +57,18 @@ pub(super) fn build_decision(
     merge_writes(&mut profile.writes, relations_for_audit_record(by_triggers, masks, sensitive));
     let leaked_bits = masks.leaked_bits_per_changed_row(&facts);
     PostgresDecision {
-        guesses_per_row: leaked_bits.max(u32::from(may_leak_via_constraint)),
+        guesses_per_row: leaked_bits.max(u32::from(decided.may_leak_via_constraint)),
         rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),
         screening: None,
-        values_tested: guess_count,
-        leaks_after_commit: frees_keys,
+        values_tested: decided.guess_count,
+        leaks_after_commit: decided.leaks_after_commit,
         parameters: writ_sql::ParameterValues::Unknown,
         row_estimate: None,
-        mask_write_backs: mask_write_backs.into(),
+        mask_write_backs: decided.mask_write_backs.into(),
         stop_request: None,
-        ascii: LazyAsciiSql::default(),
+        ascii_sql: LazyAsciiSql::default(),
         common: StatementDecision {
             text: text.into(),
             profile: EncodedStatement::from(&profile),
@@ -80,7 +76,7 @@ pub(super) fn build_decision(
             facts: std::sync::Arc::new(facts),
             policy: std::sync::Arc::new(policy),
             sqlstate,
-            touched: touched.into(),
+            touched_columns: touched.into(),
             may_sync_at_commit: false,
             redact_binds,
         },

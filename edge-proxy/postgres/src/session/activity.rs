@@ -40,9 +40,9 @@ fn current_activity<'s>(
         _ => None,
     });
     if let Some(run) = running {
-        return (SessionState::Running { since: run.started }, Some(&run.decision));
+        return (SessionState::Running { forwarded_at: run.started }, Some(&run.decision));
     }
-    if matches!(*lease, ConnectionLease::None { asked: true, .. }) {
+    if matches!(*lease, ConnectionLease::None { is_requested: true, .. }) {
         return (SessionState::WaitingForConnection, None);
     }
     let doing = match replies.transaction {

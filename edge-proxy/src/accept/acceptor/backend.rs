@@ -84,8 +84,8 @@ pub(super) async fn open_upstream_link(
         let (upstream, names) = connect(served, &parameters).await?;
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
         let greeting = ServerGreeting { parameters: Arc::new(parameters), names: Arc::new(names) };
-        let side = BufferedPeer::new(stream, leftover);
-        return Ok((UpstreamLink::Own { side, cancel_key }, greeting));
+        let peer = BufferedPeer::new(stream, leftover);
+        return Ok((UpstreamLink::Own { peer, cancel_key }, greeting));
     };
     let key = pool.intern_key(principal, parameters);
     let greeting = match pool.cached_greeting(&key) {

@@ -185,7 +185,7 @@ impl ApprovalClient {
                 .save_deployment(deployment, &before, &followed.used_columns)
                 .await
                 .map_err(|error| error.to_string())?;
-            self.background.spawn(self.clone().report_when_deployment_ends(
+            self.runtime.spawn(self.clone().report_when_deployment_ends(
                 deployment.clone(),
                 (before, Arc::clone(&followed)),
                 Arc::clone(databases),

@@ -52,7 +52,7 @@ pub struct ApprovalClient {
     control_plane: String,
     identity: watch::Receiver<Arc<NodeIdentity>>,
     clock: Clock,
-    background: Handle,
+    runtime: Handle,
     estimates: InFlightEstimates,
     /// Set once the control plane knows that the previous process's approved statements have
     /// finished.
@@ -140,14 +140,14 @@ struct WatchedApproval {
 
 impl ApprovalClient {
     /// Creates a client that calls `control_plane` with the current certificate and runs its tasks
-    /// on `background`. `goes_on` is true after a takeover, when the previous process still has
+    /// on `runtime`. `goes_on` is true after a takeover, when the previous process still has
     /// sessions.
     #[must_use]
     pub fn new(
         control_plane: String,
         identity: watch::Receiver<Arc<NodeIdentity>>,
         clock: Clock,
-        background: Handle,
+        runtime: Handle,
         goes_on: bool,
         data_dir: &std::path::Path,
     ) -> Self {
@@ -157,7 +157,7 @@ impl ApprovalClient {
             control_plane,
             identity,
             clock,
-            background,
+            runtime,
             estimates,
             restart_reported,
             deployments: Arc::new(deployments::FollowedDeployments {
@@ -201,7 +201,7 @@ impl ApprovalClient {
         let approvals = self.clone();
         let rows_estimate =
             self.estimates.join_or_start(ask.binding.digest_without_session(), rows_estimate);
-        self.background.spawn(async move {
+        self.runtime.spawn(async move {
             let estimate = rows_estimate.await;
             if *wishes.borrow() != WatchInstruction::Follow {
                 return;
@@ -416,7 +416,7 @@ impl ApprovalClient {
     /// Uses the session's grant for exactly this statement.
     pub fn use_grant(&self, using: GrantToUse, news: ApprovalNotifier) {
         let approvals = self.clone();
-        self.background.spawn(async move {
+        self.runtime.spawn(async move {
             let request = v1::UseGrantRequest {
                 id: using.id.to_string(),
                 binding_digest: using.digest.0.to_vec(),

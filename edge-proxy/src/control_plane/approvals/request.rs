@@ -13,8 +13,8 @@ pub(super) fn build_approval_request(
     let profile = &requester.profile;
     let (ahead, approved) = match &ask.purpose {
         ApprovalPurpose::Waits => (None, None),
-        ApprovalPurpose::Approved { change, place, places_after } => {
-            (None, Some((change.to_string(), *place, *places_after)))
+        ApprovalPurpose::Approved { change, position, following_count } => {
+            (None, Some((change.to_string(), *position, *following_count)))
         }
         ApprovalPurpose::Template(template) => (None, Some((template.id.to_string(), 0, 0))),
         ApprovalPurpose::Ahead(ahead) | ApprovalPurpose::Proposal(ahead, _) => (Some(ahead), None),
@@ -25,7 +25,7 @@ pub(super) fn build_approval_request(
     };
     // A request for approval in advance has no waiting session, so other sessions cannot join it.
     let joint = ahead.is_none().then(|| ask.binding.digest_without_session().0.to_vec());
-    let (change, place, places_after) = approved.unwrap_or_default();
+    let (change, position, following_count) = approved.unwrap_or_default();
     v1::ApprovalRequest {
         idempotency_key: ask.statement_id.clone(),
         principal: profile.principal.to_string(),
@@ -39,7 +39,7 @@ pub(super) fn build_approval_request(
         statement_text: ask.approver_view.statement.clone(),
         bind_summary: ask.approver_view.values.clone(),
         kinds: ask.kinds.iter().map(ToString::to_string).collect(),
-        columns: ask.touched.iter().cloned().map(column_to_proto).collect(),
+        columns: ask.columns.iter().cloned().map(column_to_proto).collect(),
         rows_estimate,
         approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
         quorum: ask.terms.quorum,
@@ -50,10 +50,10 @@ pub(super) fn build_approval_request(
         binding_digest: ask.digest.0.to_vec(),
         joint_digest: joint.unwrap_or_default(),
         statement_digests: ahead.map(|ahead| ahead.statements.to_bytes()).unwrap_or_default(),
-        dependency_digests: ahead.map(|ahead| ahead.footing.to_bytes()).unwrap_or_default(),
+        dependency_digests: ahead.map(|ahead| ahead.dependencies.to_bytes()).unwrap_or_default(),
         change_id: change,
-        position: place,
-        following_statements: places_after,
+        position,
+        following_statements: following_count,
         step_up: ask.terms.step_up,
         table_rows: requester.table_rows,
         objects: ask.objects.clone(),

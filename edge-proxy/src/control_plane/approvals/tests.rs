@@ -24,7 +24,7 @@ struct Plane {
     /// `NotFound`.
     states: Mutex<Vec<v1::ApprovalStatus>>,
     /// Number of `finish_approval` calls that fail before one succeeds.
-    deaf: Mutex<u32>,
+    failures_left: Mutex<u32>,
     watched: mpsc::UnboundedSender<()>,
     finished: mpsc::UnboundedSender<Finished>,
 }
@@ -135,7 +135,7 @@ impl EdgeService for Fake {
         request: Request<v1::FinishApprovalRequest>,
     ) -> Result<Response<v1::FinishApprovalReply>, Status> {
         let v1::FinishApprovalRequest { id, idempotency_key } = request.into_inner();
-        let mut deaf = self.0.deaf.lock();
+        let mut deaf = self.0.failures_left.lock();
         if !id.is_empty() && *deaf > 0 {
             *deaf -= 1;
             return Err(Status::unavailable("away"));
@@ -179,7 +179,7 @@ impl World {
         let (finish, finished) = mpsc::unbounded_channel();
         let plane = Plane {
             states: Mutex::new(states.iter().rev().copied().collect()),
-            deaf: Mutex::new(deaf),
+            failures_left: Mutex::new(deaf),
             watched: watch,
             finished: finish,
         };

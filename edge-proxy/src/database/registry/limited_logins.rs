@@ -26,7 +26,7 @@ pub(super) struct LimitedLogins {
     pub(super) excess: Mutex<BTreeSet<(LoginKind, u32)>>,
     /// Notified when the database's state is replaced.
     pub(super) changed: Arc<Notify>,
-    keeper: tokio::sync::Mutex<GrantKeeper>,
+    grant_keeper: tokio::sync::Mutex<GrantKeeper>,
 }
 
 impl LimitedLogins {
@@ -36,7 +36,7 @@ impl LimitedLogins {
             entries: LoginKind::LIMITED.into_iter().filter_map(entry).collect(),
             excess: Mutex::default(),
             changed: Arc::default(),
-            keeper: tokio::sync::Mutex::default(),
+            grant_keeper: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -55,7 +55,7 @@ pub(super) async fn run_privilege_repair_loop(served: Weak<DatabaseHandle>, chan
 impl DatabaseHandle {
     /// Corrects the roles' privileges, and installs a state that has the result.
     pub(super) async fn repair_role_privileges(&self) {
-        let mut keeper = self.roles.keeper.lock().await;
+        let mut keeper = self.roles.grant_keeper.lock().await;
         for _ in 0..REPAIR_ROUNDS_MAX {
             let Some(state) = self.state.load_full() else { return };
             // The catalog was confirmed on the same clock, at most a few seconds ago.

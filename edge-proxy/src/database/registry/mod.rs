@@ -80,7 +80,7 @@ pub struct DatabaseRegistry {
     report: ReportPort,
     metrics: Arc<EdgeMetrics>,
     credentials: Arc<CredentialSources>,
-    background: Handle,
+    runtime: Handle,
     clock: Clock,
     dir: OnceLock<PathBuf>,
     census: OnceLock<(CensusPorts, super::WatchSettings)>,
@@ -129,13 +129,13 @@ impl DatabaseRegistry {
         report: ReportPort,
         metrics: Arc<EdgeMetrics>,
         credentials: Arc<CredentialSources>,
-        background: Handle,
+        runtime: Handle,
         clock: Clock,
     ) -> Self {
         Self {
             metrics,
             credentials,
-            background,
+            runtime,
             clock,
             databases: Mutex::default(),
             applied: Arc::default(),
@@ -212,7 +212,7 @@ impl DatabaseRegistry {
 
     fn start_serving(&self, database: Database) -> Arc<DatabaseHandle> {
         let pool = crate::upstream::pool::transaction_pool_size(&database)
-            .map(|max| (max, Arc::clone(&self.metrics), self.background.clone()))
+            .map(|max| (max, Arc::clone(&self.metrics), self.runtime.clone()))
             .map(|(max, metrics, background)| {
                 ConnectionPool::new(max, QUEUE_WAIT_MAX, metrics, background)
             });

@@ -201,7 +201,7 @@ pub(super) struct DatabaseFindings {
     /// Tables to sample again, because they have grown or were empty.
     to_resample: BTreeSet<u32>,
     /// Those of them that may have grown while the edge was away. Their columns are no longer known to be harmless.
-    grown_unwatched: BTreeSet<u32>,
+    maybe_grown: BTreeSet<u32>,
     /// See [`RowCounts::resets`].
     resets: Option<Vec<u8>>,
     /// Tables that existed at startup and have not been sampled since. Their previously reported
@@ -276,7 +276,7 @@ impl DatabaseFindings {
 
     fn record_sample(&mut self, oid: u32, mut examined: TableFindings) {
         if let Some(before) = self.by_table.remove(&oid) {
-            examined = match self.grown_unwatched.remove(&oid) && examined.outcome.needs_retry() {
+            examined = match self.maybe_grown.remove(&oid) && examined.outcome.needs_retry() {
                 true => examined.with_earlier_tags(&before),
                 false => examined.merge_earlier_findings(&before),
             };
@@ -327,7 +327,7 @@ impl DatabaseFindings {
         let mut outgrown: Vec<_> =
             outgrown.map(|(oid, it)| (it.schedule.sampled_at(), *oid)).collect();
         outgrown.sort_unstable();
-        self.grown_unwatched.extend(outgrown.iter().filter(|_| was_away).map(|it| it.1));
+        self.maybe_grown.extend(outgrown.iter().filter(|_| was_away).map(|it| it.1));
         self.to_resample.extend(
             outgrown
                 .into_iter()
@@ -397,7 +397,7 @@ pub(super) async fn sample_due_tables(
     let counts = RowCounts::fetch(upstream).await?;
     for relation in due {
         let rows = counts.stats_for(catalog, relation.oid);
-        let sampled = read_sample(upstream, relation, rows.live, counts.is_standby).await;
+        let sampled = read_sample(upstream, relation, rows.live_rows, counts.is_standby).await;
         // If sampling a table breaks the connection, back off as for a locked table, so that it
         // does not always come first.
         let (seen, sampled, lost) = match sampled {

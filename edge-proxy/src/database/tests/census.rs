@@ -72,9 +72,12 @@ async fn census_counts_a_session_that_bypassed_the_edge() {
     look(30).await;
     look(61).await;
     let (all, since) =
-        (counts(&written), |one: &ServerSessions| one.counted.expect("PostgreSQL 15"));
+        (counts(&written), |one: &ServerSessions| one.server_count.expect("PostgreSQL 15"));
     let [first, last] = all.as_slice() else { panic!("{all:?}") };
-    assert_eq!((first.opened, first.opened_max, last.opened, last.opened_max), (1, 1, 4, 4));
+    assert_eq!(
+        (first.opened_count, first.opened_max, last.opened_count, last.opened_max),
+        (1, 1, 4, 4)
+    );
     assert_eq!(since(last) - since(first), 4, "three of ours, and one beside");
     assert_eq!(first.counted_since, last.counted_since);
 
@@ -99,6 +102,6 @@ async fn census_counts_a_session_that_bypassed_the_edge() {
     record_census_end(&ports(&written), &database, &credentials);
     let all = counts(&written);
     let [.., reset, ended] = all.as_slice() else { panic!("{all:?}") };
-    assert!(reset.counted_since > last.counted_since && reset.counted < last.counted);
-    assert!(ended.is_last && ended.opened == 4 && ended.place == last.place);
+    assert!(reset.counted_since > last.counted_since && reset.server_count < last.server_count);
+    assert!(ended.is_last && ended.opened_count == 4 && ended.database == last.database);
 }

@@ -182,7 +182,7 @@ impl SessionTask {
             Effect::RefreshDatabase => {
                 let served = Arc::clone(&self.database);
                 let events = self.supervisor.events.clone();
-                self.supervisor.services.background.spawn(async move {
+                self.supervisor.services.background_runtime.spawn(async move {
                     let _ = events.send(match served.refresh().await {
                         true => SessionEvent::DatabaseFresh,
                         false => SessionEvent::DatabaseUnread,
@@ -204,7 +204,7 @@ impl SessionTask {
         let login = self.session.gate_mut().login_kind();
         let (events, principal) =
             (self.supervisor.events.clone(), self.session.profile().principal.clone());
-        self.supervisor.services.background.spawn(async move {
+        self.supervisor.services.background_runtime.spawn(async move {
             let rows = async {
                 let request = EstimateRequest {
                     search_path: &search_path,
@@ -239,7 +239,7 @@ impl SessionTask {
         let (served, login) = (Arc::clone(&self.database), self.session.gate_mut().login_kind());
         let Some((key, hold)) = self.backend_cancel_key() else { return };
         hold.iter().for_each(CancelInFlight::mark_outcome_unknown);
-        self.supervisor.services.background.spawn(async move {
+        self.supervisor.services.background_runtime.spawn(async move {
             let target = served
                 .connect_target_for_login(login)
                 .unwrap_or_else(|| served.main_login_target());
@@ -257,7 +257,7 @@ impl SessionTask {
     fn cancel_upstream(&self, then: impl FnOnce() + Send + 'static) {
         let served = Arc::clone(&self.database);
         let Some((key, hold)) = self.backend_cancel_key() else { return then() };
-        self.supervisor.services.background.spawn(async move {
+        self.supervisor.services.background_runtime.spawn(async move {
             // Keep the connection from going to another session until the cancel request is done.
             let hold = hold;
             let asked =

@@ -55,7 +55,7 @@ pub enum UpstreamLink {
     /// A dedicated connection.
     Own {
         /// The connection.
-        side: BufferedPeer<UpstreamStream>,
+        peer: BufferedPeer<UpstreamStream>,
         /// The server's cancel key.
         cancel_key: CancelKey,
     },
@@ -88,7 +88,7 @@ impl PooledLink {
 impl UpstreamLink {
     pub(crate) fn peer_mut(&mut self) -> Option<&mut BufferedPeer<UpstreamStream>> {
         match self {
-            Self::Own { side, .. } => Some(side),
+            Self::Own { peer, .. } => Some(peer),
             Self::Shared(sharing) => Some(&mut sharing.leased.as_mut()?.pooled.peer),
         }
     }

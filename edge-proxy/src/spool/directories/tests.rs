@@ -165,7 +165,10 @@ async fn orphaned_spool_is_shipped_once_and_a_live_one_is_skipped() {
         }
     };
     let (next, recovered) = tokio::time::timeout(DEADLINE, opened).await.expect("let go");
-    assert_eq!((next.source_name(), recovered.last_seq, recovered.clean), ("edge-1", 5, true));
+    assert_eq!(
+        (next.source_name(), recovered.last_seq, recovered.was_clean_shutdown),
+        ("edge-1", 5, true)
+    );
     append(&next, 1);
     assert_eq!(next.last_seq(), 6);
 }
@@ -179,7 +182,7 @@ async fn empty_spool_resumes_at_the_lakes_position_or_starts_a_new_stream() {
     // An earlier disk of this edge, which is gone.
     let gone = tempfile::tempdir().expect("a directory");
     let (spool, recovered) = spools(&gone).open_first_unlocked_spool().expect("opened");
-    assert!(recovered.fresh);
+    assert!(recovered.is_empty);
     append(&spool, 5);
     ship_until(&spool, &route, 5).await;
     drop(spool);
@@ -201,7 +204,7 @@ async fn empty_spool_resumes_at_the_lakes_position_or_starts_a_new_stream() {
     // Its process is killed; the next one finds the lake.
     drop(spool);
     let (spool, recovered) = spools(&dir).open_first_unlocked_spool().expect("again");
-    assert_eq!((spool.source_name(), recovered.last_seq, recovered.fresh), (ALONE, 3, false));
+    assert_eq!((spool.source_name(), recovered.last_seq, recovered.is_empty), (ALONE, 3, false));
     ship_until(&spool, &route, 3).await;
     assert_eq!((lake.last_seq("edge-1"), lake.last_seq(ALONE)), (5, 3));
 }

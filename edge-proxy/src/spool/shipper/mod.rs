@@ -73,7 +73,7 @@ pub struct ShipPorts {
 /// configuration does not list lakes.
 fn is_lake_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool {
     let known = lake.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
-    !config.names_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
+    !config.lists_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
 }
 
 /// Returns a route that connects to an enrolled lake at `https://host:port` over mutual TLS, using
@@ -97,7 +97,7 @@ pub fn mtls_route_to_lake(
 /// Waits until the set of enrolled lakes changes.
 async fn wait_for_lake_enrollment_change(mut config: watch::Receiver<Arc<EdgeConfig>>) {
     let before = Arc::clone(&config.borrow_and_update());
-    let lakes = |config: &EdgeConfig| (config.names_lakes, config.nodes.clone());
+    let lakes = |config: &EdgeConfig| (config.lists_lakes, config.nodes.clone());
     if config.wait_for(|now| lakes(now) != lakes(&before)).await.is_err() {
         std::future::pending().await
     }

@@ -34,9 +34,9 @@ struct FakeLake {
     /// The next stream ends after its first commit, before the acknowledgement.
     loses_an_ack: AtomicBool,
     /// Makes `Resume` report an empty chain, whatever was committed.
-    forgets: AtomicBool,
+    reports_empty_chain: AtomicBool,
     /// The newest record version that the fake claims to accept.
-    takes: AtomicU32,
+    version_max: AtomicU32,
     changed: Notify,
 }
 
@@ -50,9 +50,9 @@ impl IngestService for Fake {
     ) -> Result<Response<v1::ResumeReply>, Status> {
         assert_eq!(request.into_inner().source, "edge-1");
         let ChainState { seq, chain } = *self.0.state.lock();
-        let forgets = self.0.forgets.load(Ordering::SeqCst);
+        let forgets = self.0.reports_empty_chain.load(Ordering::SeqCst);
         let (seq, chain) = if forgets { (0, vec![]) } else { (seq, chain.0.to_vec()) };
-        let record_version = self.0.takes.load(Ordering::SeqCst);
+        let record_version = self.0.version_max.load(Ordering::SeqCst);
         Ok(Response::new(v1::ResumeReply { seq, chain, record_version }))
     }
 
@@ -290,7 +290,7 @@ async fn control_a_lake_that_forgets_what_it_has_gets_duplicates() {
     append(&spool, 100, 300);
     let lake = Arc::new(FakeLake::default());
     lake.loses_an_ack.store(true, Ordering::SeqCst);
-    lake.forgets.store(true, Ordering::SeqCst);
+    lake.reports_empty_chain.store(true, Ordering::SeqCst);
     let rig = Rig::start(spool, lake, Some(dir)).await;
     rig.wait_shipped().await;
     assert!(FakeLake::count(&rig.lake.duplicates) > 0, "the count can see a duplicate");
@@ -352,17 +352,17 @@ async fn a_lake_with_another_chain_is_not_shipped_to() {
     assert_eq!(expect_divergence(spool, lake, dir).await, ChainDivergence::Forked { seq: 20 });
 }
 
-/// Blocks every sync while `holds` is true.
+/// Blocks every sync while `is_held` is true.
 struct HeldSync {
-    holds: Mutex<bool>,
+    is_held: Mutex<bool>,
     released: parking_lot::Condvar,
-    entered: AtomicUsize,
+    sync_count: AtomicUsize,
 }
 
 impl SyncPort for HeldSync {
     fn sync(&self, file: &std::fs::File) -> std::io::Result<()> {
-        self.entered.fetch_add(1, Ordering::SeqCst);
-        let mut holds = self.holds.lock();
+        self.sync_count.fetch_add(1, Ordering::SeqCst);
+        let mut holds = self.is_held.lock();
         while *holds {
             self.released.wait(&mut holds);
         }
@@ -374,19 +374,19 @@ impl SyncPort for HeldSync {
 async fn only_durable_records_are_shipped() {
     let dir = TempDir::new().expect("dir");
     let port = Arc::new(HeldSync {
-        holds: Mutex::new(false),
+        is_held: Mutex::new(false),
         released: parking_lot::Condvar::new(),
-        entered: AtomicUsize::new(0),
+        sync_count: AtomicUsize::new(0),
     });
     let spool = Spool::open_with_custom_sync(config(&dir), port.clone()).expect("open").0;
     let mut rig = Rig::start(spool, Arc::default(), Some(dir)).await;
     rig.wait_shipping().await;
-    *port.holds.lock() = true;
-    let entered = port.entered.load(Ordering::SeqCst);
+    *port.is_held.lock() = true;
+    let entered = port.sync_count.load(Ordering::SeqCst);
     append(&rig.spool, 10, 300);
-    wait_until("a sync", || port.entered.load(Ordering::SeqCst) > entered).await;
+    wait_until("a sync", || port.sync_count.load(Ordering::SeqCst) > entered).await;
     assert_eq!(rig.metrics.batches.get(), 0, "not on this disk yet");
-    *port.holds.lock() = false;
+    *port.is_held.lock() = false;
     port.released.notify_all();
     rig.wait_shipped().await;
     assert_eq!(rig.lake.state.lock().seq, 10);
@@ -406,7 +406,7 @@ async fn lake_format_version_is_persisted_across_restarts() {
     let (dir, spool) = new_spool();
     assert_eq!(spool.lake_format_version(), 0, "a lake of before it said so");
     let lake = Arc::new(FakeLake::default());
-    lake.takes.store(2, Ordering::SeqCst);
+    lake.version_max.store(2, Ordering::SeqCst);
     let mut rig = Rig::start(spool.clone(), Arc::clone(&lake), None).await;
     rig.wait_shipping().await;
     assert_eq!(spool.lake_format_version(), 2);
@@ -429,7 +429,7 @@ async fn shipper_reconnects_when_the_enrolled_lakes_change() {
     append(&rig.spool, 5, 300);
     rig.wait_shipped().await;
     assert_eq!(connections(&rig), 1, "control: something else changed");
-    rig.config.send_replace(Arc::new(EdgeConfig { names_lakes: true, ..other }));
+    rig.config.send_replace(Arc::new(EdgeConfig { lists_lakes: true, ..other }));
     wait_until("another connection", || connections(&rig) == 2).await;
 }
 
@@ -438,7 +438,7 @@ fn lake_must_be_enrolled_with_its_key_if_the_config_lists_lakes() {
     let lake = |name: &str| PeerIdentity { role: PeerRole::Lake, name: name.to_owned() };
     let mut config = EdgeConfig::default();
     assert!(is_lake_enrolled(&config, &lake("l"), &[1; 32]), "an earlier control plane names none");
-    config.names_lakes = true;
+    config.lists_lakes = true;
     assert!(!is_lake_enrolled(&config, &lake("l"), &[1; 32]));
     let node = EnrolledNode { key: Some([1; 32]), environment: None };
     config.nodes.insert("l".parse().expect("id"), node);

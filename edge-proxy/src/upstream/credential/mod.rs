@@ -266,7 +266,7 @@ async fn read_stored_credential(
 ) -> Result<StoredLogin, ConnectError> {
     check_target_on_allow_list(target)?;
     let ConnectTarget { database, credentials } = target;
-    let (place, found) = match &database.credential {
+    let (location, found) = match &database.credential {
         CredentialRef::File(name) => {
             let text =
                 |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
@@ -297,8 +297,11 @@ async fn read_stored_credential(
             ("the server asks for one and".to_owned(), Err("the credential is `none`".to_owned()))
         }
     };
-    let missing =
-        |reason| ConnectError::CredentialMissing { role: database.username.clone(), place, reason };
+    let missing = |reason| ConnectError::CredentialMissing {
+        role: database.username.clone(),
+        location,
+        reason,
+    };
     match found {
         Ok(secret) if secret.password.expose().is_empty() => Err(missing("is empty".to_owned())),
         Ok(secret) => Ok(secret),

@@ -55,7 +55,7 @@ pub(in crate::upstream) type StoreAnswer = Result<(StoredLogin, SecretLifetime),
 struct CacheEntry {
     login: Result<StoredLogin, String>,
     answered_at: Instant,
-    fresh_for: Duration,
+    ttl: Duration,
     expires_at: Option<Instant>,
 }
 
@@ -90,7 +90,7 @@ impl SecretCache {
         let mut slot = slot.lock().await;
         let is_fresh = |it: &&CacheEntry| {
             it.answered_at > asked_at
-                || (!again && it.is_usable() && it.answered_at.elapsed() < it.fresh_for)
+                || (!again && it.is_usable() && it.answered_at.elapsed() < it.ttl)
         };
         if let Some(entry) = slot.as_ref().filter(is_fresh) {
             return entry.login.clone();
@@ -98,7 +98,7 @@ impl SecretCache {
         let late =
             |_| StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}"));
         let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.map_err(late).flatten();
-        let fresh_for = if let Ok((_, SecretLifetime::Rotates(after))) = answer {
+        let ttl = if let Ok((_, SecretLifetime::Rotates(after))) = answer {
             after.min(SECRET_CACHE_TTL)
         } else {
             SECRET_CACHE_TTL
@@ -122,7 +122,7 @@ impl SecretCache {
                 (Err(reason), None)
             }
         };
-        slot.insert(CacheEntry { login, answered_at: Instant::now(), fresh_for, expires_at })
+        slot.insert(CacheEntry { login, answered_at: Instant::now(), ttl, expires_at })
             .login
             .clone()
     }

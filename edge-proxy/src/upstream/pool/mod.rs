@@ -126,7 +126,7 @@ pub struct PooledConnection {
     pub backend: BackendStatements,
     /// Read-locked by each cancel request in flight. The connection is not reused until all have
     /// finished.
-    cancelling: Arc<RwLock<CancelTracking>>,
+    cancels: Arc<RwLock<CancelTracking>>,
     opened_at: Instant,
     slot: ConnectionSlot,
 }
@@ -135,7 +135,7 @@ pub struct PooledConnection {
 #[derive(Default)]
 struct CancelTracking {
     /// True if a cancel request may still reach the server.
-    lost: AtomicBool,
+    is_cancel_pending: AtomicBool,
 }
 
 /// A guard for a cancel request in flight. While it exists, no other session gets the connection.
@@ -145,7 +145,7 @@ impl CancelInFlight {
     /// Marks the cancel request's outcome as unknown. The connection is then closed instead of
     /// reused, so that a late request cannot cancel another session's statement.
     pub fn mark_outcome_unknown(&self) {
-        self.0.lost.store(true, Ordering::Relaxed);
+        self.0.is_cancel_pending.store(true, Ordering::Relaxed);
     }
 }
 
@@ -182,12 +182,12 @@ pub struct ConnectionPool {
     wait_max: Duration,
     state: Mutex<ConnectionPoolState>,
     hasher: RandomState,
-    /// Number of waiting sessions. It changes only while `shelf` is locked.
-    waiting: AtomicUsize,
-    /// Number of open connections, idle or in use. It increases only while `shelf` is locked.
-    open: AtomicUsize,
+    /// Number of waiting sessions. It changes only while `state` is locked.
+    waiter_count: AtomicUsize,
+    /// Number of open connections, idle or in use. It increases only while `state` is locked.
+    open_count: AtomicUsize,
     metrics: Arc<EdgeMetrics>,
-    background: Handle,
+    runtime: Handle,
 }
 
 /// A guard that counts one open connection. Dropping it lowers the count, and returns the permit if
@@ -206,7 +206,7 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.metrics.pool_connections.add(-1);
         if let Some(pool) = self.pool.upgrade() {
-            pool.open.fetch_sub(1, Ordering::Relaxed);
+            pool.open_count.fetch_sub(1, Ordering::Relaxed);
             if self.is_leased {
                 pool.release_permit(pool.state.lock(), &self.permits, self.owner_thread);
             }
@@ -242,13 +242,13 @@ enum AcquireStep {
 
 impl ConnectionPool {
     /// Creates a pool of at most `connections_max` connections. Sessions wait up to `wait_max` for
-    /// one. Cleanup tasks run on `background`.
+    /// one. Cleanup tasks run on `runtime`.
     #[must_use]
     pub fn new(
         connections_max: usize,
         wait_max: Duration,
         metrics: Arc<EdgeMetrics>,
-        background: Handle,
+        runtime: Handle,
     ) -> Self {
         let queue = PermitQueue::new(connections_max);
         let (idle, greetings, permits) = Default::default();
@@ -257,10 +257,10 @@ impl ConnectionPool {
             wait_max,
             state: Mutex::new(ConnectionPoolState { queue, idle, greetings, permits }),
             hasher: RandomState::new(),
-            waiting: AtomicUsize::new(0),
-            open: AtomicUsize::new(0),
+            waiter_count: AtomicUsize::new(0),
+            open_count: AtomicUsize::new(0),
             metrics,
-            background,
+            runtime,
         }
     }
 
@@ -273,10 +273,10 @@ impl ConnectionPool {
         parameters: Vec<(String, String)>,
     ) -> PoolKey {
         let hash = self.hasher.hash_one(&parameters);
-        let mut shelf = self.state.lock();
-        let permits = Arc::clone(shelf.permits.entry(principal.clone()).or_default());
+        let mut state = self.state.lock();
+        let permits = Arc::clone(state.permits.entry(principal.clone()).or_default());
         let key = PoolKey(Arc::new(PoolKeyData { hash, parameters, permits }));
-        shelf.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
+        state.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
     }
 
     /// Returns the cached greeting of an earlier connection with this key.
@@ -288,13 +288,13 @@ impl ConnectionPool {
     /// Returns true if any session is waiting for a connection.
     #[must_use]
     pub fn is_contended(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > 0
+        self.waiter_count.load(Ordering::Relaxed) > 0
     }
 
-    fn update_waiting_count(&self, shelf: &ConnectionPoolState) {
-        let (before, now) = (self.waiting.load(Ordering::Relaxed), shelf.queue.len());
+    fn update_waiting_count(&self, state: &ConnectionPoolState) {
+        let (before, now) = (self.waiter_count.load(Ordering::Relaxed), state.queue.len());
         if before != now {
-            self.waiting.store(now, Ordering::Relaxed);
+            self.waiter_count.store(now, Ordering::Relaxed);
             let more = i64::try_from(now).unwrap_or(i64::MAX);
             self.metrics.pool_waiting.add(more.saturating_sub_unsigned(before as u64));
         }
@@ -303,13 +303,13 @@ impl ConnectionPool {
     /// Returns a permit and wakes the waiter that receives it, preferring one on thread `home`.
     fn release_permit(
         &self,
-        mut shelf: MutexGuard<'_, ConnectionPoolState>,
+        mut state: MutexGuard<'_, ConnectionPoolState>,
         held: &PermitCount,
         home: usize,
     ) {
-        let next = shelf.queue.release(held, home);
-        self.update_waiting_count(&shelf);
-        drop(shelf);
+        let next = state.queue.release(held, home);
+        self.update_waiting_count(&state);
+        drop(state);
         if let Some(next) = next {
             next.wake();
         }
@@ -318,12 +318,12 @@ impl ConnectionPool {
     /// Returns an idle connection of the current thread, if one is available without waiting.
     pub fn try_acquire(self: &Arc<Self>, key: &PoolKey) -> Option<LeasedConnection> {
         loop {
-            let mut shelf = self.state.lock();
-            let is_free = shelf.queue.can_acquire(key.held_permit_count());
+            let mut state = self.state.lock();
+            let is_free = state.queue.can_acquire(key.held_permit_count());
             let idle =
-                is_free.then(|| shelf.take_idle_on_thread(key, thread_number::current()))??;
-            shelf.queue.try_acquire(key.held_permit_count());
-            drop(shelf);
+                is_free.then(|| state.take_idle_on_thread(key, thread_number::current()))??;
+            state.queue.try_acquire(key.held_permit_count());
+            drop(state);
             let right = PoolPermit(self, key.held_permit_count());
             if let Some(pooled) = idle.into_connection_if_healthy() {
                 return Some(right.into_lease(pooled));
@@ -365,23 +365,23 @@ impl ConnectionPool {
     }
 
     fn choose_reuse_or_connect(self: &Arc<Self>, key: &PoolKey) -> AcquireStep {
-        let mut shelf = self.state.lock();
-        if let Some(idle) = shelf.take_idle_on_thread(key, thread_number::current()) {
+        let mut state = self.state.lock();
+        if let Some(idle) = state.take_idle_on_thread(key, thread_number::current()) {
             return AcquireStep::Take(idle);
         }
-        if self.open.load(Ordering::Relaxed) < self.connections_max {
+        if self.open_count.load(Ordering::Relaxed) < self.connections_max {
             return AcquireStep::Connect(self.reserve_connection_slot(key), None);
         }
-        if let Some(idle) = shelf.take_any_idle(key) {
+        if let Some(idle) = state.take_any_idle(key) {
             return AcquireStep::Take(idle);
         }
         // A permit guarantees a connection, so evict an idle connection of another key.
-        let evicted = shelf.take_oldest_idle();
+        let evicted = state.take_oldest_idle();
         AcquireStep::Connect(self.reserve_connection_slot(key), evicted)
     }
 
     fn reserve_connection_slot(self: &Arc<Self>, key: &PoolKey) -> ConnectionSlot {
-        self.open.fetch_add(1, Ordering::Relaxed);
+        self.open_count.fetch_add(1, Ordering::Relaxed);
         self.metrics.pool_connections.add(1);
         let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
         ConnectionSlot {
@@ -401,21 +401,21 @@ impl ConnectionPool {
         slot: ConnectionSlot,
     ) -> Box<PooledConnection> {
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
-        let mut shelf = self.state.lock();
-        let known = shelf.greetings.get(key);
+        let mut state = self.state.lock();
+        let known = state.greetings.get(key);
         let same = known.filter(|g| *g.names == names && *g.parameters == parameters).cloned();
         let greeting = same.unwrap_or_else(|| ServerGreeting {
             parameters: Arc::new(parameters),
             names: Arc::new(names),
         });
-        shelf.greetings.insert(key.clone(), greeting.clone());
-        shelf.evict_unused_keys();
+        state.greetings.insert(key.clone(), greeting.clone());
+        state.evict_unused_keys();
         Box::new(PooledConnection {
             peer: BufferedPeer::new(stream, leftover),
             cancel_key,
             greeting,
             backend: BackendStatements::default(),
-            cancelling: Arc::default(),
+            cancels: Arc::default(),
             opened_at: Instant::now(),
             slot,
         })
@@ -425,16 +425,16 @@ impl ConnectionPool {
     pub fn release(self: &Arc<Self>, key: &PoolKey, leased: LeasedConnection) {
         let mut pooled = leased.pooled;
         // Each cancel request in flight holds a clone of this `Arc`.
-        match Arc::get_mut(&mut pooled.cancelling) {
+        match Arc::get_mut(&mut pooled.cancels) {
             Some(cancels) => {
-                let lost = *cancels.get_mut().lost.get_mut();
+                let lost = *cancels.get_mut().is_cancel_pending.get_mut();
                 self.store_idle_or_close(key, pooled, lost);
             }
             None => {
                 let (pool, key) = (Arc::clone(self), key.clone());
-                self.background.spawn(async move {
-                    let cancels = Arc::clone(&pooled.cancelling).write_owned().await;
-                    let lost = cancels.lost.load(Ordering::Relaxed);
+                self.runtime.spawn(async move {
+                    let cancels = Arc::clone(&pooled.cancels).write_owned().await;
+                    let lost = cancels.is_cancel_pending.load(Ordering::Relaxed);
                     drop(cancels);
                     pool.store_idle_or_close(&key, pooled, lost);
                 });
@@ -451,24 +451,24 @@ impl ConnectionPool {
             || pooled.backend.has_too_many_statements()
             || age(pooled.opened_at) > CONNECTION_AGE_MAX;
         let idle = IdleConnection { pooled, idle_since: now };
-        let mut shelf = self.state.lock();
+        let mut state = self.state.lock();
         if worn {
-            self.release_permit(shelf, key.held_permit_count(), home);
+            self.release_permit(state, key.held_permit_count(), home);
             return self.close_in_background(Some(idle));
         }
-        let of_key = match shelf.idle.get_mut(key) {
+        let of_key = match state.idle.get_mut(key) {
             Some(of_key) => of_key,
-            None => shelf.idle.entry(key.clone()).or_default(),
+            None => state.idle.entry(key.clone()).or_default(),
         };
         of_key.push(idle);
-        self.release_permit(shelf, key.held_permit_count(), home);
+        self.release_permit(state, key.held_permit_count(), home);
     }
 
     /// Starts a task that closes the connections which have been idle for `idle_max`. The task ends
     /// with the pool.
     pub fn spawn_idle_reaper(self: &Arc<Self>, idle_max: Duration) {
         let pool = Arc::downgrade(self);
-        self.background.spawn(async move {
+        self.runtime.spawn(async move {
             loop {
                 tokio::time::sleep(idle_max / 10).await;
                 let Some(pool) = pool.upgrade() else { return };
@@ -481,7 +481,7 @@ impl ConnectionPool {
     /// Closes an idle connection in the background.
     fn close_in_background(&self, idle: Option<IdleConnection>) {
         if let Some(idle) = idle {
-            self.background.spawn(async move { idle.pooled.close().await });
+            self.runtime.spawn(async move { idle.pooled.close().await });
         }
     }
 }
@@ -564,7 +564,7 @@ impl PooledConnection {
     /// to another session.
     #[must_use]
     pub fn reserve_for_cancel(&self) -> Option<CancelInFlight> {
-        Arc::clone(&self.cancelling).try_read_owned().ok().map(CancelInFlight)
+        Arc::clone(&self.cancels).try_read_owned().ok().map(CancelInFlight)
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) struct PoolWaiter {
     deadline: Instant,
     /// The number of the waiter's thread.
     thread: usize,
-    /// The value that `PermitQueue::departed` has when this waiter's turn comes in strict FIFO order.
+    /// The value that `PermitQueue::departed_count` has when this waiter's turn comes in strict FIFO order.
     fifo_position: u64,
     waker: AtomicWaker,
 }
@@ -78,7 +78,7 @@ pub(super) struct PermitQueue {
     /// The waiters. While a permit is free, they all belong to principals that are at their limit.
     waiting: VecDeque<Arc<PoolWaiter>>,
     /// Number of waiters that have left the queue so far.
-    departed: u64,
+    departed_count: u64,
     /// True while a task is enforcing the deadlines.
     has_deadline_task: bool,
 }
@@ -91,7 +91,7 @@ impl PermitQueue {
             free: connections_max,
             per_principal_max,
             waiting: VecDeque::new(),
-            departed: 0,
+            departed_count: 0,
             has_deadline_task: false,
         }
     }
@@ -115,14 +115,14 @@ impl PermitQueue {
         self.free += 1;
         held.set(held.get().saturating_sub(1));
         let first = self.waiting.iter().position(|place| self.can_acquire(&place.permits))?;
-        let skips = self.departed.saturating_sub(self.waiting.get(first)?.fifo_position);
+        let skips = self.departed_count.saturating_sub(self.waiting.get(first)?.fifo_position);
         let near =
             |place: &Arc<PoolWaiter>| place.thread == home && self.can_acquire(&place.permits);
         let near = self.waiting.iter().take(SCANNED_WAITERS_MAX).position(near);
         let at = near.filter(|_| skips < SKIPS_MAX).unwrap_or(first);
         let next = self.waiting.remove(at)?;
         self.try_acquire(&next.permits);
-        self.departed += 1;
+        self.departed_count += 1;
         next.set_status(STATUS_GRANTED);
         Some(next)
     }
@@ -134,7 +134,7 @@ impl PermitQueue {
         deadline: Instant,
         thread: usize,
     ) -> Arc<PoolWaiter> {
-        let fifo_position = self.departed.saturating_add(self.waiting.len() as u64);
+        let fifo_position = self.departed_count.saturating_add(self.waiting.len() as u64);
         let (status, waker) = (AtomicU8::new(STATUS_WAITING), AtomicWaker::new());
         let place = Arc::new(PoolWaiter {
             permits: Arc::clone(held),
@@ -152,7 +152,7 @@ impl PermitQueue {
     fn remove_waiter(&mut self, place: &Arc<PoolWaiter>) {
         let before = self.waiting.len();
         self.waiting.retain(|other| !Arc::ptr_eq(other, place));
-        self.departed += (before - self.waiting.len()) as u64;
+        self.departed_count += (before - self.waiting.len()) as u64;
     }
 
     pub(super) fn len(&self) -> usize {
@@ -164,7 +164,7 @@ impl PermitQueue {
     fn take_expired(&mut self, now: Instant) -> Vec<Arc<PoolWaiter>> {
         let late = self.waiting.partition_point(|place| place.deadline <= now);
         let late: Vec<_> = self.waiting.drain(..late).collect();
-        self.departed += late.len() as u64;
+        self.departed_count += late.len() as u64;
         late.iter().for_each(|place| place.set_status(STATUS_TIMED_OUT));
         late
     }
@@ -192,13 +192,13 @@ impl Drop for PoolWaiterGuard<'_> {
         if *is_done {
             return;
         }
-        let mut shelf = pool.state.lock();
+        let mut state = pool.state.lock();
         if waiter.status() == STATUS_GRANTED {
             // The waiter got a permit but never used it. Pass the permit on.
-            pool.release_permit(shelf, &waiter.permits, waiter.thread);
+            pool.release_permit(state, &waiter.permits, waiter.thread);
         } else {
-            shelf.queue.remove_waiter(waiter);
-            pool.update_waiting_count(&shelf);
+            state.queue.remove_waiter(waiter);
+            pool.update_waiting_count(&state);
         }
     }
 }
@@ -215,18 +215,18 @@ impl ConnectionPool {
         self: &Arc<Self>,
         held: &Arc<PermitCount>,
     ) -> Option<PoolWaiterGuard<'_>> {
-        let mut shelf = self.state.lock();
-        if shelf.queue.try_acquire(held) {
+        let mut state = self.state.lock();
+        if state.queue.try_acquire(held) {
             return None;
         }
         // Read the clock under the lock, so that the queue is sorted by deadline.
         let until = Instant::now() + self.wait_max;
-        let waiter = shelf.queue.enqueue(held, until, thread_number::current());
-        self.update_waiting_count(&shelf);
-        let watched = std::mem::replace(&mut shelf.queue.has_deadline_task, true);
-        drop(shelf);
+        let waiter = state.queue.enqueue(held, until, thread_number::current());
+        self.update_waiting_count(&state);
+        let watched = std::mem::replace(&mut state.queue.has_deadline_task, true);
+        drop(state);
         if !watched {
-            self.background.spawn(run_waiter_timeout_loop(Arc::downgrade(self)));
+            self.runtime.spawn(run_waiter_timeout_loop(Arc::downgrade(self)));
         }
         Some(PoolWaiterGuard { pool: self, waiter, is_done: false })
     }
@@ -234,11 +234,11 @@ impl ConnectionPool {
     /// Times out the overdue waiters. Returns the next deadline, or `None` if the queue is empty.
     fn expire_waiters(&self) -> Option<Instant> {
         let (late, next) = {
-            let mut shelf = self.state.lock();
-            let late = shelf.queue.take_expired(Instant::now());
-            self.update_waiting_count(&shelf);
-            let next = shelf.queue.waiting.front().map(|first| first.deadline);
-            shelf.queue.has_deadline_task = next.is_some();
+            let mut state = self.state.lock();
+            let late = state.queue.take_expired(Instant::now());
+            self.update_waiting_count(&state);
+            let next = state.queue.waiting.front().map(|first| first.deadline);
+            state.queue.has_deadline_task = next.is_some();
             (late, next)
         };
         late.iter().for_each(|place| place.wake());

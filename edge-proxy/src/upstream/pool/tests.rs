@@ -87,7 +87,7 @@ async fn waiter_gets_a_released_connection_or_times_out() {
 
 /// Waits until `count` sessions are queued.
 async fn wait_for_waiters(pool: &ConnectionPool, count: usize) {
-    while pool.waiting.load(Ordering::Relaxed) != count {
+    while pool.waiter_count.load(Ordering::Relaxed) != count {
         tokio::task::yield_now().await;
     }
     assert_eq!(pool.metrics.pool_waiting.get(), count as u64);
@@ -132,7 +132,7 @@ async fn dropped_or_failed_connection_frees_its_slot() {
     let key = key(&pool, "user:dana");
     for _ in 0..3 {
         drop(leased(&pool, &server, &key).await);
-        assert_eq!(pool.open.load(Ordering::Relaxed), 0);
+        assert_eq!(pool.open_count.load(Ordering::Relaxed), 0);
     }
     let refused = pool.acquire(&key, || async { Err("it is down") }).await;
     assert!(matches!(refused, Err(AcquireError::Connect("it is down"))));

@@ -52,7 +52,7 @@ enum How {
 
 /// One statement's results, as a server sends them.
 struct Results {
-    how: How,
+    protocol: How,
     rows_max: Option<u64>,
     reply: Vec<u8>,
     /// The number of text values that contain the secret.
@@ -83,14 +83,14 @@ fn row_description(columns: usize) -> Vec<u8> {
 }
 
 fn generate_results(choices: &mut Choices<'_>) -> Results {
-    let how = [How::Simple, How::Extended, How::Copy][choices.below(3)];
+    let protocol = [How::Simple, How::Extended, How::Copy][choices.below(3)];
     let limit = choices.below(4) as u64;
     let columns = choices.below(4);
     let (mut rows, mut secrets, mut count) = (Vec::new(), 0, 0);
     while !choices.is_empty() && count < 64 {
         count += 1;
         let values: Vec<_> = (0..columns).map(|_| generate_value(choices)).collect();
-        if matches!(how, How::Copy) {
+        if matches!(protocol, How::Copy) {
             let line = values.concat_lines();
             secrets += u64::from(has_secret(&line));
             rows.push(frame(b'd', &line));
@@ -103,7 +103,7 @@ fn generate_results(choices: &mut Choices<'_>) -> Results {
     }
     let rows = rows.concat();
     let done = complete(&format!("SELECT {count}"));
-    let reply = match how {
+    let reply = match protocol {
         How::Simple => [row_description(columns), rows, done, ready(b'I')],
         How::Extended => {
             let head = [frame(b'1', b""), frame(b'2', b""), row_description(columns)].concat();
@@ -112,7 +112,7 @@ fn generate_results(choices: &mut Choices<'_>) -> Results {
         How::Copy => [frame(b'H', b"\0\0\0"), [rows, frame(b'c', b"")].concat(), done, ready(b'I')],
     };
     let rows_max = (limit > 0).then_some(limit);
-    Results { how, rows_max, reply: reply.concat(), secrets, rows: count }
+    Results { protocol, rows_max, reply: reply.concat(), secrets, rows: count }
 }
 
 trait Lines {
@@ -133,7 +133,7 @@ fn has_secret(value: &[u8]) -> bool {
 fn feed_results(results: &Results, sizes: [usize; 2]) -> Rig {
     let mut rig = Rig::new();
     rig.with(|s, _| s.gate_mut().limits.rows_max = results.rows_max);
-    rig.client(&match results.how {
+    rig.client(&match results.protocol {
         How::Extended => [parse("", "select screened"), bind("", ""), execute(""), sync()].concat(),
         _ => query("select screened"),
     });
@@ -175,7 +175,7 @@ fn check_session_screening(choices: &mut Choices<'_>) {
     let outcome = format!("outcome s-1 ok {}", results.rows);
     assert_eq!(whole.journal.lines.last(), Some(&outcome));
     let reply = wire::split_frames(&results.reply);
-    let own_description = |tag| matches!(results.how, How::Extended) && tag == b'T';
+    let own_description = |tag| matches!(results.protocol, How::Extended) && tag == b'T';
     let sent = reply.iter().filter(|(tag, _)| !own_description(*tag));
     assert!(sent.map(|(tag, body)| (tag, body.len())).eq(shown.iter().map(|(t, b)| (t, b.len()))));
 }

@@ -37,7 +37,7 @@ pub struct WordGate {
     pub names: Arc<SessionNames>,
     pub stamp: u64,
     pub limits: Limits,
-    pub left: RemainingBudgets,
+    pub remaining: RemainingBudgets,
     pub charged: std::cell::RefCell<Vec<(u64, u64)>>,
     /// The budget for information leaked by rolled-back writes, in bits. `bits` is the amount used.
     pub bits_max: Option<u64>,
@@ -53,21 +53,21 @@ pub struct WordGate {
     /// The pre-approved changes.
     pub approved: Vec<Arc<ApprovedChange>>,
     /// The digests of the objects that every statement's names resolve to.
-    pub footing: DependencyDigests,
-    pub watched: Watched,
+    pub dependencies: DependencyDigests,
+    pub behavior: Watched,
 }
 
 /// The gate's simulated state for concurrent DDL and masking.
 pub struct Watched {
     pub definitions: CatalogFreshness,
-    pub hides: bool,
-    pub look_takes: writ_model::DurationMs,
+    pub has_masked_data: bool,
+    pub catalog_read_time: writ_model::DurationMs,
     /// True if row descriptions refer to masked columns.
     pub described: bool,
     /// The dependency digests that apply after the next catalog read.
-    pub footing: Option<DependencyDigests>,
+    pub next_dependencies: Option<DependencyDigests>,
     /// The columns that statements use.
-    pub touched: Arc<[TouchedColumn]>,
+    pub touched_columns: Arc<[TouchedColumn]>,
     /// The ID of the deciding rule.
     pub rule: &'static str,
 }
@@ -86,7 +86,7 @@ fn add_setting_facts(word: &str, shown: &str, facts: &mut StatementFacts) {
 /// Adds the row effects that `word` stands for to `facts`.
 fn add_row_facts(word: &str, facts: &mut StatementFacts) {
     if word.starts_with("keep") {
-        facts.rows.copies = ValueRetention::Kept;
+        facts.rows.retention = ValueRetention::Kept;
         facts.kinds = [StatementKind::Insert].into();
     }
     facts.rows.upserts |= word == "offer";
@@ -114,7 +114,7 @@ impl Default for WordGate {
             names: Arc::default(),
             stamp: 1,
             limits: Limits::default(),
-            left: RemainingBudgets::default(),
+            remaining: RemainingBudgets::default(),
             charged: std::cell::RefCell::default(),
             bits_max: None,
             bits: std::cell::Cell::default(),
@@ -124,14 +124,14 @@ impl Default for WordGate {
             locks: None,
             hidden_in_messages: None,
             approved: vec![],
-            footing: DependencyDigests::default(),
-            watched: Watched {
+            dependencies: DependencyDigests::default(),
+            behavior: Watched {
                 definitions: CatalogFreshness::Known,
-                hides: false,
-                look_takes: writ_model::DurationMs(0),
+                has_masked_data: false,
+                catalog_read_time: writ_model::DurationMs(0),
                 described: false,
-                footing: None,
-                touched: Arc::from([]),
+                next_dependencies: None,
+                touched_columns: Arc::from([]),
                 rule: "word",
             },
         }
@@ -293,13 +293,13 @@ impl WordGate {
             values_tested: shown.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or(1),
             mask_write_backs: Box::default(),
             stop_request: None,
-            ascii: LazyAsciiSql::default(),
+            ascii_sql: LazyAsciiSql::default(),
             common: StatementDecision {
                 text: text.into(),
                 facts: Arc::new(facts),
                 policy: Arc::new(Decision {
                     verdict,
-                    rules: vec![self.watched.rule.parse().expect("rule")],
+                    rules: vec![self.behavior.rule.parse().expect("rule")],
                     epoch: Epoch(self.epoch),
                     strict: word.starts_with("strict") || word == "hold",
                     limits: self.limits.clone(),
@@ -307,7 +307,7 @@ impl WordGate {
                 sqlstate: code,
                 profile: profile(&shown, self.epoch),
                 inputs: None,
-                touched: Arc::clone(&self.watched.touched),
+                touched_columns: Arc::clone(&self.behavior.touched_columns),
                 redact_binds: false,
                 may_sync_at_commit: word == "strictrows",
             },
@@ -321,26 +321,27 @@ impl ApprovalSupport for WordGate {
 
 impl DdlWatch for WordGate {
     fn catalog_freshness(&self, _own: bool) -> CatalogFreshness {
-        self.watched.definitions
+        self.behavior.definitions
     }
     fn is_catalog_outdated(&self) -> bool {
-        self.watched.definitions == CatalogFreshness::Changed
+        self.behavior.definitions == CatalogFreshness::Changed
     }
     fn catalog_check_time(&self) -> writ_model::DurationMs {
-        self.watched.look_takes
+        self.behavior.catalog_read_time
     }
     fn has_masked_data(&self) -> bool {
-        self.watched.hides
+        self.behavior.has_masked_data
     }
     fn describes_masked_column(&self, _description: &[u8]) -> bool {
-        self.watched.described
+        self.behavior.described
     }
 }
 
 impl Gate for WordGate {
     fn refresh(&mut self, _now: Timestamp) -> Result<(), String> {
         self.stamp = self.epoch;
-        self.footing = self.watched.footing.take().unwrap_or_else(|| self.footing.clone());
+        self.dependencies =
+            self.behavior.next_dependencies.take().unwrap_or_else(|| self.dependencies.clone());
         Ok(())
     }
     fn version(&self) -> DecisionVersion {
@@ -363,7 +364,7 @@ impl Gate for WordGate {
         _decisions: &[&PostgresDecision],
         _seen: CatalogView,
     ) -> DependencyDigests {
-        self.footing.clone()
+        self.dependencies.clone()
     }
     fn locking_statements(&self, _decision: &PostgresDecision) -> Option<Vec<String>> {
         self.locks.clone()
@@ -462,13 +463,15 @@ impl Budgets for WordGate {
         self.bits_max.map(|max| LeakBudgetBalance {
             principal,
             max,
-            left: max.saturating_sub(self.bits.get()),
+            remaining: max.saturating_sub(self.bits.get()),
         })
     }
     fn remaining(&self, _budgets: &[Budget], _now: Timestamp) -> RemainingBudgets {
         let rows: u64 = self.charged.borrow().iter().map(|(rows, _)| rows).sum();
-        let rest =
-            |rest: BudgetBalance| BudgetBalance { left: rest.left.saturating_sub(rows), ..rest };
-        RemainingBudgets { rows: self.left.rows.map(rest), ..self.left }
+        let rest = |rest: BudgetBalance| BudgetBalance {
+            remaining: rest.remaining.saturating_sub(rows),
+            ..rest
+        };
+        RemainingBudgets { rows: self.remaining.rows.map(rest), ..self.remaining }
     }
 }

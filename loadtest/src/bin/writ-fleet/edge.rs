@@ -54,7 +54,7 @@ struct SinglePartSnapshot {
 
 pub(crate) struct SimulatedEdge {
     number: usize,
-    dialer: SubscriptionConnector,
+    connector: SubscriptionConnector,
     signed_epoch: Option<v1::SignedEpoch>,
     epoch: u64,
     counts: Arc<EdgeCounters>,
@@ -81,9 +81,9 @@ impl SimulatedEdge {
             join_token: Some(admin.issue_edge_join_token().await?),
             data_dir: root.join(edge_name(number)),
         };
-        let dialer =
+        let connector =
             SubscriptionConnector::new(&config.control_plane, &enroll_or_load(&config).await?)?;
-        Ok(Self { number, dialer, signed_epoch: None, epoch: 0, counts })
+        Ok(Self { number, connector, signed_epoch: None, epoch: 0, counts })
     }
 
     /// Follows the configuration forever. `first` limits how many edges fetch their initial
@@ -104,7 +104,7 @@ impl SimulatedEdge {
         self.counts.attempts.fetch_add(1, Ordering::Relaxed);
         let (epoch, held) = (self.epoch, self.signed_epoch.clone());
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
-        let mut line = self.dialer.subscribe(hello).await?;
+        let mut line = self.connector.subscribe(hello).await?;
         let people = (0..USERS_PER_EDGE)
             .map(|n| session_credentials::fnv1a_hash(&format!("user:p{}", self.number + n)));
         let grounds = session_credentials::sort_dedup_truncate(people.collect());

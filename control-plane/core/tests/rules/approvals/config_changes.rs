@@ -34,7 +34,7 @@ pub(super) fn classify(name: &str, tag: Option<&str>) -> Command {
         column: column(name),
         tag,
         reason: String::new(),
-        ahead: true,
+        allow_unknown: true,
     }
     .into()
 }

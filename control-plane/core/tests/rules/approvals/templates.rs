@@ -23,14 +23,14 @@ fn propose_template(world: &mut World, id: &str) -> ApprovalId {
         search_path: Vec::new(),
         definitions: DigestList(vec![[2; 32]]),
     };
-    let ahead =
-        PreApproval { statements: DigestList(vec![[1; 32]]), footing: DigestList::default() };
-    let (ahead, template) = (Some(Box::new(ahead)), Some(Box::new(template)));
+    let pre_approval =
+        PreApproval { statements: DigestList(vec![[1; 32]]), dependencies: DigestList::default() };
+    let (pre_approval, template) = (Some(Box::new(pre_approval)), Some(Box::new(template)));
     world.request(
         id,
         ApprovalRequest {
             idempotency_key: id.into(),
-            ahead,
+            pre_approval,
             template,
             ..request("user:dana", &[])
         },
@@ -52,8 +52,8 @@ fn try_run_template(world: &mut World, template: &ApprovalId, who: &str) -> bool
     });
     let run = ApprovalCommand::RunOfChange {
         change: template.clone(),
-        place: 0,
-        places_after: 0,
+        position: 0,
+        following_count: 0,
         request,
     };
     world.try_run(node("edge-1"), Command::Approvals(run)).is_ok()

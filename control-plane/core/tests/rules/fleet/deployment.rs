@@ -162,7 +162,8 @@ fn pod_cannot_join_the_control_plane_again_while_it_is_a_member() {
     let role = || WorkloadRole::ControlPlane { first: Some(id("pod-0")) };
     world.refused(ActorName::System, admit(role(), "pod-0", first, 10, &[1]));
     world.ok(ActorName::System, admit(role(), "pod-1", first, 10, &[1]));
-    let join = ClusterCommand::JoinNode { hash: first, address: "pod-1:7400".into(), above: 1 };
+    let join =
+        ClusterCommand::JoinNode { hash: first, address: "pod-1:7400".into(), highest_node_id: 1 };
     world.ok(ActorName::System, Command::Cluster(join));
     world.refused(ActorName::System, admit(role(), "pod-1", second, 11, &[1, 2]));
     world.refused(ActorName::System, admit(role(), "pod-1", second, 10, &[1]));

@@ -47,7 +47,9 @@ fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec
         PAGE_WIDTH,
         PAGE_HEIGHT,
     ));
-    pdf.document_info(INFO_REF).title(TextStr(&report.title)).producer(TextStr(&setup.made_by));
+    pdf.document_info(INFO_REF)
+        .title(TextStr(&report.title))
+        .producer(TextStr(&setup.writ_version));
     for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
         let name = Name(font.base_font_name().as_bytes());
         pdf.type1_font(Ref::new(at)).base_font(name).encoding_predefined(Name(b"WinAnsiEncoding"));

@@ -42,7 +42,8 @@ impl DmlAnalyzer<'_, '_> {
         else {
             return;
         };
-        let is_readable = self.walk.rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
+        let is_readable =
+            self.analyzer.rewriter.masks.is_none_or(|masks| !masks.is_for_limited_role());
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) = build_mask_row_insert_guard(
                 relation,
@@ -52,7 +53,7 @@ impl DmlAnalyzer<'_, '_> {
                 cells,
             )?;
             let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
-            self.walk.rewriter.is_changed = true;
+            self.analyzer.rewriter.is_changed = true;
             Some((at, expression))
         };
         if let Some(cells) = select_list_over_values(select) {

@@ -132,8 +132,9 @@ impl MaskedAssignment<'_> {
             }
             _ => return None,
         };
-        let (column, ordinary) = (self.column.name.clone(), self.could_mask_be_real_value());
-        Some(MaskWriteBack { column, parameter, mask, ordinary, omission: None })
+        let (column, is_ordinary_value) =
+            (self.column.name.clone(), self.could_mask_be_real_value());
+        Some(MaskWriteBack { column, parameter, mask, is_ordinary_value, omission: None })
     }
 }
 
@@ -230,7 +231,7 @@ impl DmlAnalyzer<'_, '_> {
         (relation, entry): (&Relation, &RangeEntry),
         masked: &BTreeMap<String, ColumnMask>,
     ) {
-        let Analyzer { resolver, rewriter, .. } = self.walk;
+        let Analyzer { resolver, rewriter, .. } = self.analyzer;
         rewriter.refuse_copied_masks(targets, relation, resolver);
         if masked.is_empty() {
             return;
@@ -240,8 +241,8 @@ impl DmlAnalyzer<'_, '_> {
         let values: Vec<Node> =
             backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
         let values: Vec<&Node> = values.iter().collect();
-        let extent = SetListExtent::from_set_list(self.walk, targets, relation);
-        let Analyzer { rewriter, .. } = self.walk;
+        let extent = SetListExtent::from_set_list(self.analyzer, targets, relation);
+        let Analyzer { rewriter, .. } = self.analyzer;
         let is_saved_row = extent == SetListExtent::WholeRow;
         let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (n, back) in backs.iter().enumerate() {
@@ -267,9 +268,10 @@ impl DmlAnalyzer<'_, '_> {
             }
             let value = values.get(n).filter(|_| is_readable);
             let written = value.and_then(|value| back.as_possible_write_back(value));
-            rewriter.write_backs.extend(
-                written.map(|it| MaskWriteBack { ordinary: it.ordinary && !is_saved_row, ..it }),
-            );
+            rewriter.write_backs.extend(written.map(|it| MaskWriteBack {
+                is_ordinary_value: it.is_ordinary_value && !is_saved_row,
+                ..it
+            }));
         }
         for (first, texts) in rows {
             rewriter.guard_multi_column_assignment(targets, first, &texts, &values);

@@ -116,8 +116,8 @@ pub(crate) fn omit_mask_assignments(
     let count = candidates.iter().filter(|it| it.is_unchanged && !it.is_coalesce_update()).count();
     let mut parameters = Vec::new();
     for Candidate { index, column, mut write_back, is_unchanged } in candidates {
-        if is_unchanged && (!write_back.ordinary || count > 1 || is_whole_row) {
-            write_back.ordinary = false;
+        if is_unchanged && (!write_back.is_ordinary_value || count > 1 || is_whole_row) {
+            write_back.is_ordinary_value = false;
             omitted.push(index);
             let mention = |number| format!("${number}::{}", strip_type_modifier(&column.type_name));
             parameters.extend(write_back.parameter.take().map(mention));
@@ -185,7 +185,7 @@ fn prepare_omission_candidate(
     let write_back = MaskWriteBack {
         column: column.name.clone(),
         parameter,
-        ordinary: text.as_deref().is_none_or(mask_expressions::could_be_real_value),
+        is_ordinary_value: text.as_deref().is_none_or(mask_expressions::could_be_real_value),
         mask: text,
         omission: Some(OmissionRule {
             is_text: mask_expressions::is_text(&column.type_name),

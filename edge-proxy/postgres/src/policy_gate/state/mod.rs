@@ -125,8 +125,8 @@ impl DatabaseState {
             passwords: _,
             mock_salts: _,
             nodes: _,
-            departed: _,
-            names_lakes: _,
+            departed_nodes: _,
+            lists_lakes: _,
         } = &**config;
         Arc::ptr_eq(&self.policies, policies)
             && Arc::ptr_eq(&self.catalog, catalog)

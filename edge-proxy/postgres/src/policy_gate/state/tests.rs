@@ -44,7 +44,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
         values_tested: 1,
         mask_write_backs: Box::default(),
         stop_request: None,
-        ascii: crate::gate::LazyAsciiSql::default(),
+        ascii_sql: crate::gate::LazyAsciiSql::default(),
         common: StatementDecision {
             text: text.as_bytes().into(),
             facts: Arc::new(facts),
@@ -58,7 +58,7 @@ fn decision(text: &str) -> Arc<PostgresDecision> {
             sqlstate: REFUSED,
             profile: (&profile).into(),
             inputs: None,
-            touched: Arc::from([]),
+            touched_columns: Arc::from([]),
             redact_binds: false,
             may_sync_at_commit: false,
         },

@@ -137,7 +137,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         {
             return LimitCheck::Kept;
         }
-        if decision.facts.rows.copies == ValueRetention::KeptBehindEnd {
+        if decision.facts.rows.retention == ValueRetention::KeptBehindEnd {
             return LimitCheck::Refused(gate.refuse(
                 sqlstate::REFUSED,
                 "the query string ends a transaction and then stores data that it reads",

@@ -32,7 +32,7 @@ pub(in crate::session) struct ChangePosition {
     /// The index of the next statement to run.
     pub(in crate::session) next: usize,
     /// The definitions produced by the statements that have run.
-    produced: DependencyDigests,
+    created: DependencyDigests,
     /// True if a statement may have changed the columns or keys of a table that it does not name, as DROP INDEX does.
     may_have_altered: bool,
 }
@@ -61,7 +61,7 @@ impl ChangeProgress {
 
     fn expected_definition(&self, thing: &HalfDigest) -> Option<&HalfDigest> {
         self.current
-            .produced
+            .created
             .definitions
             .get(thing)
             .or_else(|| self.change.dependencies.definitions.get(thing))
@@ -100,14 +100,14 @@ impl ChangeProgress {
                 // approval was requested.
                 let creates = ran.kinds.contains(&StatementKind::Create);
                 let is_defined = defined.contains(name) && !now.replaced.contains(name);
-                let is_renamed = was_held && ran.defined.moves.iter().any(|it| it.name == *name);
+                let is_renamed = was_held && ran.ddl.moves.iter().any(|it| it.name == *name);
                 is_renamed
                     || is_defined
                         && (!committed || creates || self.expected_definition(thing).is_none())
             }
             Some((DependencyAspect::Code, name)) => {
                 let is_target =
-                    ran.writes.iter().any(|it| it.name == *name) || !ran.defined.code.is_empty();
+                    ran.writes.iter().any(|it| it.name == *name) || !ran.ddl.code.is_empty();
                 (was_held && is_target) || (defined.contains(name) && (was_held || !committed))
             }
             Some((DependencyAspect::Lookup, _)) | None => false,
@@ -120,9 +120,9 @@ impl ChangeProgress {
             })
             .map(|(thing, definition)| (*thing, *definition))
             .collect();
-        self.current.produced.definitions.extend(left);
+        self.current.created.definitions.extend(left);
         let alters_other = ran.kinds.contains(&StatementKind::Alter)
-            && ran.defined.kinds.iter().any(|kind| kind != "table");
+            && ran.ddl.kinds.iter().any(|kind| kind != "table");
         self.current.may_have_altered |= ran.kinds.contains(&StatementKind::Drop) || alters_other;
     }
 

@@ -88,15 +88,8 @@ pub(crate) fn evaluate_proposed_change(
         let what = "nothing in the change needs an approval".to_owned();
         return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
     };
-    build_change_submission(
-        gate,
-        file,
-        (statements, held),
-        &decisions,
-        terms,
-        rules,
-        needs_main_login,
-    )
+    held.extend(needs_main_login.then(runs_on_main_login_marker));
+    build_change_submission(gate, file, (statements, held), &decisions, terms, rules)
 }
 
 /// Returns the reason and a hint if a statement cannot be pre-approved.
@@ -112,7 +105,7 @@ fn why_not_pre_approvable(
         .kinds
         .iter()
         .all(|kind| matches!(kind, StatementKind::Alter | StatementKind::AlterNew));
-    let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
+    let defines = (facts.writes.is_empty() || alters) && facts.rows.retention == ValueRetention::No;
     if changes && !defines && gate.reads_masked(facts) {
         return Some((
             "reads columns that are masked for you, and would change data based on the masked values",
@@ -125,7 +118,7 @@ fn why_not_pre_approvable(
             "write out the SQL instead",
         ));
     }
-    if facts.parameters > 0 && facts.defined.code.is_empty() {
+    if facts.parameters > 0 && facts.ddl.code.is_empty() {
         return Some((
             "has parameters, whose values approvers cannot see",
             "replace them with literal values",
@@ -162,19 +155,16 @@ fn build_change_submission(
     decisions: &[Arc<PostgresDecision>],
     terms: HoldTerms,
     rules: Vec<String>,
-    needs_main_login: bool,
 ) -> Result<ChangeSubmission, DiagnosticMessage> {
     let all: Vec<&PostgresDecision> = decisions.iter().map(|decision| &**decision).collect();
-    let mut footing = gate.dependency_digests(&all, CatalogView::Everywhere);
-    footing
-        .definitions
-        .extend(held.into_iter().chain(needs_main_login.then(runs_on_main_login_marker)));
-    let footing = footing.to_digest_list();
-    if statements.len() > STATEMENTS_MAX || footing.0.len() > DEPENDENCIES_MAX {
+    let mut dependencies = gate.dependency_digests(&all, CatalogView::Everywhere);
+    dependencies.definitions.extend(held);
+    let dependencies = dependencies.to_digest_list();
+    if statements.len() > STATEMENTS_MAX || dependencies.0.len() > DEPENDENCIES_MAX {
         let what = format!(
             "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {DEPENDENCIES_MAX}",
             statements.len(),
-            footing.0.len()
+            dependencies.0.len()
         );
         return Err(DiagnosticMessage::error(
             sqlstate::TOO_LARGE,
@@ -189,22 +179,22 @@ fn build_change_submission(
     let kinds: BTreeSet<_> =
         all.iter().flat_map(|r| &r.facts.kinds).map(|kind| kind.as_str()).collect();
     let rules: BTreeSet<_> = rules.into_iter().collect();
-    let mut touched: Vec<TouchedColumn> = Vec::new();
-    for column in all.iter().flat_map(|r| r.touched.iter()) {
-        if !touched.contains(column) {
-            touched.push(column.clone());
+    let mut columns: Vec<TouchedColumn> = Vec::new();
+    for column in all.iter().flat_map(|r| r.touched_columns.iter()) {
+        if !columns.contains(column) {
+            columns.push(column.clone());
         }
     }
     Ok(ChangeSubmission {
         purpose: ApprovalPurpose::Ahead(Box::new(PreApproval {
             statements: DigestList(statements),
-            footing,
+            dependencies,
         })),
         impact: gate.impact(&all),
         terms,
         rules: rules.into_iter().collect(),
         kinds: kinds.into_iter().collect(),
-        touched,
+        columns,
         objects: all.iter().flat_map(|r| r.facts.changed_objects()).collect(),
         approver_view: shown,
     })

@@ -44,7 +44,7 @@ pub(crate) fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
     // relations.
     let on_others = facts.kinds.contains(&K::Create)
         && !facts.kinds.contains(&K::Select)
-        && !(facts.reads.is_empty() && facts.defined.kinds.iter().all(|kind| kind == "table"));
+        && !(facts.reads.is_empty() && facts.ddl.kinds.iter().all(|kind| kind == "table"));
     let advises = |name: &String| name.starts_with("pg_catalog.pg_advisory");
     let is_temporary = |name: &str| name.starts_with("pg_temp");
     let of_its_own =

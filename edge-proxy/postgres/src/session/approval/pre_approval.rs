@@ -182,7 +182,7 @@ impl ChangeTracker {
         replies: &ReplyTracker,
         (whole, cannot_wait): (Option<Vec<Arc<PostgresDecision>>>, bool),
     ) -> ApprovalPurpose {
-        let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
+        let begun = replies.transaction == TransactionStatus::Open || replies.awaits_sync;
         // A deployment ends when its tool fails, so it could not run the transaction again.
         if gate.deployment().is_some() || (!cannot_wait && (!begun || !self.may_hold_locks)) {
             return ApprovalPurpose::Waits;
@@ -213,16 +213,16 @@ impl ChangeTracker {
         held.extend(on_main.then(runs_on_main_login_marker));
         held.extend(self.settings.digest().as_ref().map(unordered_statement_marker));
         decisions.push(decision);
-        let mut footing = gate.dependency_digests(&decisions, CatalogView::Everywhere);
-        footing.definitions.extend(held);
-        let footing = footing.to_digest_list();
-        if statements.len() > STATEMENTS_MAX || footing.0.len() > DEPENDENCIES_MAX {
+        let mut dependencies = gate.dependency_digests(&decisions, CatalogView::Everywhere);
+        dependencies.definitions.extend(held);
+        let dependencies = dependencies.to_digest_list();
+        if statements.len() > STATEMENTS_MAX || dependencies.0.len() > DEPENDENCIES_MAX {
             return ApprovalPurpose::Waits;
         }
         shown.statement.insert_str(self.settings.approver_preamble().len(), &before);
         ApprovalPurpose::Ahead(Box::new(PreApproval {
             statements: DigestList(statements),
-            footing,
+            dependencies,
         }))
     }
 
@@ -286,10 +286,14 @@ impl ChangeTracker {
     ) -> Option<ApprovalPurpose> {
         self.granted = self.find_pre_approved_position(decision, bind, gate);
         if let Some((change, places)) = &self.granted
-            && let Ok(place) = u32::try_from(places.start)
+            && let Ok(position) = u32::try_from(places.start)
         {
-            let places_after = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
-            return Some(ApprovalPurpose::Approved { change: change.clone(), place, places_after });
+            let following_count = u32::try_from(places.len().saturating_sub(1)).unwrap_or(u32::MAX);
+            return Some(ApprovalPurpose::Approved {
+                change: change.clone(),
+                position,
+                following_count,
+            });
         }
         template::find_matching_template(self, decision, bind, gate, enforcer)
             .map(ApprovalPurpose::Template)

@@ -113,11 +113,11 @@ pub(crate) fn evaluate_proposed_template(
     writ_sql::check_template(&sql, template.parameters.len()).map_err(invalid)?;
     gate.bind_template(&sql, &mut template);
     let statements = DigestList(vec![crate::pre_approval::statement_digest(&sql, &[], &[])]);
-    let ahead = Box::new(PreApproval { statements, footing: DigestList::default() });
+    let ahead = Box::new(PreApproval { statements, dependencies: DigestList::default() });
     Ok(ChangeSubmission {
         purpose: ApprovalPurpose::Proposal(ahead, Box::new(template)),
         kinds: decision.facts.kinds.iter().map(|kind| kind.as_str()).collect(),
-        touched: decision.touched.to_vec(),
+        columns: decision.touched_columns.to_vec(),
         objects: decision.facts.changed_objects().collect(),
         impact: gate.impact(&[&decision]),
         terms,

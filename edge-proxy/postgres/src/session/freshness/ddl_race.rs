@@ -482,7 +482,9 @@ fn is_decision_unchanged(
         let now = gate.decide_with_names(before, &names, cx.now);
         match now.policy.verdict {
             // Rules may depend on the time, so a denial alone does not prove a race.
-            Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
+            Verdict::Deny(_) => {
+                now.facts == before.facts && now.touched_columns == before.touched_columns
+            }
             Verdict::Allow | Verdict::Hold(_) => {
                 now.sql_to_send() == before.sql_to_send() && now.screening == before.screening
             }
@@ -546,7 +548,7 @@ pub(in crate::session) fn is_approved_ddl_under_locks(decision: &PostgresDecisio
 /// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.
 fn is_pure_ddl(facts: &StatementFacts) -> bool {
     use StatementKind::{Alter, AlterNew, Create, Drop};
-    facts.rows.copies == ValueRetention::No
+    facts.rows.retention == ValueRetention::No
         && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | AlterNew | Drop))
 }
 

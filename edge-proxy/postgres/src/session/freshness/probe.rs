@@ -58,7 +58,7 @@ pub(crate) struct Probe {
     statements: &'static [&'static str],
     /// One row from each statement that returns one.
     rows: Vec<Vec<u8>>,
-    answered: usize,
+    answer_count: usize,
     /// True if the probe must be retried after a cancel request, the client's `statement_timeout`
     /// or a conflict.
     needs_retry: bool,
@@ -71,7 +71,7 @@ impl Probe {
             kind: ProbeKind::Lock,
             statements: &[],
             rows: vec![],
-            answered: 0,
+            answer_count: 0,
             needs_retry: false,
         }
     }
@@ -103,7 +103,7 @@ impl Probe {
     }
 
     pub(crate) fn count_completed_statement(&mut self) {
-        self.answered += 1;
+        self.answer_count += 1;
     }
 
     pub(crate) fn counts_rows(&self) -> bool {
@@ -118,7 +118,7 @@ impl Probe {
     fn has_savepoint(&self) -> bool {
         self.kind != ProbeKind::Undo
             && self.statements.contains(&CREATE_SAVEPOINT_SQL)
-            && self.answered > 0
+            && self.answer_count > 0
     }
 }
 
@@ -220,7 +220,7 @@ pub(in crate::session) fn start_data_loss_probe(
     enforcer: &PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) {
-    let in_series = replies.series_open || freshness.holds_locks_in_implicit_tx(replies, enforcer);
+    let in_series = replies.awaits_sync || freshness.holds_locks_in_implicit_tx(replies, enforcer);
     send_probe(freshness, &[query], in_series, replies, cx);
     freshness.probe = Some(Probe { kind: ProbeKind::Data, ..Probe::for_locks() });
 }
@@ -321,7 +321,7 @@ impl<G: Gate> StatementDecider<'_, G> {
         if freshness.stale.names {
             freshness.start_probe(ProbeKind::Names, &mut protocol.replies, enforcer, cx);
         } else if protocol.replies.transaction == TransactionStatus::Open
-            || protocol.replies.series_open
+            || protocol.replies.awaits_sync
         {
             freshness.start_probe(ProbeKind::Catalog, &mut protocol.replies, enforcer, cx);
         } else {
@@ -349,7 +349,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             return;
         }
         let undone = |probe: &Probe| {
-            probe.kind == ProbeKind::Undo && probe.answered == probe.statements.len()
+            probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len()
         };
         if probe.as_ref().is_some_and(undone) {
             return;
@@ -357,7 +357,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         freshness.probes_cancelled = 0;
         let complete = |probe: &Probe| {
             let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
-            probe.answered == probe.statements.len() && probe.rows.len() == rows
+            probe.answer_count == probe.statements.len() && probe.rows.len() == rows
         };
         let answer = probe.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
             (kind.result_row_index() < rows.len())
@@ -401,14 +401,14 @@ impl FreshnessTracker {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        let in_series = replies.series_open || self.holds_locks_in_implicit_tx(replies, enforcer);
+        let in_series = replies.awaits_sync || self.holds_locks_in_implicit_tx(replies, enforcer);
         // In the middle of a series, the transaction block may already have ended. An implicit
         // transaction lasts only until Sync.
         let statements =
             kind.statements(replies.transaction == TransactionStatus::Open && !in_series);
         send_probe(self, statements, in_series, replies, cx);
         self.probe =
-            Some(Probe { kind, statements, rows: vec![], answered: 0, needs_retry: false });
+            Some(Probe { kind, statements, rows: vec![], answer_count: 0, needs_retry: false });
     }
 
     /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
@@ -486,7 +486,7 @@ fn can_skip_probe(
     replies: &ReplyTracker,
     cx: &StepContext<'_>,
 ) -> bool {
-    let begun = replies.transaction == TransactionStatus::Open || replies.series_open;
+    let begun = replies.transaction == TransactionStatus::Open || replies.awaits_sync;
     // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
     if !begun || text.len() > SKIP_PROBE_SQL_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii()
     {

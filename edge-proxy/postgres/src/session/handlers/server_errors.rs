@@ -178,7 +178,7 @@ impl ProtocolState {
             .iter()
             .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
             .unwrap_or(self.replies.pending.len());
-        self.replies.block.is_open_in_series = false;
+        self.replies.block.is_open_until_sync = false;
         self.replies.skipping_to_sync = end == self.replies.pending.len();
         // A reading of row counts is skipped with its statement.
         freshness.probe.take_if(|probe| probe.counts_rows());

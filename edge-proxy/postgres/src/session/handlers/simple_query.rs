@@ -203,7 +203,7 @@ impl ReplyTracker {
         if let Some(why) = why_limits_unenforceable(facts, &decision.policy.limits) {
             return Some(why);
         }
-        if self.series_open && self.needs_implicit_tx(facts) {
+        if self.awaits_sync && self.needs_implicit_tx(facts) {
             return Some((
                 "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",

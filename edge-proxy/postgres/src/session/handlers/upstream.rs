@@ -112,7 +112,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
                 continue;
             }
             if screen.is_none() && freshness.is_streamed_message(header.tag) {
-                usage.rows_seen += u64::from(usage.counting);
+                usage.rows_seen += u64::from(usage.is_counting);
                 protocol.frames.upstream_forward = header.total_len;
                 continue;
             }
@@ -529,7 +529,7 @@ impl ReplyTracker {
             // The answer to a function call is a row of one value.
             (b'V', Some(PendingReply::Query(run))) => {
                 run.rows += 1;
-                usage.rows_seen += u64::from(usage.counting);
+                usage.rows_seen += u64::from(usage.is_counting);
                 false
             }
             _ => false,

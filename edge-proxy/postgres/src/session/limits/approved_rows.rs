@@ -132,7 +132,7 @@ pub(crate) fn on_row_counts<G: Gate>(
     let Some(meter) = &mut session.enforcer.usage.meter else { return };
     let Some(check) = meter.check.as_mut().filter(|it| it.is_pending()) else { return };
     let Some(completion) = meter.engine.completion.take() else {
-        check.before = counts;
+        check.counts_before = counts;
         return;
     };
     let body = frame::body(&completion);

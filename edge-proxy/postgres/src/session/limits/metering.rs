@@ -49,7 +49,7 @@ pub(crate) enum FrameAction {
 
 /// Returns true if a statement may create a table from a query. Its command tag is then `SELECT`.
 fn may_create_table_as(facts: &StatementFacts) -> bool {
-    facts.kinds.contains(&StatementKind::Create) && facts.rows.copies != ValueRetention::No
+    facts.kinds.contains(&StatementKind::Create) && facts.rows.retention != ValueRetention::No
 }
 
 /// Returns true if a query makes changes and returns rows, and leaves its transaction to the server. Rows that lose a
@@ -58,7 +58,7 @@ fn may_create_table_as(facts: &StatementFacts) -> bool {
 fn writes_and_returns_rows(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let has = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
-    (facts.rows.returns || (facts.statements > 1 && has(&[K::Select, K::CopyOut])))
+    (facts.rows.has_returning || (facts.statements > 1 && has(&[K::Select, K::CopyOut])))
         && facts.may_write()
         && !has(&[K::Transaction, K::Do])
 }
@@ -67,7 +67,7 @@ impl<G: Gate> Session<G> {
     /// Reports that the request for [`Effect::CancelUpstream`] has completed. Call
     /// [`Session::on_client_bytes`] afterwards.
     pub fn on_cancel_sent(&mut self) {
-        self.enforcer.usage.cancelling = false;
+        self.enforcer.usage.is_cancelling = false;
     }
 }
 
@@ -98,7 +98,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
             return FrameAction::Pass;
         }
         if header.tag == b'N' {
-            enforcer.usage.rows_seen += u64::from(enforcer.usage.counting);
+            enforcer.usage.rows_seen += u64::from(enforcer.usage.is_counting);
         }
         match meter.on_row(header.total_len as u64) {
             None => FrameAction::Pass,
@@ -140,8 +140,8 @@ impl<G: Gate> ReplyHandler<'_, G> {
             if let Some(mut excess) =
                 meter.on_rows_changed(facts, rows, is_suspended, gate.budgets(), cx.now)
             {
-                if let CutoffReason::Affected { asks_next, .. } = &mut excess {
-                    *asks_next =
+                if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
+                    *holds_retry =
                         gate.note_rolled_back(&run.decision.text, meter.rows_changed(), cx.now);
                 }
                 protocol.replies.fail_over_limit(
@@ -200,7 +200,7 @@ impl ReplyTracker {
         gate: &impl Gate,
         freshness: &FreshnessTracker,
     ) -> bool {
-        (facts.rows.copies != ValueRetention::No
+        (facts.rows.retention != ValueRetention::No
             || freshness.stale.catalog_in_transaction
             || (writes_and_returns_rows(facts) && self.transaction == TransactionStatus::Idle))
             && is_exposed_to_ddl_race(gate, facts)
@@ -216,7 +216,7 @@ impl ReplyTracker {
         cx: &mut StepContext<'_>,
     ) {
         self.fail_over_limit(excess, guesses, changes, usage);
-        usage.cancelling = true;
+        usage.is_cancelling = true;
         cx.out.effects.push(Effect::CancelUpstream);
     }
 
@@ -297,7 +297,7 @@ impl ReplyTracker {
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
         self.transaction == TransactionStatus::Idle
             && (changes_rows(facts)
-                || facts.rows.copies == ValueRetention::Kept
+                || facts.rows.retention == ValueRetention::Kept
                 || writes_and_returns_rows(facts))
             && !facts.cursors.iter().any(ends)
             && !is_multi_statement_ending_tx(facts)

@@ -162,7 +162,7 @@ fn route_from_writer_role<G: Gate>(
             // A plain read may be in an approved file by coincidence, so it does not start a move.
             let may_start_change = || {
                 let is_open = session.protocol.replies.transaction == TransactionStatus::Open
-                    || session.protocol.replies.series_open;
+                    || session.protocol.replies.awaits_sync;
                 (is_ordered_in_change(facts) || (is_open && !leaves_nothing_to_commit(facts)))
                     && !session.gate.pre_approved_changes().is_empty()
             };

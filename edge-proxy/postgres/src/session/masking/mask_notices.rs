@@ -80,7 +80,7 @@ impl MaskingState {
             .iter()
             .filter(|back| values.is_assigned_value_a_mask(back))
             .collect();
-        let left = back.iter().filter(|column| !column.ordinary || back.len() > 1);
+        let left = back.iter().filter(|column| !column.is_ordinary_value || back.len() > 1);
         let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
         if left.is_empty() {
             return;
@@ -155,7 +155,8 @@ fn warn_masks_stored(
     } else {
         return;
     };
-    let read = decision.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
+    let read =
+        decision.touched_columns.iter().filter(|column| !column.tag.is_empty() && !column.written);
     // `excluded.column` counts as a read, but it is the client's own value.
     if decision.facts.rows.upserts && read.clone().next().is_none() {
         return;

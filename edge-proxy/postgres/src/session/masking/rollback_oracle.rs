@@ -58,12 +58,13 @@ impl UncommittedGuesses {
         let bits = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
         let enough = if looks {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
-            bits.left > self.pending_bits.into()
+            bits.remaining > self.pending_bits.into()
         } else {
             // A rollback inside a query string is known only after the whole string has run.
             let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd);
             let least = count_upsert_guesses(decision).max(1);
-            bits.left >= if ends { u64::from(decision.facts.statements).max(least) } else { least }
+            bits.remaining
+                >= if ends { u64::from(decision.facts.statements).max(least) } else { least }
         };
         if enough {
             return None;
@@ -245,7 +246,7 @@ pub(crate) fn must_wait_for_leak_budget(
         && gate
             .budgets()
             .bits_left(&decision.policy.limits, cx.now)
-            .is_some_and(|b| ahead >= b.left)
+            .is_some_and(|b| ahead >= b.remaining)
 }
 
 fn count_guesses_in_flight(replies: &ReplyTracker) -> u64 {

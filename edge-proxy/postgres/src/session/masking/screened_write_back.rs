@@ -57,7 +57,7 @@ fn writes_back_redacted_text(
         let value = parameter.unwrap_or(given.token.as_bytes());
         // A column's mask can look the same. The rewrite keeps that column's value.
         let may_be_mask = || {
-            decision.touched.iter().any(|it| it.written && !it.tag.is_empty())
+            decision.touched_columns.iter().any(|it| it.written && !it.tag.is_empty())
                 && !(value.iter().any(|it| b" {".contains(it))
                     && value.iter().any(u8::is_ascii_alphabetic))
         };

@@ -168,7 +168,7 @@ impl ScreeningState {
             }
             _ => {}
         }
-        usage.rows_seen += u64::from(usage.counting);
+        usage.rows_seen += u64::from(usage.is_counting);
         let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
         let Some(detect) = gate.detector() else { return };
         let hidden = match tag {

@@ -22,15 +22,15 @@ use crate::wire::write::{self, DiagnosticFrame};
 impl ConnectionLease {
     /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
     pub(crate) fn abort_wait(&mut self, code: SqlState) {
-        if let Self::None { asked: true, instead } = self {
-            *instead = Some(code);
+        if let Self::None { is_requested: true, abort_code } = self {
+            *abort_code = Some(code);
         }
     }
 
     /// Clears the request for a connection. Returns true if there was one.
     fn clear_connection_request(&mut self) -> bool {
         match self {
-            Self::None { asked, .. } => std::mem::take(asked),
+            Self::None { is_requested, .. } => std::mem::take(is_requested),
             Self::Own | Self::Shared { .. } | Self::Changing => false,
         }
     }
@@ -39,8 +39,8 @@ impl ConnectionLease {
     pub(crate) fn cancel_wait_for_connection(&mut self, enforcer: &PostgresEnforcer) -> bool {
         let held = enforcer.admission.held().is_some();
         match self {
-            ConnectionLease::None { asked, instead } if *asked || held => {
-                *instead = Some(sqlstate::CANCELLED);
+            ConnectionLease::None { is_requested, abort_code } if *is_requested || held => {
+                *abort_code = Some(sqlstate::CANCELLED);
                 true
             }
             _ => false,
@@ -60,7 +60,10 @@ impl<G: Gate> Session<G> {
     /// Records the statement that was waiting for a connection when the session ended. `input` is
     /// the client's unprocessed input.
     pub fn record_abandoned_wait(&mut self, input: &[u8], cx: &mut StepContext<'_>) {
-        let ConnectionLease::None { asked: true, instead: Some(code) } = self.lease else { return };
+        let ConnectionLease::None { is_requested: true, abort_code: Some(code) } = self.lease
+        else {
+            return;
+        };
         let _ = self.lease.clear_connection_request();
         if self.end_reason.is_none() {
             return;
@@ -142,8 +145,8 @@ impl<G: Gate> RequestHandler<'_, G> {
             send_ready_for_query(&mut enforcer.usage, cx);
             return true;
         }
-        let ConnectionLease::None { instead, .. } = lease else { return false };
-        let Some(code) = instead.take() else { return false };
+        let ConnectionLease::None { abort_code, .. } = lease else { return false };
+        let Some(code) = abort_code.take() else { return false };
         if lease.clear_connection_request() {
             cx.out.effects.push(Effect::StopAcquiring);
         }

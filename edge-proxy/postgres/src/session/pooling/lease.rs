@@ -104,9 +104,9 @@ impl BackendStatements {
 pub(crate) enum ConnectionLease {
     /// A dedicated connection for the whole session.
     Own,
-    /// No connection. `asked` is true while the session waits for one. `instead` is the error for a
+    /// No connection. `is_requested` is true while the session waits for one. `abort_code` is the error for a
     /// waiting message whose wait was cancelled.
-    None { asked: bool, instead: Option<SqlState> },
+    None { is_requested: bool, abort_code: Option<SqlState> },
     /// A pooled connection.
     Shared { backend: BackendStatements, pin: Option<&'static str> },
     /// The session is moving to a connection of another login. The client's messages wait.
@@ -115,7 +115,7 @@ pub(crate) enum ConnectionLease {
 
 impl ConnectionLease {
     /// No connection is held or requested.
-    const NOTHING: Self = Self::None { asked: false, instead: None };
+    const NOTHING: Self = Self::None { is_requested: false, abort_code: None };
 
     /// Returns a lease for a connection that no other session uses, but that may lack the session's statements.
     pub(crate) fn unshared(backend: BackendStatements) -> Self {
@@ -158,17 +158,17 @@ impl ConnectionLease {
         // A statement waiting for votes needs no connection. Otherwise held statements could
         // exhaust the pool.
         let votes = enforcer.admission.waits_for_votes();
-        let ConnectionLease::None { asked, instead } = self else {
+        let ConnectionLease::None { is_requested, abort_code } = self else {
             return matches!(*self, ConnectionLease::Changing);
         };
-        if replies.skipping_to_sync || instead.is_some() {
+        if replies.skipping_to_sync || abort_code.is_some() {
             // The message is answered without a connection.
             return true;
         }
         if votes {
             return false;
         }
-        if !std::mem::replace(asked, true) {
+        if !std::mem::replace(is_requested, true) {
             cx.out.effects.push(Effect::Acquire);
         }
         true

@@ -55,7 +55,7 @@ impl ProtocolState {
     /// Returns true if the server is certain to read UTF-8, because nothing in flight could change
     /// its encoding.
     pub(crate) fn server_reads_utf8(&self) -> bool {
-        self.charset.is_utf8() && self.replies.pending.is_empty() && !self.replies.series_open
+        self.charset.is_utf8() && self.replies.pending.is_empty() && !self.replies.awaits_sync
     }
 
     /// Refuses a statement if it has no form that the server is certain to read as it was decided.

@@ -35,7 +35,7 @@ pub(crate) struct ReplyTracker {
     /// The server ignores everything until Sync.
     pub(crate) skipping_to_sync: bool,
     /// Extended messages were forwarded since the last Sync.
-    pub(crate) series_open: bool,
+    pub(crate) awaits_sync: bool,
     pub(crate) series: SeriesProgress,
     /// Nothing was forwarded since the last Flush or Sync.
     pub(crate) flushed: bool,
@@ -49,7 +49,7 @@ impl Default for ReplyTracker {
             transaction: TransactionStatus::Idle,
             block: BlockChanges::default(),
             skipping_to_sync: false,
-            series_open: false,
+            awaits_sync: false,
             series: SeriesProgress::default(),
             flushed: true,
             copy_in: CopyInState::No,
@@ -61,7 +61,7 @@ impl ReplyTracker {
     /// Returns true if no reply is pending, and no transaction or series is open.
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.transaction == TransactionStatus::Idle && !self.series_open
+        self.pending.is_empty() && self.transaction == TransactionStatus::Idle && !self.awaits_sync
     }
 
     /// Returns true if the server would ignore a message of this type, because its series has failed
@@ -98,15 +98,15 @@ impl ReplyTracker {
     /// Records that an extended-query message was forwarded.
     #[inline]
     pub(crate) fn mark_series_open(&mut self) {
-        self.series_open = true;
+        self.awaits_sync = true;
         self.flushed = false;
     }
 
     /// Records that a Sync or a Query was sent.
     #[inline]
     pub(crate) fn end_series(&mut self) {
-        (self.series_open, self.flushed) = (false, true);
-        self.block.is_open_in_series = false;
+        (self.awaits_sync, self.flushed) = (false, true);
+        self.block.is_open_until_sync = false;
     }
 
     /// Records a forwarded Query or FunctionCall, which ends the current series. Later messages
@@ -181,7 +181,7 @@ impl ReplyTracker {
     pub(crate) fn drop_syncs_ignored_by_copy(&mut self) {
         let before = self.pending.len();
         self.pending.retain(|pending| !matches!(pending, PendingReply::Sync));
-        self.series_open |= before != self.pending.len();
+        self.awaits_sync |= before != self.pending.len();
     }
 }
 

@@ -13,7 +13,7 @@ use super::replies::{ReplyTracker, TransactionStatus};
 pub(crate) struct BlockChanges {
     may_have_ended: bool,
     /// The last of it opens a block or fails. A failure skips the rest of the series, so this holds only until Sync.
-    pub(crate) is_open_in_series: bool,
+    pub(crate) is_open_until_sync: bool,
 }
 
 /// Returns true if the query may commit or roll back.
@@ -33,10 +33,10 @@ pub(crate) fn may_commit_transaction_block(facts: &StatementFacts) -> bool {
 impl BlockChanges {
     pub(crate) fn note_statement_forwarded(&mut self, facts: &StatementFacts) {
         if may_end_transaction_block(facts) {
-            *self = Self { may_have_ended: true, is_open_in_series: false };
+            *self = Self { may_have_ended: true, is_open_until_sync: false };
         } else if facts.kinds.iter().eq([&StatementKind::Transaction]) {
             // This is BEGIN, SAVEPOINT or RELEASE. The last two fail outside a block.
-            self.is_open_in_series = true;
+            self.is_open_until_sync = true;
         }
     }
 }
@@ -45,7 +45,7 @@ impl ReplyTracker {
     /// Returns true if a statement that is forwarded now either runs inside a block or does not run.
     pub(crate) fn is_inside_transaction_block(&self) -> bool {
         (self.transaction != TransactionStatus::Idle && !self.block.may_have_ended)
-            || self.block.is_open_in_series
+            || self.block.is_open_until_sync
     }
 
     /// Stores the status from a ReadyForQuery, whose request is no longer pending.

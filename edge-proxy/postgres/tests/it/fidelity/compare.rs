@@ -12,9 +12,9 @@ use super::seen::{Seen, may_be_below_system_view};
 #[derive(Debug, Default)]
 pub(crate) struct Difference {
     /// Reads and writes that the server reports and the facts omit.
-    pub(crate) under: Vec<String>,
+    pub(crate) missing: Vec<String>,
     /// Reads and writes that the facts list and the server does not report.
-    pub(crate) over: Vec<String>,
+    pub(crate) extra: Vec<String>,
 }
 
 type Columns = BTreeMap<u32, BTreeSet<String>>;
@@ -52,18 +52,18 @@ pub(crate) fn compare(
         }
     }
     let mut difference = Difference::default();
-    report_missing("reads", &reads, &facts.reads, catalog, &mut difference.under);
-    report_missing("writes", &writes, &facts.writes, catalog, &mut difference.under);
+    report_missing("reads", &reads, &facts.reads, catalog, &mut difference.missing);
+    report_missing("writes", &writes, &facts.writes, catalog, &mut difference.missing);
     for (oid, columns) in optional {
         reads.entry(oid).or_default().extend(columns);
     }
-    report_surplus("reads", &reads, &facts.reads, catalog, &mut difference.over);
+    report_surplus("reads", &reads, &facts.reads, catalog, &mut difference.extra);
     // What a utility statement changes is in no tree.
     let utility = [Kind::CopyIn, Kind::CopyServerFile, Kind::Maintenance, Kind::Truncate];
     if facts.kinds.iter().any(|k| utility.contains(k)) {
         return difference;
     }
-    report_surplus("writes", &writes, &facts.writes, catalog, &mut difference.over);
+    report_surplus("writes", &writes, &facts.writes, catalog, &mut difference.extra);
     difference
 }
 

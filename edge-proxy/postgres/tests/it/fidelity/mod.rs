@@ -78,7 +78,7 @@ fn facts_match_postgres_query_trees_for_every_statement_shape() {
     let tally = observer.tally();
     assert_eq!(tally.statements - before, lines.len() as u64);
     assert!(
-        tally.wrong.is_empty() && tally.over.is_empty() && tally.opaque == 0,
+        tally.wrong.is_empty() && tally.extra.is_empty() && tally.opaque == 0,
         "{}",
         tally.report()
     );

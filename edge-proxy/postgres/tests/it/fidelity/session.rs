@@ -44,7 +44,7 @@ const TRANSACTIONS: &str = "SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_cur
 pub(crate) struct Shared {
     pub(crate) tally: Mutex<Tally>,
     /// The built-in relations and functions, which no session changes.
-    of_server: OnceLock<Catalog>,
+    built_ins: OnceLock<Catalog>,
     /// The name of the regression file that is running.
     pub(crate) file: Mutex<String>,
 }
@@ -275,7 +275,7 @@ impl Session {
 
     /// Reads the catalog as this session's transaction sees it.
     fn read_catalog(&mut self) -> io::Result<Option<Catalog>> {
-        let whole = self.shared.of_server.get().is_none();
+        let whole = self.shared.built_ins.get().is_none();
         let mut query = CATALOG_QUERY.to_owned();
         if !whole {
             let user = |text: &str, oid: &str| format!("{text} AND {oid} >= 16384");
@@ -305,10 +305,10 @@ impl Session {
                 relations.cloned().collect(),
                 functions.cloned().collect(),
             );
-            let _ = self.shared.of_server.set(base);
+            let _ = self.shared.built_ins.set(base);
             return Ok(Some(taken));
         }
-        let Some(base) = self.shared.of_server.get() else { return Ok(Some(taken)) };
+        let Some(base) = self.shared.built_ins.get() else { return Ok(Some(taken)) };
         let mut relations = [base.relations(), taken.relations()].concat();
         relations.sort_by_key(|relation| relation.oid);
         Ok(Some(Catalog::new(
@@ -407,20 +407,20 @@ impl Session {
         let exact = compare(facts, &seen, catalog, false);
         let planned = compare(facts, &flat, catalog, true);
         let secured = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(|r| r.row_security);
-        let mut under = exact.under;
+        let mut under = exact.missing;
         if seen.is_empty() && !flat.keys().any(secured) {
             // A plan is all there is. It mixes in what row security reads.
-            under.extend(planned.under);
+            under.extend(planned.missing);
         }
         // What either has is not too much.
-        let over: Vec<_> = exact.over.into_iter().filter(|o| planned.over.contains(o)).collect();
+        let over: Vec<_> = exact.extra.into_iter().filter(|o| planned.extra.contains(o)).collect();
         // The relation that a rule is for is in none of its trees.
         let is_rule = log.tags.iter().any(|t| t == "CREATE RULE");
         if !under.is_empty() {
             tally.files.entry(file.clone()).or_default()[3] += 1;
             tally.wrong.push(format!("{file}: {under:?} | {text}"));
         } else if !over.is_empty() && !is_rule {
-            tally.over.push(format!("{file}: {over:?} | {text}"));
+            tally.extra.push(format!("{file}: {over:?} | {text}"));
         }
     }
 
@@ -458,7 +458,7 @@ impl Session {
         let judged = |tag: &String| judged.iter().any(|t| tag.starts_with(t));
         if !log.tags.iter().all(judged) {
             for cause in contexts {
-                tally.unseen.entry(cause).or_insert_with(|| (0, text.to_owned())).0 += 1;
+                tally.unlisted.entry(cause).or_insert_with(|| (0, text.to_owned())).0 += 1;
             }
         }
         (seen, flat, rows)

@@ -22,9 +22,9 @@ pub(crate) struct Tally {
     opaque_reasons: BTreeMap<&'static str, u64>,
     opaque_details: BTreeMap<String, (u64, String)>,
     pub(crate) wrong: Vec<String>,
-    pub(crate) over: Vec<String>,
+    pub(crate) extra: Vec<String>,
     /// A count and an example of nested statements that the facts do not list, by caller.
-    pub(crate) unseen: BTreeMap<String, (u64, String)>,
+    pub(crate) unlisted: BTreeMap<String, (u64, String)>,
     pub(crate) files: BTreeMap<String, [u64; 4]>,
 }
 
@@ -54,15 +54,15 @@ impl Tally {
             self.with_trees,
             self.opaque,
             percent(self.opaque),
-            self.over.len(),
-            percent(self.over.len() as u64),
+            self.extra.len(),
+            percent(self.extra.len() as u64),
             self.row_security,
             self.wrong.len(),
         );
         for (reason, count) in &self.opaque_reasons {
             let _ = writeln!(out, "  opaque {reason} {count}");
         }
-        for (cause, (count, text)) in &self.unseen {
+        for (cause, (count, text)) in &self.unlisted {
             let _ = writeln!(out, "  hidden {count} {cause} | {}", to_single_line(text));
         }
         out
@@ -84,7 +84,7 @@ impl Tally {
                 to_single_line(text)
             );
         }
-        for text in &self.over {
+        for text in &self.extra {
             let _ = writeln!(out, "over {}", to_single_line(text));
         }
         for text in &self.wrong {

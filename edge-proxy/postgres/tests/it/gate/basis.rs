@@ -195,14 +195,15 @@ fn lock_statements_cover_the_referenced_relations() {
 
 #[test]
 fn dependency_digests_change_only_with_the_referenced_objects() {
-    let footing = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
+    let digests_after = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
         let (gate, decision) = decide_after("user:dana", change);
         gate.dependency_digests(&[&decision], CatalogView::Everywhere)
     };
-    let before = footing(|_, _, _| {});
+    let before = digests_after(|_, _, _| {});
     assert!(!before.definitions.is_empty());
-    let found_out = footing(|_, _, config| classify_id_column(config, "orders", Some("pii.email")));
-    let beside = footing(|relations, _, _| {
+    let found_out =
+        digests_after(|_, _, config| classify_id_column(config, "orders", Some("pii.email")));
+    let beside = digests_after(|relations, _, _| {
         relations.push(table(20_009, "scratch", &[("id", "integer", 'N')]));
     });
     assert_eq!((&found_out, &beside), (&before, &before));
@@ -214,11 +215,11 @@ fn dependency_digests_change_only_with_the_referenced_objects() {
     };
     let others = [
         elsewhere,
-        footing(|relations, _, _| {
+        digests_after(|relations, _, _| {
             relations[2].definition = Some(" SELECT customers.id FROM public.customers;".into());
         }),
-        footing(|relations, _, _| relations[1].oid = 20_050),
-        footing(|_, behind, _| {
+        digests_after(|relations, _, _| relations[1].oid = 20_050),
+        digests_after(|_, behind, _| {
             behind.versions.functions.insert(20_100, "702".into());
         }),
     ];

@@ -66,7 +66,7 @@ fn rows_left(gate: &mut PolicyGate, table: &str) -> Option<(u64, BudgetWindow)> 
     gate.budgets()
         .remaining(&budgets, NOW)
         .rows
-        .map(|BudgetBalance { left, position }| (left, budgets[position].span))
+        .map(|BudgetBalance { remaining, position }| (remaining, budgets[position].span))
 }
 
 fn charge_rows(gate: &mut PolicyGate, table: &str, rows: u64) {

@@ -376,14 +376,14 @@ fn execute_inherits_the_charges_of_its_prepared_statement() {
         columns: vec![column],
         referenced: 0,
         referenced_columns: vec![],
-        acts: false,
-        along: 0,
+        has_action: false,
+        cascade_rows: 0,
     };
     let orders_of = RelationConstraint {
         referenced: 20_000,
         referenced_columns: vec![1],
-        acts: true,
-        along: 500,
+        has_action: true,
+        cascade_rows: 500,
         ..key(20_001, RelationConstraintKind::Foreign, 1)
     };
     let keys = vec![
@@ -404,7 +404,7 @@ fn execute_inherits_the_charges_of_its_prepared_statement() {
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
     let counts = |decision: &writ_edge_postgres::PostgresDecision| {
-        (decision.guesses_per_row, decision.values_tested, decision.facts.along)
+        (decision.guesses_per_row, decision.values_tested, decision.facts.cascade_rows)
     };
     for (text, expected) in [
         ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, 0)),

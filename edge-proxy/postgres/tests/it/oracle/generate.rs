@@ -66,7 +66,7 @@ struct Entry {
 #[derive(Clone, Default)]
 struct Scope {
     entries: Vec<Entry>,
-    with: Vec<Entry>,
+    ctes: Vec<Entry>,
     depth: usize,
 }
 
@@ -179,7 +179,7 @@ impl Generator {
         if scope.depth < DEPTH_MAX && self.below(6) == 0 {
             let (name, (query, columns)) = (self.name(), self.query(&scope, 2));
             sql = format!("WITH {name} AS {}({query}) ", self.pick(&["", "MATERIALIZED "]));
-            scope.with.push(Entry { name, columns });
+            scope.ctes.push(Entry { name, columns });
         }
         let mut from = Vec::new();
         for _ in 0..=self.below(5) / 3 {
@@ -209,8 +209,8 @@ impl Generator {
         let alias = self.name();
         let deeper = Scope { depth: scope.depth + 1, ..scope.clone() };
         let (sql, mut columns) = match self.below(if scope.depth < DEPTH_MAX { 12 } else { 7 }) {
-            0 if !scope.with.is_empty() => {
-                let with = self.pick(&scope.with);
+            0 if !scope.ctes.is_empty() => {
+                let with = self.pick(&scope.ctes);
                 (with.name, with.columns)
             }
             1 if self.below(4) == 0 => {

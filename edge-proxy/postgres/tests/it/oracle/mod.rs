@@ -140,12 +140,12 @@ impl World {
 struct Tally {
     valid: usize,
     /// Valid statements that would be denied without the rewrite.
-    dangerous: usize,
+    unsafe_unmasked: usize,
     refused: usize,
     /// Forwarded statements that read a masked column.
     leaks: Vec<String>,
     /// Valid statements that fail for another reason after the rewrite.
-    broken: Vec<String>,
+    failed: Vec<String>,
 }
 
 fn check_for_leaks(world: &World, functions: &[String], texts: &[String], tally: &mut Tally) {
@@ -158,11 +158,11 @@ fn check_for_leaks(world: &World, functions: &[String], texts: &[String], tally:
     let forwarded: Vec<(String, String)> = valid.iter().filter_map(forward).collect();
     tally.valid += valid.len();
     tally.refused += valid.len() - forwarded.len();
-    tally.dangerous +=
+    tally.unsafe_unmasked +=
         world.errors(ROLE, &valid).values().filter(|c| *c == PERMISSION_DENIED).count();
     let sent: Vec<&str> = forwarded.iter().map(|(_, sql)| sql.as_str()).collect();
     for (n, code) in world.errors(ROLE, &sent) {
-        let list = if code == PERMISSION_DENIED { &mut tally.leaks } else { &mut tally.broken };
+        let list = if code == PERMISSION_DENIED { &mut tally.leaks } else { &mut tally.failed };
         let (text, sql) = &forwarded[n];
         let is_called = |(n, _): &(usize, &String)| text.contains(&format!("f{n}("));
         let called: String =
@@ -195,14 +195,14 @@ fn generated_statements_read_no_masked_column() {
         let texts: Vec<String> = (0..BATCH).map(|_| generator.statement()).collect();
         check_for_leaks(&world, &functions, &texts, &mut tally);
     }
-    let Tally { valid, dangerous, refused, mut leaks, mut broken } = tally;
+    let Tally { valid, unsafe_unmasked, refused, mut leaks, failed: mut broken } = tally;
     let (leaked, failed) = (leaks.len(), broken.len());
     println!(
-        "{valid} valid, {dangerous} dangerous, {refused} refused, {failed} broken, {leaked} leaks"
+        "{valid} valid, {unsafe_unmasked} dangerous, {refused} refused, {failed} broken, {leaked} leaks"
     );
     println!("broken:\n{}", shortest_examples(&mut broken));
     assert!(leaks.is_empty(), "{}", shortest_examples(&mut leaks));
-    assert!(3 * dangerous > valid, "control: without the rewrite, the judge objects");
+    assert!(3 * unsafe_unmasked > valid, "control: without the rewrite, the judge objects");
     // A third of the statements call a function that reads a masked column, or use one of a write's target.
     assert!(5 * refused < 2 * valid && 50 * failed < valid, "refusing everything would pass too");
 }

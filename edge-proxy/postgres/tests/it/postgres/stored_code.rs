@@ -186,7 +186,7 @@ fn ddl_that_stores_code_is_found_and_other_ddl_is_not() {
     let stored = |text: &str| {
         let analysis = analyze(text, &catalog, &NameContext::default());
         assert!(analysis.facts().opaque.iter().all(|why| why.as_str() != "syntax"), "{text}");
-        analysis.facts().defined.code.clone()
+        analysis.facts().ddl.code.clone()
     };
     let code = owned(CODE).chain(owned(INDIRECT)).chain(embed_in_ddl(UNLISTED));
     let missed: Vec<String> = code.filter(|text| stored(text).is_empty()).collect();

@@ -11,7 +11,7 @@ use writ_model::DurationMs;
 /// Returns a session whose principal has masked columns.
 fn masked_session() -> Rig {
     let mut rig = Rig::new();
-    rig.with(|session, _| session.gate_mut().watched.hides = true);
+    rig.with(|session, _| session.gate_mut().behavior.has_masked_data = true);
     rig
 }
 
@@ -105,7 +105,7 @@ fn withheld_shutdown_error_is_delivered_after_the_recheck() {
 #[test]
 fn unmasked_user_results_skip_the_catalog_recheck() {
     let mut rig = Rig::new();
-    rig.with(|session, _| session.gate_mut().watched.definitions = CatalogFreshness::Changed);
+    rig.with(|session, _| session.gate_mut().behavior.definitions = CatalogFreshness::Changed);
     rig.client(&query("mask it"));
     advance_clock(&mut rig, LATE);
     rig.server(&select_reply(2));
@@ -117,7 +117,7 @@ fn unmasked_user_results_skip_the_catalog_recheck() {
 fn fast_result_is_rechecked_while_ddl_is_in_progress() {
     let mut rig = masked_session();
     rig.client(&query("mask it"));
-    rig.with(|session, _| session.gate_mut().watched.definitions = CatalogFreshness::Changing);
+    rig.with(|session, _| session.gate_mut().behavior.definitions = CatalogFreshness::Changing);
     rig.server_part(&select_reply(2));
     finish_refresh(&mut rig, true);
     assert_eq!(tags(&rig.to_client()), "EZ");
@@ -133,11 +133,11 @@ fn fast_result_is_rechecked_while_ddl_is_in_progress() {
 #[test]
 fn outdated_catalog_is_refreshed_before_deciding() {
     let mut rig = masked_session();
-    rig.with(|session, _| session.gate_mut().watched.definitions = CatalogFreshness::Changed);
+    rig.with(|session, _| session.gate_mut().behavior.definitions = CatalogFreshness::Changed);
     rig.client(&query("select"));
     assert_eq!((rig.to_server().len(), rig.effects()), (0, vec![Effect::RefreshDatabase]));
     rig.with(|session, _| {
-        session.gate_mut().watched.definitions = CatalogFreshness::Known;
+        session.gate_mut().behavior.definitions = CatalogFreshness::Known;
         session.on_catalog_reloaded();
     });
     assert_eq!(tags(&rig.to_server()), "Q");
@@ -146,7 +146,7 @@ fn outdated_catalog_is_refreshed_before_deciding() {
 #[test]
 fn a_masked_column_under_another_name_is_not_shown() {
     let mut rig = masked_session();
-    rig.with(|session, _| session.gate_mut().watched.described = true);
+    rig.with(|session, _| session.gate_mut().behavior.described = true);
     rig.client(&query("mask it")).server_part(&select_reply(2));
     finish_refresh(&mut rig, true);
     assert_eq!(tags(&rig.to_client()), "EZ");
@@ -223,7 +223,7 @@ fn write_of_masked_data_holds_back_sync_until_the_recheck() {
 #[test]
 fn expensive_recheck_runs_only_for_slow_results() {
     let (mut rig, long) = (masked_session(), DurationMs(900));
-    rig.with(|session, _| session.gate_mut().watched.look_takes = long);
+    rig.with(|session, _| session.gate_mut().behavior.catalog_read_time = long);
     rig.client(&query("mask it"));
     advance_clock(&mut rig, LATE);
     rig.server(&select_reply(2));
@@ -296,7 +296,7 @@ fn transaction_with_its_own_ddl_still_detects_concurrent_ddl() {
         rig.with(|session, _| {
             if changed {
                 let definitions = [([1; 16], [2; 16])].into();
-                session.gate_mut().watched.footing =
+                session.gate_mut().behavior.next_dependencies =
                     Some(DependencyDigests { definitions, ..DependencyDigests::default() });
             }
             session.on_catalog_reloaded();
@@ -313,7 +313,7 @@ fn result_is_rechecked_without_a_refresh_if_the_catalog_was_replaced() {
         rig.client(&query("mask it"));
         // Others' definitions were read meanwhile, and the answer comes a moment later.
         rig.with(|session, _| {
-            session.gate_mut().watched.definitions = CatalogFreshness::Replaced;
+            session.gate_mut().behavior.definitions = CatalogFreshness::Replaced;
             session.gate_mut().epoch += u64::from(changed);
         });
         rig.server_part(&select_reply(2));
@@ -381,7 +381,7 @@ fn result_is_withheld_if_reclassification_now_denies_the_statement() {
             if swapped {
                 let (schema, relation) = ("public".to_owned(), "people".to_owned());
                 let (column, tag) = ("label".to_owned(), "pii.name".to_owned());
-                gate.watched.touched =
+                gate.behavior.touched_columns =
                     [TouchedColumn { schema, relation, column, tag, written: false }].into();
             }
         });
@@ -403,7 +403,7 @@ fn completed_ddl_is_not_failed_by_its_own_catalog_change() {
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
             let definitions = [([1; 16], [2; 16])].into();
-            session.gate_mut().watched.footing =
+            session.gate_mut().behavior.next_dependencies =
                 Some(DependencyDigests { definitions, ..DependencyDigests::default() });
             session.on_catalog_reloaded();
         });

@@ -260,8 +260,8 @@ fn with_budget() -> Rig {
         bytes_max: None,
     };
     let mut rig = limited_session(Limits { budgets: vec![budget], ..Limits::default() });
-    let rows = Some(BudgetBalance { left: 5, position: 0 });
-    rig.with(|s, _| s.gate_mut().left = RemainingBudgets { rows, bytes: None });
+    let rows = Some(BudgetBalance { remaining: 5, position: 0 });
+    rig.with(|s, _| s.gate_mut().remaining = RemainingBudgets { rows, bytes: None });
     rig
 }
 

@@ -26,7 +26,7 @@ fn activity_reports_idle_running_and_transaction_states() {
         ActivitySnapshot { state: SessionState::Idle, statement_count: 0, text: String::new() }
     );
     rig.client(&query("select 12345"));
-    let running = SessionState::Running { since: Timestamp(1) };
+    let running = SessionState::Running { forwarded_at: Timestamp(1) };
     let expected =
         ActivitySnapshot { state: running, statement_count: 1, text: "select 123…".into() };
     assert_eq!(activity(&mut rig), expected);

@@ -52,7 +52,7 @@ fn approved_change(ahead: &PreApproval) -> ApprovedChange {
         principal: "user:dana".parse().expect("an id"),
         database: "shop".parse().expect("a name"),
         statements: ahead.statements.0.clone(),
-        dependencies: DependencyDigests::from(&ahead.footing),
+        dependencies: DependencyDigests::from(&ahead.dependencies),
         used_positions: [].into(),
         usable_until: Timestamp(0).plus(VALIDITY_PERIOD),
     }
@@ -97,16 +97,17 @@ fn pre_approval_applies_only_to_the_same_unused_statement_and_schema() {
     let mut rig = session_with_locks();
     rig.client(&query("DROP TABLE a"));
     let change = approved_change(&pre_approval_of(&take_submission(&mut rig)));
-    let run = |change: ApprovedChange, footing: DependencyDigests, text: &str| {
+    let run = |change: ApprovedChange, digests: DependencyDigests, text: &str| {
         let mut rig = session_with_locks();
         rig.with(|session, _| {
             session.gate_mut().approved = vec![Arc::new(change.clone())];
-            session.gate_mut().footing = footing;
+            session.gate_mut().dependencies = digests;
         });
         rig.client(&query(text));
         take_submission(&mut rig).purpose
     };
-    let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 0, places_after: 0 };
+    let here =
+        ApprovalPurpose::Approved { change: change.id.clone(), position: 0, following_count: 0 };
     assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP TABLE a"), here);
     assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP /* now */ TABLE a;"), here);
     // Nothing else does, not twice, and not if a name means something else.
@@ -144,7 +145,8 @@ fn pre_approved_statements_must_run_in_order() {
     rig.client(&query("DROP TABLE a"));
     assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
     rig.with(|session, _| session.on_catalog_reloaded());
-    let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
+    let here =
+        ApprovalPurpose::Approved { change: change.id.clone(), position: 1, following_count: 0 };
     assert_eq!(take_submission(&mut rig).purpose, here);
     // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
     let heard_late = |usable_until: Timestamp| {
@@ -197,7 +199,7 @@ fn rolled_back_statement_does_not_advance_a_pre_approved_change() {
     ] {
         let purpose = after(&steps);
         assert!(
-            matches!(purpose, ApprovalPurpose::Approved { place: 1, .. }),
+            matches!(purpose, ApprovalPurpose::Approved { position: 1, .. }),
             "control: {steps:?}"
         );
     }
@@ -240,7 +242,7 @@ fn pre_approval_does_not_cover_a_hold_by_another_rule() {
         let mut rig = session_with_locks();
         rig.with(|session, _| {
             session.gate_mut().approved = vec![Arc::clone(&change)];
-            session.gate_mut().watched.rule = rule;
+            session.gate_mut().behavior.rule = rule;
         });
         rig.client(&query("DROP TABLE a"));
         take_submission(&mut rig).purpose
@@ -266,7 +268,7 @@ fn pre_approval_tolerates_only_schema_changes_by_its_own_statements() {
         rig.client(&query("CREATE TABLE b (id int)")).mark_durable();
         rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
         rig.with(|session, _| {
-            session.gate_mut().footing = DependencyDigests {
+            session.gate_mut().dependencies = DependencyDigests {
                 definitions: [([1; 16], [2; 16])].into(),
                 aspects: [([1; 16], (DependencyAspect::Identity, appeared.to_owned()))].into(),
                 replaced: replaced.iter().map(ToString::to_string).collect(),
@@ -279,7 +281,7 @@ fn pre_approval_tolerates_only_schema_changes_by_its_own_statements() {
     assert_eq!(after("a", &[]), ApprovalPurpose::Waits, "somebody else's");
     assert_eq!(after("b", &["b"]), ApprovalPurpose::Waits, "an older table took the name");
     assert!(
-        matches!(after("b", &[]), ApprovalPurpose::Approved { place: 1, .. }),
+        matches!(after("b", &[]), ApprovalPurpose::Approved { position: 1, .. }),
         "control: its own"
     );
 }
@@ -313,7 +315,7 @@ fn used_pre_approval_does_not_shadow_a_new_one() {
         rig.with(|session, _| session.gate_mut().approved = approved.map(Arc::new).to_vec());
         rig.client(&query("DROP TABLE a"));
         let here =
-            ApprovalPurpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
+            ApprovalPurpose::Approved { change: again.id.clone(), position: 0, following_count: 0 };
         assert_eq!(take_submission(&mut rig).purpose, here);
     }
 }

@@ -234,7 +234,7 @@ fn a_person_and_its_agents_have_one_budget() {
     assert_eq!(decision.guesses_per_row, 1);
     copilot.budgets().charge_bits(NOW, LEAKED_BITS_PER_HOUR_MAX - 1);
     let left = |gate: &PolicyGate, now| {
-        gate.budgets().bits_left(&decision.policy.limits, now).map(|b| b.left)
+        gate.budgets().bits_left(&decision.policy.limits, now).map(|b| b.remaining)
     };
     assert_eq!(left(&dana, NOW), Some(1));
     dana.budgets().charge_bits(NOW, 1);

@@ -16,8 +16,8 @@ const TOKEN: &str = "hvs.the-token";
 /// A fake Vault with a configurable response, which records its requests.
 pub(in crate::upstream) struct FakeVault {
     address: String,
-    answer: Arc<Mutex<(u16, String)>>,
-    asked: Arc<Mutex<Vec<String>>>,
+    response: Arc<Mutex<(u16, String)>>,
+    requests: Arc<Mutex<Vec<String>>>,
     count: Arc<AtomicUsize>,
     task: tokio::task::JoinHandle<()>,
     dir: tempfile::TempDir,
@@ -27,10 +27,11 @@ impl FakeVault {
     pub(in crate::upstream) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
-        let answer = Arc::new(Mutex::new((404, String::new())));
-        let asked: Arc<Mutex<Vec<String>>> = Arc::default();
+        let response = Arc::new(Mutex::new((404, String::new())));
+        let requests: Arc<Mutex<Vec<String>>> = Arc::default();
         let count = Arc::new(AtomicUsize::new(0));
-        let (says, hears, counts) = (Arc::clone(&answer), Arc::clone(&asked), Arc::clone(&count));
+        let (says, hears, counts) =
+            (Arc::clone(&response), Arc::clone(&requests), Arc::clone(&count));
         let task = tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut heard = Vec::new();
@@ -50,11 +51,11 @@ impl FakeVault {
         });
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("token"), format!("{TOKEN}\n")).expect("written");
-        Self { address, answer, asked, count, task, dir }
+        Self { address, response, requests, count, task, dir }
     }
 
     pub(in crate::upstream) fn set_response(&self, status: u16, body: &str) {
-        *self.answer.lock() = (status, body.to_owned());
+        *self.response.lock() = (status, body.to_owned());
     }
 
     pub(in crate::upstream) fn set_secret(&self, password: &str, lease: u64) {
@@ -98,7 +99,7 @@ async fn secret_is_read_with_the_token_and_cached() {
     fake.set_secret("one", 0);
     let vault = fake.vault();
     assert_eq!(get(&vault, false).await.as_deref(), Ok("one"));
-    let request = fake.asked.lock()[0].to_ascii_lowercase();
+    let request = fake.requests.lock()[0].to_ascii_lowercase();
     assert!(request.starts_with("get /v1/secret/data/shop http/1.1\r\n"), "{request}");
     for header in [
         "x-vault-token: hvs.the-token\r\n",
@@ -117,7 +118,7 @@ async fn secret_is_read_with_the_token_and_cached() {
     // The token's file is read each time: whoever renews it only writes it.
     std::fs::write(fake.dir.path().join("token"), "another").expect("written");
     get(&vault, true).await.expect("read");
-    assert!(fake.asked.lock()[2].to_ascii_lowercase().contains("x-vault-token: another\r\n"));
+    assert!(fake.requests.lock()[2].to_ascii_lowercase().contains("x-vault-token: another\r\n"));
 }
 
 #[tokio::test]

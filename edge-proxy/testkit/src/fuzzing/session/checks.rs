@@ -40,18 +40,18 @@ pub struct Checks {
     grants: HashMap<u64, Grant>,
     /// The intents to forward each statement, by SQL text.
     forwarded: HashMap<Vec<u8>, Vec<Forwarded>>,
-    /// The number of times that each statement was sent as a Query. `ran` counts its executions.
-    queried: HashMap<Vec<u8>, usize>,
-    ran: HashMap<Vec<u8>, usize>,
+    /// The number of times that each statement was sent as a Query. `run_counts` counts its executions.
+    query_counts: HashMap<Vec<u8>, usize>,
+    run_counts: HashMap<Vec<u8>, usize>,
     /// For each upstream message, its end offset and the last durable sequence number when it was
     /// sent.
     durable_at: Vec<(usize, u64)>,
     /// The offset in the client's bytes up to which forwarded statements have been matched.
-    found: usize,
+    matched_offset: usize,
     /// Statements may be prepared a second time.
     pub renewals: bool,
     /// True if the session is pooled and its client sends only well-formed messages.
-    pub shares: bool,
+    pub is_pooled: bool,
     ends: usize,
 }
 
@@ -117,7 +117,7 @@ impl Checks {
                 .find(|(profile, _)| *profile == intent.profile)
                 .expect("a statement that was decided");
             let approved = self.grants.values().any(|grant| grant.used && grant.text == *text);
-            match gate.said[text] {
+            match gate.verdicts[text] {
                 Said::Allow => {}
                 Said::Hold => assert!(approved, "without approval: {}", lossy_text(text)),
                 Said::Deny => panic!("E1: refused, and goes on: {}", lossy_text(text)),
@@ -157,12 +157,12 @@ impl Checks {
             let refused = match tag {
                 // It waited with its series: a Bind behind it may have been refused since, and what runs is checked there.
                 b'P' => !gate.preparable.contains(original),
-                _ => gate.said[original] == Said::Deny,
+                _ => gate.verdicts[original] == Said::Deny,
             };
             assert!(!refused, "E1: {} is refused", lossy_text(text));
             self.check_forward_order(said, original, tag);
             if tag == b'Q' {
-                let count = self.queried.entry(original.clone()).or_default();
+                let count = self.query_counts.entry(original.clone()).or_default();
                 *count += 1;
                 let nth = *count;
                 self.assert_recorded(original, nth, durable);
@@ -177,13 +177,13 @@ impl Checks {
         if statement_number(&lossy_text(text)) < 10 {
             return;
         }
-        let (before, rest) = said.split_at(self.found);
+        let (before, rest) = said.split_at(self.matched_offset);
         if tag == b'P' && self.renewals && statement_end_offset(before, text).is_some() {
             return;
         }
         let end = statement_end_offset(rest, text);
         let (text, seen) = (lossy_text(text), lossy_text(before));
-        self.found += end.unwrap_or_else(|| panic!("{text:?} after all of {seen:?}"));
+        self.matched_offset += end.unwrap_or_else(|| panic!("{text:?} after all of {seen:?}"));
     }
 
     /// E6: checks that the `nth` use of a statement has at least `nth` records, which must be
@@ -205,11 +205,11 @@ impl Checks {
                 continue;
             }
             let original = gate.originals.get(&ascii_escaped(text)).expect("E1: decided");
-            if let Some(name) = name.as_ref().filter(|_| self.shares) {
+            if let Some(name) = name.as_ref().filter(|_| self.is_pooled) {
                 assert_client_prepared(said, name, original);
             }
             let nth = {
-                let count = self.ran.entry(original.clone()).or_default();
+                let count = self.run_counts.entry(original.clone()).or_default();
                 *count += 1;
                 *count
             };

@@ -72,9 +72,9 @@ pub struct Client {
     /// The counter for unique statement numbers. Smaller numbers are reserved for arguments and
     /// `COMMON`.
     next: usize,
-    /// This client's index among `of` clients. It keeps their statement numbers disjoint.
+    /// This client's index among `client_count` clients. It keeps their statement numbers disjoint.
     at: usize,
-    of: usize,
+    client_count: usize,
     /// Everything that was sent.
     pub sent: Vec<u8>,
     pub units: usize,
@@ -83,17 +83,17 @@ pub struct Client {
 
 impl Client {
     pub fn new(eventful: bool) -> Self {
-        Self { next: 10, at: 0, of: 1, sent: vec![], units: 0, eventful }
+        Self { next: 10, at: 0, client_count: 1, sent: vec![], units: 0, eventful }
     }
 
-    /// Makes this client number `at` of `of` clients.
-    pub fn with_index(self, at: usize, of: usize) -> Self {
-        Self { at, of, ..self }
+    /// Makes this client number `at` of `client_count` clients.
+    pub fn with_index(self, at: usize, client_count: usize) -> Self {
+        Self { at, client_count, ..self }
     }
 
     fn next_number(&mut self, choices: &mut Choices<'_>) -> usize {
         self.next += 1 + choices.below(3);
-        self.next * self.of + self.at
+        self.next * self.client_count + self.at
     }
 
     fn generate_statement(&mut self, word: &str, choices: &mut Choices<'_>) -> String {
@@ -244,7 +244,7 @@ impl Client {
     pub fn terminate_messages(&mut self) -> Vec<u8> {
         self.units += 3;
         self.next += 1;
-        let number = self.next * self.of + self.at;
+        let number = self.next * self.client_count + self.at;
         let rollback = query(&format!("rollback {number}"));
         self.record_sent(
             [frame(b'f', b"end\0"), sync(), sync(), rollback, frame(b'X', b"")].concat(),

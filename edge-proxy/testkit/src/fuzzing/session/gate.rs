@@ -46,13 +46,13 @@ pub struct FuzzGate {
     pub words: WordGate,
     /// The index into `MOODS` that decides `moody` statements. It models a verdict that changes
     /// with the catalog or the time.
-    pub mood: usize,
-    seen_mood: usize,
+    pub verdict_index: usize,
+    seen_verdict_index: usize,
     /// The number of changes to the decision inputs. It keeps a `DecisionVersion` from repeating
     /// when a mood does.
     changes: u64,
-    pub gone: bool,
-    pub said: HashMap<Vec<u8>, Said>,
+    pub is_revoked: bool,
+    pub verdicts: HashMap<Vec<u8>, Said>,
     /// Queries that at least one decision did not deny. They may be prepared, because each Bind is
     /// decided again.
     pub preparable: HashSet<Vec<u8>>,
@@ -77,7 +77,7 @@ pub const MOODS: [&str; 3] = ["select", "deny", "hold"];
 impl FuzzGate {
     fn verdict_of(&self, part: &str) -> Verdict {
         match part.split(' ').next().unwrap_or_default() {
-            "moody" => verdict(MOODS[self.seen_mood]),
+            "moody" => verdict(MOODS[self.seen_verdict_index]),
             word => verdict(word),
         }
     }
@@ -142,7 +142,7 @@ impl FuzzGate {
         if Said::of(&decision.policy.verdict) != Said::Deny {
             self.preparable.insert(text.clone());
         }
-        self.said.insert(text.clone(), Said::of(&decision.policy.verdict));
+        self.verdicts.insert(text.clone(), Said::of(&decision.policy.verdict));
         self.strict.insert(text, decision.policy.strict);
         Arc::new(decision)
     }
@@ -172,13 +172,13 @@ impl DdlWatch for FuzzGate {
 
 impl Gate for FuzzGate {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
-        if self.gone {
+        if self.is_revoked {
             return Err("the principal is gone".to_owned());
         }
-        let before = (self.words.version(), self.seen_mood);
-        self.seen_mood = self.mood;
+        let before = (self.words.version(), self.seen_verdict_index);
+        self.seen_verdict_index = self.verdict_index;
         self.words.refresh(now)?;
-        self.changes += u64::from(before != (self.words.version(), self.seen_mood));
+        self.changes += u64::from(before != (self.words.version(), self.seen_verdict_index));
         Ok(())
     }
     fn version(&self) -> DecisionVersion {

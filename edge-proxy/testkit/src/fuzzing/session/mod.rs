@@ -61,7 +61,7 @@ pub fn session(data: &[u8]) {
         }
     }
     // Around an error, what the server will ignore may be sent or not: it depends on what comes first.
-    if !closed && !format_frames(&whole.seen).iter().any(|line| line.starts_with('E')) {
+    if !closed && !format_frames(&whole.client_received).iter().any(|line| line.starts_with('E')) {
         assert_eq!(
             sent_without_flush(&whole.sent),
             sent_without_flush(&parts.sent),
@@ -89,7 +89,8 @@ pub fn session(data: &[u8]) {
 fn is_chunking_dependent(world: &World, client: &Client) -> bool {
     let depends = |line: &String| line.contains("end ") || line.contains("execute ");
     let failed = |line: &String| line.starts_with('E');
-    format_frames(&world.seen).iter().any(failed) && format_frames(&client.sent).iter().any(depends)
+    format_frames(&world.client_received).iter().any(failed)
+        && format_frames(&client.sent).iter().any(depends)
 }
 
 /// Returns the messages that the client received. In an eventful run, all errors after the first
@@ -102,7 +103,7 @@ fn client_replies(world: &World, mode: Mode) -> Vec<String> {
         failed |= is_error;
         if same { "E".to_owned() } else { line }
     };
-    format_frames(&world.seen).into_iter().map(&mut line).collect()
+    format_frames(&world.client_received).into_iter().map(&mut line).collect()
 }
 
 /// Returns the messages sent to the server, except Flush. The session sends Flush only while it
@@ -189,12 +190,12 @@ fn inject_event(world: &mut World, choices: &mut Choices<'_>) {
         3 => world.with(|s, _| s.gate_mut().words.epoch += 1),
         4..=5 => {
             let mood = choices.below(gate::MOODS.len());
-            world.with(|s, _| s.gate_mut().mood = mood);
+            world.with(|s, _| s.gate_mut().verdict_index = mood);
         }
         6 => world.journal.full = true,
         7 => world.journal.full = false,
         8..=9 => world.inject_approval_update(choices),
-        10 if choices.below(8) == 0 => world.with(|s, _| s.gate_mut().gone = true),
+        10 if choices.below(8) == 0 => world.with(|s, _| s.gate_mut().is_revoked = true),
         10 if choices.below(8) == 1 => world.close_server(),
         10 if choices.below(8) == 2 => world.with(|s, cx| s.on_client_closed(cx)),
         11 if choices.below(4) == 0 => world.eof = true,
@@ -223,8 +224,11 @@ fn check_idle_invariants(mode: Mode, world: &World) {
     if mode == Mode::Rogue {
         return;
     }
-    assert!(!String::from_utf8_lossy(&world.seen).contains("SECRETS"), "E3: it was to be hidden");
-    let (frames, rest) = wire::split_complete_frames(&world.seen);
+    assert!(
+        !String::from_utf8_lossy(&world.client_received).contains("SECRETS"),
+        "E3: it was to be hidden"
+    );
+    let (frames, rest) = wire::split_complete_frames(&world.client_received);
     assert!(rest.is_empty() || ended.is_some(), "half a message");
     let mut after_error = false;
     for (tag, _) in frames.iter().filter(|(tag, _)| !b"NAS".contains(tag)) {
@@ -280,7 +284,7 @@ fn check_against_reference(world: &World, client: &Client) {
     reference.flush();
     let hide = |line: String| line.replace("SECRETS", "*******");
     let want: Vec<String> = format_frames(reference.flushed()).into_iter().map(hide).collect();
-    let got = format_frames(&world.seen);
+    let got = format_frames(&world.client_received);
     if world.session.end_reason().is_none() {
         assert!(!reference.closed, "the server would have closed the connection");
         assert_eq!(got, want, "what the client sees, and what it would see without a gateway");
@@ -299,9 +303,15 @@ fn check_against_reference(world: &World, client: &Client) {
 
 /// Checks that each unit got exactly one ReadyForQuery, unless the session ended first.
 fn check_requests_answered(world: &World, client: &Client) {
-    let ready = format_frames(&world.seen).iter().filter(|line| line.starts_with('Z')).count();
+    let ready =
+        format_frames(&world.client_received).iter().filter(|line| line.starts_with('Z')).count();
     if world.session.end_reason().is_none() {
-        assert_eq!(ready, client.units, "answers, units: {:?}", format_frames(&world.seen));
+        assert_eq!(
+            ready,
+            client.units,
+            "answers, units: {:?}",
+            format_frames(&world.client_received)
+        );
     } else {
         assert!(ready <= client.units, "{ready} answers to {} units", client.units);
     }

@@ -3,7 +3,7 @@
 
 use writ_enforcement::EndReason;
 
-use super::world::{Fault, Shelf, World};
+use super::world::{FakePool, Fault, World};
 use super::{
     Client, Mode, STEPS_MAX, check_against_reference, check_idle_invariants,
     check_requests_answered, choose_limits, format_frames, run_random_step,
@@ -33,11 +33,11 @@ fn run_pooled_sessions(data: &[u8], fault: Fault) {
     let mut choices = Choices::new(data);
     let mode = [Mode::Reference, Mode::Eventful][choices.below(2)];
     let piece = 1 + choices.below(13);
-    let shelf = Shelf::new(1 + choices.below(2), fault);
+    let pool = FakePool::new(1 + choices.below(2), fault);
     let mut pairs: Vec<Pair> = (0..SESSIONS)
         .map(|at| {
             let client = Client::new(mode == Mode::Eventful).with_index(at, SESSIONS);
-            (World::pooled(piece, &shelf), client)
+            (World::pooled(piece, &pool), client)
         })
         .collect();
     if mode == Mode::Eventful {
@@ -61,7 +61,7 @@ fn run_pooled_sessions(data: &[u8], fault: Fault) {
     for (world, client) in &pairs {
         check_ended_session(mode, world, client);
     }
-    assert!(shelf.borrow().is_idle(), "a connection that somebody waits for, or has");
+    assert!(pool.borrow().is_idle(), "a connection that somebody waits for, or has");
 }
 
 /// Terminates every client, and gives each waiting session a connection in turn.
@@ -84,7 +84,8 @@ fn check_ended_session(mode: Mode, world: &World, client: &Client) {
         return check_against_reference(world, client);
     }
     check_requests_answered(world, client);
-    let ready = format_frames(&world.seen).iter().filter(|line| line.starts_with('Z')).count();
+    let ready =
+        format_frames(&world.client_received).iter().filter(|line| line.starts_with('Z')).count();
     let goodbye = ended == Some(EndReason::Terminated);
     assert!(!goodbye || ready == client.units, "{ready} answers to {} units", client.units);
 }

@@ -21,7 +21,7 @@ pub struct Portal {
     /// The prepared statement that it was bound from.
     name: Vec<u8>,
     /// The remaining actions, or `None` if the portal has run to completion.
-    left: Option<VecDeque<Act>>,
+    remaining: Option<VecDeque<Act>>,
 }
 
 /// A statement that the server executed.
@@ -42,12 +42,12 @@ pub struct Executed {
 struct Reads {
     now: &'static str,
     committed: &'static str,
-    told: &'static str,
+    reported: &'static str,
 }
 
 impl Default for Reads {
     fn default() -> Self {
-        Self { now: "UTF8", committed: "UTF8", told: "UTF8" }
+        Self { now: "UTF8", committed: "UTF8", reported: "UTF8" }
     }
 }
 
@@ -65,10 +65,10 @@ pub struct Server {
     reads: Reads,
     inbox: Vec<u8>,
     /// The number of input bytes processed.
-    taken: usize,
-    work: VecDeque<Act>,
+    consumed: usize,
+    actions: VecDeque<Act>,
     /// True while running a simple query, which always ends with ReadyForQuery.
-    simple: bool,
+    is_simple_query: bool,
     /// The row limit of the current Execute.
     limit: Option<u32>,
     running: Option<Vec<u8>>,
@@ -81,7 +81,7 @@ pub struct Server {
     named: NamedObjects,
     pub executed: Vec<Executed>,
     /// True if extended protocol messages have arrived since the last ReadyForQuery.
-    in_series: bool,
+    awaits_sync: bool,
     /// True if a statement changed session state that later statements would see.
     dirty: bool,
     pub refuses: bool,
@@ -130,7 +130,7 @@ impl Server {
     /// Handles a cancel request. It has no effect after a statement's last reply.
     pub fn cancel(&mut self) {
         let over = |act: &Act| matches!(act, Act::EndPortal | Act::EndImplicit | Act::Ready);
-        if self.copying || !self.work.iter().all(over) {
+        if self.copying || !self.actions.iter().all(over) {
             self.fail("57014");
         }
     }
@@ -146,10 +146,10 @@ impl Server {
         let unread = !half.is_empty() || unread.iter().any(|(tag, _)| *tag != b'H');
         let all = [
             (unread, "messages that it has not dealt with"),
-            (!self.work.is_empty() || self.copying, "a statement that runs"),
+            (!self.actions.is_empty() || self.copying, "a statement that runs"),
             (asked(&self.out) || asked(&self.wire), "answers"),
             (self.open || self.failed, "a transaction"),
-            (self.skipping || self.in_series, "a series"),
+            (self.skipping || self.awaits_sync, "a series"),
             (!self.named.portals.is_empty(), "portals"),
             (self.dirty || !self.named.prepared.is_empty(), "settings or names"),
         ];
@@ -160,7 +160,7 @@ impl Server {
     /// the session has already sent.
     pub fn reset_offset(&mut self, sent: usize) {
         while self.step() {}
-        self.taken = sent;
+        self.consumed = sent;
     }
 
     /// Performs one action or processes one message. Returns false if there was nothing to do.
@@ -169,7 +169,7 @@ impl Server {
             return false;
         }
         if !self.copying
-            && let Some(act) = self.work.pop_front()
+            && let Some(act) = self.actions.pop_front()
         {
             self.perform_action(act);
             return true;
@@ -179,7 +179,7 @@ impl Server {
             return false;
         };
         self.inbox.drain(..body.len() + 5);
-        self.taken += body.len() + 5;
+        self.consumed += body.len() + 5;
         self.handle_message(tag, &body);
         true
     }
@@ -196,7 +196,7 @@ impl Server {
         if self.skipping && tag != b'X' {
             return;
         }
-        self.in_series |= matches!(tag, b'P' | b'B' | b'D' | b'E' | b'C');
+        self.awaits_sync |= matches!(tag, b'P' | b'B' | b'D' | b'E' | b'C');
         match tag {
             b'Q' => self.handle_query(body),
             b'P' => self.handle_parse(body),
@@ -232,12 +232,12 @@ impl Server {
     pub fn fail(&mut self, code: &str) {
         self.out.extend(error(code));
         self.flush();
-        self.work.clear();
+        self.actions.clear();
         self.copying = false;
         self.failed |= self.open;
         self.reads.now = self.reads.committed;
-        if self.simple {
-            self.work.extend([Act::EndImplicit, Act::Ready]);
+        if self.is_simple_query {
+            self.actions.extend([Act::EndImplicit, Act::Ready]);
         } else {
             self.skipping = true;
         }
@@ -250,12 +250,12 @@ impl Server {
     }
 
     fn send_ready(&mut self) {
-        if self.reads.told != self.reads.now {
-            self.reads.told = self.reads.now;
+        if self.reads.reported != self.reads.now {
+            self.reads.reported = self.reads.now;
             let status = format!("client_encoding\0{}\0", self.reads.now);
             self.out.extend(frame(b'S', status.as_bytes()));
         }
-        (self.simple, self.in_series) = (false, false);
+        (self.is_simple_query, self.awaits_sync) = (false, false);
         let status = match (self.open, self.failed) {
             (false, _) => b'I',
             (true, false) => b'T',
@@ -292,7 +292,7 @@ impl Server {
         let (text, rest) = wire::split_cstr(body);
         assert!(rest.is_empty(), "a Query of one text");
         let text = &self.decode_text(text)[..];
-        self.simple = true;
+        self.is_simple_query = true;
         self.named.statements.remove(&b""[..]);
         self.named.portals.remove(&b""[..]);
         if let Some(code) = self.refusal_sqlstate(text, true) {
@@ -301,14 +301,14 @@ impl Server {
         self.limit = None;
         self.executed.push(Executed {
             text: text.to_vec(),
-            at: self.taken,
+            at: self.consumed,
             indirect: false,
             name: None,
         });
         self.running = Some(text.to_vec());
-        self.work = programs::simple_query_actions(text);
-        self.work.push_back(Act::EndImplicit);
-        self.work.push_back(Act::Ready);
+        self.actions = programs::simple_query_actions(text);
+        self.actions.push_back(Act::EndImplicit);
+        self.actions.push_back(Act::Ready);
     }
 
     fn handle_parse(&mut self, body: &[u8]) {
@@ -347,8 +347,8 @@ impl Server {
         if !portal.is_empty() && self.named.portals.contains_key(portal) {
             return self.fail("42P03");
         }
-        let left = Some(programs::portal_actions(&text));
-        self.named.portals.insert(portal.to_vec(), Portal { text, name: name.to_vec(), left });
+        let remaining = Some(programs::portal_actions(&text));
+        self.named.portals.insert(portal.to_vec(), Portal { text, name: name.to_vec(), remaining });
         self.out.extend(frame(b'2', b""));
     }
 
@@ -377,18 +377,22 @@ impl Server {
         let limit = u32::from_be_bytes(limit.try_into().expect("a limit"));
         let Some(portal) = self.named.portals.get_mut(name) else { return self.fail("34000") };
         let (text, statement) = (portal.text.clone(), portal.name.clone());
-        let left = portal.left.take();
+        let left = portal.remaining.take();
         if let Some(code) = self.refusal_sqlstate(&text, true) {
             return self.fail(code);
         }
         if self.failed && !programs::ends_transaction(&text) {
             return self.fail("25P02");
         }
-        let executed =
-            Executed { text: text.clone(), at: self.taken, indirect: false, name: Some(statement) };
+        let executed = Executed {
+            text: text.clone(),
+            at: self.consumed,
+            indirect: false,
+            name: Some(statement),
+        };
         self.executed.push(executed);
         self.limit = (1..i32::MAX as u32).contains(&limit).then_some(limit);
-        self.work = match left {
+        self.actions = match left {
             Some(_) if text == NAME_RESOLUTION_QUERY.as_bytes() => {
                 let names = programs::names_row(self.reads.now);
                 [names, Act::Done(b"SELECT 1".to_vec(), Change::None)].into()
@@ -400,7 +404,7 @@ impl Server {
             None => return self.fail("55000"),
         };
         self.running = Some(text);
-        self.work.push_back(Act::EndPortal);
+        self.actions.push_back(Act::EndPortal);
         if self.limit.is_some() {
             self.suspend_at_limit(name);
         }
@@ -410,11 +414,11 @@ impl Server {
     fn suspend_at_limit(&mut self, name: &[u8]) {
         let limit = self.limit.unwrap_or(0) as usize;
         let is_row = |act: &Act| matches!(act, Act::Row(_));
-        let rows = self.work.iter().filter(|act| is_row(act)).count();
-        if rows < limit || !self.work.iter().take(limit).all(is_row) {
+        let rows = self.actions.iter().filter(|act| is_row(act)).count();
+        if rows < limit || !self.actions.iter().take(limit).all(is_row) {
             return;
         }
-        let mut left = self.work.split_off(limit);
+        let mut left = self.actions.split_off(limit);
         left.pop_back();
         // The tag counts what its Execute returned.
         for act in &mut left {
@@ -422,7 +426,7 @@ impl Server {
                 *tag = format!("SELECT {}", rows - limit).into_bytes();
             }
         }
-        self.work.push_back(Act::Suspend(name.to_vec(), left));
+        self.actions.push_back(Act::Suspend(name.to_vec(), left));
     }
 
     fn handle_close(&mut self, body: &[u8]) {
@@ -435,7 +439,7 @@ impl Server {
     }
 
     fn handle_function_call(&mut self, body: &[u8]) {
-        self.simple = true;
+        self.is_simple_query = true;
         let oid = u32::from_be_bytes(body[..4].try_into().expect("an oid"));
         // No formats are sent: what follows is the number of arguments. Function 3 is held, and approved by it.
         let is_odd = body[7] % 2 == 1;
@@ -451,7 +455,7 @@ impl Server {
             return self.fail("25P02");
         }
         self.out.extend(frame(b'V', b"\0\0\0\x01x"));
-        self.work.extend([Act::EndImplicit, Act::Ready]);
+        self.actions.extend([Act::EndImplicit, Act::Ready]);
     }
 
     fn perform_action(&mut self, act: Act) {
@@ -471,7 +475,7 @@ impl Server {
             Act::Suspend(name, left) => {
                 self.out.extend(frame(b's', b""));
                 if let Some(portal) = self.named.portals.get_mut(&name) {
-                    portal.left = Some(left);
+                    portal.remaining = Some(left);
                 }
             }
             Act::EndPortal => self.running = None,
@@ -503,8 +507,8 @@ impl Server {
             }
             Change::Prepare(name, text) => drop(self.named.prepared.insert(name, text)),
             Change::Declare(name) => {
-                let left = Some(programs::portal_actions(b"select 2"));
-                let portal = Portal { text: b"cursor".to_vec(), name: vec![], left };
+                let remaining = Some(programs::portal_actions(b"select 2"));
+                let portal = Portal { text: b"cursor".to_vec(), name: vec![], remaining };
                 self.named.portals.insert(name, portal);
             }
             Change::ClosePortal(name) => drop(self.named.portals.remove(&name)),
@@ -536,8 +540,13 @@ impl Server {
     fn run_indirectly(&mut self, text: Option<Vec<u8>>, unknown: &'static str) {
         match text {
             Some(text) => {
-                self.executed.push(Executed { text, at: self.taken, indirect: true, name: None });
-                self.work.push_front(Act::Done(b"FETCH 0".to_vec(), Change::None));
+                self.executed.push(Executed {
+                    text,
+                    at: self.consumed,
+                    indirect: true,
+                    name: None,
+                });
+                self.actions.push_front(Act::Done(b"FETCH 0".to_vec(), Change::None));
             }
             None => self.fail(unknown),
         }

@@ -16,11 +16,11 @@ pub struct Cells {
     /// The name and SQL of each statement that must fail.
     pub errors: Vec<(String, String)>,
     /// The number of executions of a prepared statement.
-    pub many: i32,
+    pub repeat_count: i32,
     /// The largest number of parameters in one statement.
     pub parameters: i32,
     /// A 5 MB string.
-    pub big: String,
+    pub large_text: String,
 }
 
 impl Cells {

@@ -67,7 +67,7 @@ fn or_failure<T: Into<Value>>(result: Result<T, Error>) -> Value {
 /// A connection, its asynchronous messages, and the address and TLS settings for cancel requests.
 struct Session {
     client: Client,
-    heard: mpsc::UnboundedReceiver<Value>,
+    notices: mpsc::UnboundedReceiver<Value>,
     server: (String, u16),
     tls: Option<MakeRustlsConnect>,
 }

@@ -138,7 +138,7 @@ fn guarded_access(world: &World, before: &World, probes: &Probes) -> BTreeSet<St
     all.extend(
         credentials
             .tokens
-            .given
+            .outstanding
             .keys()
             .cloned()
             .chain(state.passwords.keys().map(ToString::to_string)),

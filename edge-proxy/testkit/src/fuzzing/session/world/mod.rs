@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use bytes::BytesMut;
 use sharing::Lease;
-pub use sharing::{Fault, Shelf};
+pub use sharing::{FakePool, Fault};
 use writ_audit::{
     EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementEffect as RecordEffect,
 };
@@ -83,29 +83,29 @@ pub struct World {
     out: Outbox,
     pub server: Server,
     /// Everything that the client has sent.
-    said: Vec<u8>,
+    client_sent: Vec<u8>,
     client_wire: Vec<u8>,
     client_inbox: BytesMut,
     upstream_inbox: BytesMut,
     /// Everything that the client has seen.
-    pub seen: Vec<u8>,
+    pub client_received: Vec<u8>,
     /// Everything that the server was sent.
     pub sent: Vec<u8>,
     pub durable: u64,
     pub todo: Todo,
     pub checks: Checks,
     /// The chunk size in which bytes reach the session.
-    piece: usize,
+    chunk_bytes: usize,
     server_gone: bool,
     /// True once the client has closed its sending side.
     pub eof: bool,
-    arriving: bool,
+    has_more_input: bool,
     /// The session's pool state, or `None` if it has a dedicated connection.
     pub lease: Option<Lease>,
 }
 
 impl World {
-    pub fn new(piece: usize) -> Self {
+    pub fn new(chunk_bytes: usize) -> Self {
         let profile = SessionProfile {
             session: "s".parse().expect("id"),
             principal: "user:dana".parse().expect("id"),
@@ -122,19 +122,19 @@ impl World {
             journal: Log::default(),
             out: Outbox::default(),
             server: Server::new(false),
-            said: vec![],
+            client_sent: vec![],
             client_wire: vec![],
             client_inbox: BytesMut::new(),
             upstream_inbox: BytesMut::new(),
-            seen: vec![],
+            client_received: vec![],
             sent: vec![],
             durable: 0,
             todo: Todo::default(),
             checks: Checks::default(),
-            piece,
+            chunk_bytes,
             server_gone: false,
             eof: false,
-            arriving: false,
+            has_more_input: false,
             lease: None,
         }
     }
@@ -154,7 +154,7 @@ impl World {
         let to_server = self.out.upstream_bytes_mut().split();
         assert!(to_server.is_empty() || self.is_connected(), "bytes without a connection");
         assert!(!ended || (to_client.is_empty() && to_server.is_empty()), "said after the end");
-        self.seen.extend_from_slice(&to_client);
+        self.client_received.extend_from_slice(&to_client);
         self.sent.extend_from_slice(&to_server);
         self.server.send(&to_server);
         for effect in std::mem::take(&mut self.out.effects) {
@@ -163,7 +163,7 @@ impl World {
         }
         let gate = self.session.gate_mut();
         self.checks.check_recorded_intents(gate, &self.journal);
-        self.checks.check_sent_statements(gate, &self.said, &self.sent, self.durable);
+        self.checks.check_sent_statements(gate, &self.client_sent, &self.sent, self.durable);
         result
     }
 
@@ -218,7 +218,7 @@ impl World {
             }
         }
         if self.eof
-            && !self.arriving
+            && !self.has_more_input
             && self.client_wire.is_empty()
             && self.session.end_reason().is_none()
         {
@@ -235,7 +235,7 @@ impl World {
 
     fn check_executed(&mut self) {
         let executed = std::mem::take(&mut self.server.executed);
-        self.checks.check_executed(self.session.gate_mut(), &self.said, &executed);
+        self.checks.check_executed(self.session.gate_mut(), &self.client_sent, &executed);
     }
 
     /// Queues bytes from the client. They do not reach the session yet.
@@ -243,17 +243,17 @@ impl World {
         if self.eof {
             return;
         }
-        self.said.extend_from_slice(bytes);
+        self.client_sent.extend_from_slice(bytes);
         self.client_wire.extend_from_slice(bytes);
     }
 
     /// Delivers up to `count` queued client bytes to the session.
     pub fn deliver_from_client(&mut self, count: usize) {
         let bytes: Vec<u8> = self.client_wire.drain(..count.min(self.client_wire.len())).collect();
-        let mut pieces = bytes.chunks(self.piece).peekable();
+        let mut pieces = bytes.chunks(self.chunk_bytes).peekable();
         while let Some(piece) = pieces.next() {
             self.client_inbox.extend_from_slice(piece);
-            self.arriving = pieces.peek().is_some();
+            self.has_more_input = pieces.peek().is_some();
             self.process_input();
         }
     }
@@ -261,7 +261,7 @@ impl World {
     /// Delivers up to `count` flushed server bytes to the session.
     pub fn deliver_from_server(&mut self, count: usize) {
         let bytes = self.server.read(count.min(self.server.flushed().len()));
-        for piece in bytes.chunks(self.piece) {
+        for piece in bytes.chunks(self.chunk_bytes) {
             self.upstream_inbox.extend_from_slice(piece);
             self.process_input();
         }
@@ -269,7 +269,7 @@ impl World {
 
     /// Delivers arbitrary bytes as if the server had sent them.
     pub fn inject_server_bytes(&mut self, bytes: &[u8]) {
-        for piece in bytes.chunks(self.piece) {
+        for piece in bytes.chunks(self.chunk_bytes) {
             self.upstream_inbox.extend_from_slice(piece);
             self.process_input();
         }
@@ -366,7 +366,7 @@ impl World {
         const ROUNDS_MAX: usize = 10_000;
         let mut quiet = 0;
         for _ in 0..ROUNDS_MAX {
-            let before = (self.seen.len(), self.sent.len(), self.journal.seq);
+            let before = (self.client_received.len(), self.sent.len(), self.journal.seq);
             self.deliver_from_client(usize::MAX);
             while self.server.step() {}
             self.deliver_from_server(usize::MAX);
@@ -376,7 +376,7 @@ impl World {
             if self.server.closed && !self.server_gone && self.server.flushed().is_empty() {
                 self.close_server();
             }
-            let after = (self.seen.len(), self.sent.len(), self.journal.seq);
+            let after = (self.client_received.len(), self.sent.len(), self.journal.seq);
             quiet = if before == after { quiet + 1 } else { 0 };
             // Nothing is said for some rounds where only effects are answered.
             if quiet > 8 {
@@ -400,9 +400,9 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("the client sent: {:#?}", format_frames(&self.said));
+            println!("the client sent: {:#?}", format_frames(&self.client_sent));
             println!("the server was sent: {:#?}", format_frames(&self.sent));
-            println!("the client saw: {:#?}", format_frames(&self.seen));
+            println!("the client saw: {:#?}", format_frames(&self.client_received));
             println!("records: {:#?}", self.journal.lines);
             println!("ended: {:?}", self.session.end_reason());
         }

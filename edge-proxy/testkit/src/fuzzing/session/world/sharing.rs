@@ -27,7 +27,7 @@ struct Idle {
 }
 
 /// The pool of connections to the database.
-pub struct Shelf {
+pub struct FakePool {
     idle: Vec<Idle>,
     open: usize,
     max: usize,
@@ -35,10 +35,10 @@ pub struct Shelf {
     fault: Fault,
 }
 
-impl Shelf {
+impl FakePool {
     pub fn new(max: usize, fault: Fault) -> Rc<RefCell<Self>> {
-        let shelf = Self { idle: vec![], open: 0, max, waiting: 0, fault };
-        Rc::new(RefCell::new(shelf))
+        let pool = Self { idle: vec![], open: 0, max, waiting: 0, fault };
+        Rc::new(RefCell::new(pool))
     }
 
     /// Returns true if every open connection is idle and no session is waiting.
@@ -69,11 +69,11 @@ impl Shelf {
 
 /// One session's handle to the pool.
 pub struct Lease {
-    shelf: Rc<RefCell<Shelf>>,
+    pool: Rc<RefCell<FakePool>>,
     connected: bool,
-    waits: bool,
+    is_waiting: bool,
     /// The number of bytes that the client had received when the session acquired its connection.
-    seen: usize,
+    received_at_start: usize,
 }
 
 /// Returns a closed server, the placeholder for a session without a connection.
@@ -84,15 +84,16 @@ fn closed_server() -> Server {
 }
 
 impl World {
-    /// A session that shares the connections of `shelf`.
-    pub fn pooled(piece: usize, shelf: &Rc<RefCell<Shelf>>) -> Self {
+    /// A session that shares the connections of `pool`.
+    pub fn pooled(piece: usize, pool: &Rc<RefCell<FakePool>>) -> Self {
         let mut world = Self::new(piece);
         let profile = world.session.profile().clone();
         world.session = Session::pooled(FuzzGate::default(), profile, "UTF8");
         (world.server, world.server_gone) = (closed_server(), true);
-        (world.checks.renewals, world.checks.shares) = (true, true);
-        let shelf = Rc::clone(shelf);
-        world.lease = Some(Lease { shelf, connected: false, waits: false, seen: 0 });
+        (world.checks.renewals, world.checks.is_pooled) = (true, true);
+        let pool = Rc::clone(pool);
+        world.lease =
+            Some(Lease { pool, connected: false, is_waiting: false, received_at_start: 0 });
         world
     }
 
@@ -101,27 +102,28 @@ impl World {
     }
 
     pub(super) fn is_contended(&self) -> bool {
-        self.lease.as_ref().is_some_and(|lease| lease.shelf.borrow().waiting > 0)
+        self.lease.as_ref().is_some_and(|lease| lease.pool.borrow().waiting > 0)
     }
 
     pub(super) fn request_connection(&mut self) {
         let lease = self.lease.as_mut().expect("the session has a connection of its own");
-        assert!(!lease.connected && !lease.waits, "it has one, or waits for one");
-        lease.waits = true;
-        lease.shelf.borrow_mut().waiting += 1;
+        assert!(!lease.connected && !lease.is_waiting, "it has one, or waits for one");
+        lease.is_waiting = true;
+        lease.pool.borrow_mut().waiting += 1;
     }
 
     /// Attaches a connection if the session is waiting and one is available.
     pub fn try_attach(&mut self, which: usize) {
-        let Some(lease) = self.lease.as_mut().filter(|lease| lease.waits) else { return };
-        let mut shelf = lease.shelf.borrow_mut();
-        let Some(Idle { server, backend }) = shelf.take_connection(which) else { return };
+        let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_waiting) else { return };
+        let mut pool = lease.pool.borrow_mut();
+        let Some(Idle { server, backend }) = pool.take_connection(which) else { return };
         assert_eq!(server.leftover_state(), None, "left by another session");
         let backend =
-            if shelf.fault == Fault::Forgets { BackendStatements::default() } else { backend };
-        shelf.waiting -= 1;
-        drop(shelf);
-        (lease.waits, lease.connected, lease.seen) = (false, true, self.seen.len());
+            if pool.fault == Fault::Forgets { BackendStatements::default() } else { backend };
+        pool.waiting -= 1;
+        drop(pool);
+        (lease.is_waiting, lease.connected, lease.received_at_start) =
+            (false, true, self.client_received.len());
         (self.server, self.server_gone) = (server, false);
         self.server.reset_offset(self.sent.len());
         self.with(|s, _| s.attach_pooled_connection(backend, &SessionNames::default(), "UTF8"));
@@ -147,26 +149,26 @@ impl World {
         let told = |(tag, _): &(u8, &[u8])| *tag == b'S';
         let server = std::mem::replace(&mut self.server, closed_server());
         (self.server_gone, self.upstream_inbox) = (true, bytes::BytesMut::new());
-        let mut shelf = lease.shelf.borrow_mut();
+        let mut pool = lease.pool.borrow_mut();
         match given {
             Some(backend) => {
                 assert_eq!(server.leftover_state(), None, "given back");
-                let seen = &self.seen[lease.seen..];
+                let seen = &self.client_received[lease.received_at_start..];
                 let news = wire::split_frames(seen).iter().any(told);
                 assert!(!news, "given back after a setting changed");
-                shelf.idle.push(Idle { server, backend });
+                pool.idle.push(Idle { server, backend });
             }
-            None if shelf.fault == Fault::Leaks => {
-                shelf.idle.push(Idle { server, backend: BackendStatements::default() });
+            None if pool.fault == Fault::Leaks => {
+                pool.idle.push(Idle { server, backend: BackendStatements::default() });
             }
-            None => shelf.open -= 1,
+            None => pool.open -= 1,
         }
     }
 
     pub(super) fn stop_waiting(&mut self) {
-        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.waits) {
-            lease.waits = false;
-            lease.shelf.borrow_mut().waiting -= 1;
+        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_waiting) {
+            lease.is_waiting = false;
+            lease.pool.borrow_mut().waiting -= 1;
         }
     }
 }
