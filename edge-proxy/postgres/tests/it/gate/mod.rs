@@ -11,3 +11,4 @@ mod records;
 mod renames;
 mod roles;
 mod row_limits;
+mod stored_digests;
