@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio_rustls::server::TlsStream;
+use writ_enforcement::DiagnosticMessage;
 
 /// A plain TCP stream, a TLS stream over TCP, or a stream inside this process.
 #[derive(Debug)]
@@ -16,8 +18,9 @@ pub enum MaybeTls<T> {
     Plain(TcpStream),
     /// TLS over TCP.
     Tls(Box<T>),
-    /// An in-memory stream from the edge's own MCP server.
-    Local(DuplexStream),
+    /// An in-memory stream from the edge's own MCP server, which also receives decisions as typed messages.
+    /// Each of those has a frame in the stream, so the stream's capacity bounds the channel.
+    Local(DuplexStream, UnboundedSender<DiagnosticMessage>),
 }
 
 impl<T> MaybeTls<T> {
@@ -34,7 +37,7 @@ impl MaybeTls<tokio_rustls::client::TlsStream<TcpStream>> {
         match self {
             Self::Plain(tcp) => Some(tcp),
             Self::Tls(stream) => Some(stream.get_ref().0),
-            Self::Local(_) => None,
+            Self::Local(..) => None,
         }
     }
 }
@@ -47,7 +50,15 @@ impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
         match self {
             Self::Plain(tcp) => Some(tcp),
             Self::Tls(stream) => Some(stream.get_ref().0),
-            Self::Local(_) => None,
+            Self::Local(..) => None,
+        }
+    }
+
+    /// Passes a typed message to a client inside this process.
+    pub(crate) fn report_to_local_client(&self, message: DiagnosticMessage) {
+        if let Self::Local(_, reports) = self {
+            // Sending fails only if the client is gone.
+            let _ = reports.send(message);
         }
     }
 
@@ -69,7 +80,7 @@ impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
     #[must_use]
     pub fn alpn(&self) -> Option<&[u8]> {
         match self {
-            Self::Plain(_) | Self::Local(_) => None,
+            Self::Plain(_) | Self::Local(..) => None,
             Self::Tls(stream) => stream.get_ref().1.alpn_protocol(),
         }
     }
@@ -83,7 +94,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for MaybeTls<T> {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Local(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Local(stream, _) => Pin::new(stream).poll_read(cx, buf),
             Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
         }
     }
@@ -97,7 +108,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Self::Local(stream) => Pin::new(stream).poll_write(cx, buf),
+            Self::Local(stream, _) => Pin::new(stream).poll_write(cx, buf),
             Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
         }
     }
@@ -109,7 +120,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Self::Local(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Self::Local(stream, _) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Self::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         }
     }
@@ -117,7 +128,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
-            Self::Local(stream) => stream.is_write_vectored(),
+            Self::Local(stream, _) => stream.is_write_vectored(),
             Self::Tls(stream) => stream.is_write_vectored(),
         }
     }
@@ -125,7 +136,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Local(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Local(stream, _) => Pin::new(stream).poll_flush(cx),
             Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
@@ -133,7 +144,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MaybeTls<T> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Local(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Local(stream, _) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }

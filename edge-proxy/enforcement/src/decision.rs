@@ -6,7 +6,7 @@ use std::sync::Arc;
 use writ_audit::record::DecisionKind;
 use writ_audit::{EncodedInputs, EncodedStatement, StatementProfile};
 use writ_model::sqlstate::SqlState;
-use writ_model::{ApprovalId, Decision, StatementFacts, Verdict};
+use writ_model::{Decision, StatementFacts, Verdict};
 
 /// A version number for every input to a decision except the SQL: epoch, catalog and name
 /// resolution. Within one session, the same SQL and the same version give the same decision.
@@ -66,16 +66,6 @@ impl StatementDecision {
     #[must_use]
     pub fn joined_rule_ids(&self) -> String {
         self.policy.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
-    }
-
-    /// Returns the details of an error or a notice about this statement.
-    #[must_use]
-    pub fn diagnostic_detail(&self, request: Option<&ApprovalId>) -> String {
-        let (rules, epoch) = (self.joined_rule_ids(), self.policy.epoch);
-        match request {
-            Some(id) => format!("rule={rules} request={id} epoch={epoch}"),
-            None => format!("rule={rules} epoch={epoch}"),
-        }
     }
 
     /// Returns true if policy refuses the statement.

@@ -1,7 +1,7 @@
 //! The errors and notices that the edge itself sends.
 
-use writ_model::ApprovalId;
 use writ_model::sqlstate::SqlState;
+use writ_model::{ApprovalId, Epoch};
 
 use crate::decision::StatementDecision;
 
@@ -18,6 +18,19 @@ pub struct DiagnosticMessage {
     pub detail: String,
     /// The next step. Omitted if empty.
     pub hint: String,
+    /// The decision that the message reports, for clients inside the edge. Other clients read `detail`.
+    pub decision: Option<Box<ReportedDecision>>,
+}
+
+/// The policy decision behind an error or a notice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportedDecision {
+    /// The ids of the deciding rules, separated by commas.
+    pub rules: String,
+    /// The statement's approval request.
+    pub request: Option<ApprovalId>,
+    /// True if the statement will be held for approval if the session runs it again.
+    pub holds_retry: bool,
 }
 
 impl DiagnosticMessage {
@@ -30,6 +43,7 @@ impl DiagnosticMessage {
             message: message.into(),
             detail: String::new(),
             hint: hint.into(),
+            decision: None,
         }
     }
 
@@ -48,6 +62,27 @@ impl DiagnosticMessage {
     /// Adds the rules and the epoch of a decision, and its approval request.
     #[must_use]
     pub fn with_decision(self, decision: &StatementDecision, request: Option<&ApprovalId>) -> Self {
-        Self { detail: decision.diagnostic_detail(request), ..self }
+        self.with_rules(decision.joined_rule_ids(), request, decision.policy.epoch)
+    }
+
+    /// Like [`Self::with_decision`], but names `rules` in place of the decision's own.
+    pub(crate) fn with_rules(
+        self,
+        rules: String,
+        request: Option<&ApprovalId>,
+        epoch: Epoch,
+    ) -> Self {
+        let detail = match request {
+            Some(id) => format!("rule={rules} request={id} epoch={epoch}"),
+            None => format!("rule={rules} epoch={epoch}"),
+        };
+        let reported = ReportedDecision { rules, request: request.cloned(), holds_retry: false };
+        Self { detail, decision: Some(Box::new(reported)), ..self }
+    }
+
+    /// Sets [`ReportedDecision::holds_retry`].
+    pub(crate) fn with_held_retry(mut self, holds_retry: bool) -> Self {
+        self.decision.iter_mut().for_each(|reported| reported.holds_retry = holds_retry);
+        self
     }
 }

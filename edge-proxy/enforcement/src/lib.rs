@@ -38,7 +38,7 @@ pub use authorization::{Authorization, ConnectingClient, PolicyInputs, STALE_CON
 pub use decision::{
     DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
 };
-pub use diagnostic::DiagnosticMessage;
+pub use diagnostic::{DiagnosticMessage, ReportedDecision};
 pub use end_reason::EndReason;
 pub use metering::cutoff::CutoffReason;
 pub use metering::meter::{MeterStage, StatementMeter, changes_rows};

@@ -2,10 +2,14 @@
 //! perform.
 
 use bytes::BytesMut;
-use writ_enforcement::{ApprovalSubmission, EndReason, Permit, PreparePermit, StopRequest};
+use writ_enforcement::{
+    ApprovalSubmission, DiagnosticMessage, EndReason, Permit, PreparePermit, StopRequest,
+};
 use writ_model::{ApprovalId, BindingDigest, Epoch, Timestamp};
+use writ_sql::Charset;
 
 use crate::gate::approval_support::DryRunRequest;
+use crate::wire::write::DiagnosticFrame;
 
 /// An action that the I/O shell must perform for the session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +80,8 @@ pub enum Effect {
         /// True if the statement will then be refused.
         refused: bool,
     },
+    /// Pass this message to the client inside the edge, which also gets it as bytes. See [`Outbox::reports_decisions`].
+    Report(Box<DiagnosticMessage>),
     /// Flush buffered output, then close both connections.
     End(EndReason),
 }
@@ -90,9 +96,24 @@ pub struct Outbox {
     pub values_screened: u64,
     /// The effects to perform, in order, before `to_upstream` is written.
     pub effects: Vec<Effect>,
+    /// True if each error or notice about a policy decision also causes an [`Effect::Report`].
+    pub reports_decisions: bool,
 }
 
 impl Outbox {
+    /// Sends one of the edge's own messages to the client, in a frame with `tag`: `E` or `N`.
+    pub(crate) fn send_diagnostic(
+        &mut self,
+        message: &DiagnosticMessage,
+        charset: Charset,
+        tag: u8,
+    ) {
+        message.write_encoded(charset, tag, &mut self.to_client);
+        if self.reports_decisions && message.decision.is_some() {
+            self.effects.push(Effect::Report(Box::new(message.clone())));
+        }
+    }
+
     /// Bytes for the server; the shell writes and clears them.
     pub fn upstream_bytes_mut(&mut self) -> &mut BytesMut {
         &mut self.to_upstream

@@ -287,16 +287,17 @@ impl Gateway for EdgeGateway {
             Box::new((ClientOrigin { address, is_tls: self.is_tls, channel, session }, bound_to));
         let (acceptor, (ours, theirs)) =
             (Arc::clone(&self.acceptor), tokio::io::duplex(STREAM_BUFFER_BYTES));
+        let (report, reports) = tokio::sync::mpsc::unbounded_channel();
         // Without workers the stream is closed, which the caller reports.
         if let Some(workers) = self.workers.upgrade() {
             workers.spawn(async move {
                 let login = LoginTrace::begin(acceptor.login.services.journal.telemetry(), address);
-                acceptor.run_session(ClientStream::Local(theirs), startup, origin, login).await;
+                let stream = ClientStream::Local(theirs, report);
+                acceptor.run_session(stream, startup, origin, login).await;
             });
         }
-        Ok(Box::new(
-            PostgresClient::open(ours, caller, Arc::clone(&self.acceptor.login.services)).await?,
-        ))
+        let services = Arc::clone(&self.acceptor.login.services);
+        Ok(Box::new(PostgresClient::open(ours, reports, caller, services).await?))
     }
 
     async fn approval_requests(

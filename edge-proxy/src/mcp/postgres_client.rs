@@ -9,18 +9,21 @@ use futures::FutureExt;
 use postgres_protocol::message::frontend;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
+use tokio::sync::mpsc::UnboundedReceiver;
 use writ_edge_mcp::Refusal;
 use writ_edge_mcp::gateway::{
     Caller, CancelHandle, Completed, Failed, GatewaySession, HoldCallback,
 };
-use writ_enforcement::CancelRequest;
+use writ_edge_postgres::wire::write::DiagnosticFrame;
+use writ_enforcement::{CancelRequest, DiagnosticMessage, ReportedDecision};
 use writ_model::Secret;
-use writ_model::approval::RUN_AGAIN_HINT;
 
 use crate::supervision::SessionServices;
 
 /// The part of a message that is kept, in bytes. No result has room for more.
 const MESSAGE_BYTES_MAX: u64 = 256 * 1024;
+/// The size of a message's tag and length, in bytes.
+const FRAME_HEADER_BYTES: usize = 5;
 /// The OIDs of `boolean`, and of `bigint`, `smallint` and `integer`.
 const BOOLEAN_OID: u32 = 16;
 const INTEGER_OIDS: [u32; 3] = [20, 21, 23];
@@ -30,6 +33,7 @@ const EXACT_INTEGER_MAX: u64 = 1 << 53;
 /// A logged-in session. Dropping it cancels its statement and ends it.
 pub(crate) struct PostgresClient {
     stream: BufReader<DuplexStream>,
+    decisions: DecisionReports,
     services: Arc<SessionServices>,
     key: Option<CancelRequest>,
     is_running: bool,
@@ -54,11 +58,13 @@ impl PostgresClient {
     /// Logs in with the caller's token. The stream continues the protocol after the startup message.
     pub(crate) async fn open(
         stream: DuplexStream,
+        reports: UnboundedReceiver<DiagnosticMessage>,
         caller: &Caller,
         services: Arc<SessionServices>,
     ) -> Result<Self, Refusal> {
         let mut connection = Self {
             stream: BufReader::new(stream),
+            decisions: DecisionReports { incoming: reports, unmatched: Vec::new() },
             services,
             key: None,
             is_running: false,
@@ -82,7 +88,7 @@ impl PostgresClient {
                         key: Secret::new(key.to_vec()),
                     })
                 }
-                (b'E', body) => return Ok(Err(Diagnostic(&body).to_refusal())),
+                (b'E', body) => return Ok(Err(Diagnostic(&body).to_refusal(None))),
                 (b'Z', _) => return Ok(Ok(())),
                 _ => {}
             }
@@ -126,16 +132,16 @@ impl PostgresClient {
                     completed.rows.truncated |= body.len() as u64 == MESSAGE_BYTES_MAX;
                 }
                 b'C' => completed.command = take_cstring(&mut &body[..]),
-                b'N' => match Diagnostic(&body).value_in_detail_field("request") {
-                    Some(request) => on_held(&request),
+                b'N' => match self.decisions.take_for(&body).and_then(|it| it.request) {
+                    Some(request) => on_held(request.as_str()),
                     None => completed.rows.add_notice(&Diagnostic(&body).field(b'M')),
                 },
-                b'E' if Diagnostic(&body).ends_session() => {
-                    return Ok(Err(Failed::Lost(Diagnostic(&body).to_refusal())));
-                }
-                b'E' => error = error.or_else(|| Some(Diagnostic(&body).to_refusal())),
+                b'E' => match Diagnostic(&body).to_failure(self.decisions.take_for(&body)) {
+                    lost @ Failed::Lost(_) => return Ok(Err(lost)),
+                    failed => error = error.or(Some(failed)),
+                },
                 // The transaction commits at Sync, so only now is the outcome certain.
-                b'Z' => return Ok(error.map_or(Ok(completed), |it| Err(classify_rejection(it)))),
+                b'Z' => return Ok(error.map_or(Ok(completed), Err)),
                 _ => {}
             }
         }
@@ -253,35 +259,79 @@ impl Diagnostic<'_> {
             .into_owned()
     }
 
-    /// Returns a value from the DETAIL that Writ gives its own messages: `rule=… request=… epoch=…`.
-    fn value_in_detail_field(&self, name: &str) -> Option<String> {
-        // The database names the source file of every message that it raises.
-        let detail = Some(self.field(b'D')).filter(|_| self.field(b'F').is_empty())?;
-        let value = detail.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-        value.filter(|_| detail.starts_with("rule=")).map(str::to_owned)
-    }
-
     fn ends_session(&self) -> bool {
         [b'V', b'S'].iter().any(|code| matches!(self.field(*code).as_str(), "FATAL" | "PANIC"))
     }
 
-    fn to_refusal(&self) -> Refusal {
-        let (rule, detail) = (self.value_in_detail_field("rule"), self.field(b'D'));
-        let message = match rule.is_some() || detail.is_empty() {
+    fn to_refusal(&self, decision: Option<&ReportedDecision>) -> Refusal {
+        let detail = self.field(b'D');
+        let message = match decision.is_some() || detail.is_empty() {
             true => self.field(b'M'),
             false => format!("{}: {detail}", self.field(b'M')),
         };
         let refusal = Refusal::from_sqlstate(&self.field(b'C'), message, self.field(b'H'));
-        match rule {
-            Some(rules) => refusal.with_deciding_rules(&rules),
+        match decision {
+            Some(decision) => refusal.with_deciding_rules(&decision.rules),
             None => refusal,
+        }
+    }
+
+    fn to_failure(&self, decision: Option<ReportedDecision>) -> Failed {
+        let refusal = self.to_refusal(decision.as_ref());
+        match decision {
+            _ if self.ends_session() => Failed::Lost(refusal),
+            Some(ReportedDecision { holds_retry: true, .. }) => Failed::NeedsApproval(refusal),
+            _ => Failed::Rejected(refusal),
         }
     }
 }
 
-fn classify_rejection(refusal: Refusal) -> Failed {
-    match !refusal.rule.is_empty() && refusal.next_step.starts_with(RUN_AGAIN_HINT) {
-        true => Failed::NeedsApproval(refusal),
-        false => Failed::Rejected(refusal),
+/// The session's messages about its decisions. They bypass the stream, so no database can imitate one.
+struct DecisionReports {
+    incoming: UnboundedReceiver<DiagnosticMessage>,
+    /// Each message whose frame has not been read yet, with the body of that frame.
+    unmatched: Vec<(BytesMut, ReportedDecision)>,
+}
+
+impl DecisionReports {
+    /// Returns the decision that the session sent as the error or notice `body`, which may be cut short.
+    fn take_for(&mut self, body: &[u8]) -> Option<ReportedDecision> {
+        while let Ok(message) = self.incoming.try_recv() {
+            let mut frame = BytesMut::new();
+            message.write_frame(b'E', &mut frame);
+            let body = frame.split_off(FRAME_HEADER_BYTES);
+            self.unmatched.extend(message.decision.map(|decision| (body, *decision)));
+        }
+        let at = self.unmatched.iter().position(|(sent, _)| sent.starts_with(body))?;
+        self.unmatched.drain(..=at).next_back().map(|(_, decision)| decision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use writ_model::sqlstate;
+
+    use super::*;
+
+    #[test]
+    fn only_a_reported_decision_makes_an_error_need_an_approval() {
+        let reported =
+            ReportedDecision { rules: "pack.limit".to_owned(), request: None, holds_retry: true };
+        let message = DiagnosticMessage {
+            detail: "rule=pack.limit epoch=1".to_owned(),
+            decision: Some(Box::new(reported)),
+            ..DiagnosticMessage::error(sqlstate::LIMIT_REACHED, "too many rows", "run it again")
+        };
+        let mut frame = BytesMut::new();
+        message.write_frame(b'E', &mut frame);
+        let body = frame.split_off(FRAME_HEADER_BYTES);
+        let (report, incoming) = tokio::sync::mpsc::unbounded_channel();
+        let mut decisions = DecisionReports { incoming, unmatched: Vec::new() };
+        let mut read = || Diagnostic(&body).to_failure(decisions.take_for(&body));
+
+        assert!(matches!(read(), Failed::Rejected(it) if it.rule.is_empty()), "from the database");
+        report.send(message).expect("a receiver");
+        assert!(matches!(read(), Failed::NeedsApproval(it) if it.rule == "pack.limit"));
+        assert!(matches!(read(), Failed::Rejected(_)), "a report counts once");
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn approval_ended_error(
     id: Option<&ApprovalId>,
     reason: &str,
 ) -> DiagnosticMessage {
-    let mut message = DiagnosticMessage::error(
+    let message = DiagnosticMessage::error(
         sqlstate::APPROVAL_ENDED,
         format!("the statement was not approved: {reason}"),
         deployment_hint(decision).unwrap_or_else(|| {
@@ -44,8 +44,7 @@ pub(super) fn approval_ended_error(
             )
         }),
     );
-    message.detail = decision.diagnostic_detail(id);
-    message
+    message.with_decision(decision, id)
 }
 
 /// Returns the error for a statement that needs approval but could not be held.
@@ -53,7 +52,7 @@ pub(super) fn rerun_after_approval_error(
     decision: &StatementDecision,
     id: &ApprovalId,
 ) -> DiagnosticMessage {
-    let mut message = DiagnosticMessage::error(
+    let message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
         format!(
@@ -61,8 +60,7 @@ pub(super) fn rerun_after_approval_error(
             migration_hint(decision)
         ),
     );
-    message.detail = decision.diagnostic_detail(Some(id));
-    message
+    message.with_decision(decision, Some(id))
 }
 
 /// Returns the response to a pre-approval request.
@@ -70,13 +68,12 @@ pub(super) fn change_requested_error(
     decision: &StatementDecision,
     id: &ApprovalId,
 ) -> DiagnosticMessage {
-    let mut message = DiagnosticMessage::error(
+    let message = DiagnosticMessage::error(
         sqlstate::REFUSED,
         format!("approval {id} was requested; nothing has run yet"),
         format!("run the change once it is approved: writ approvals show {id}"),
     );
-    message.detail = decision.diagnostic_detail(Some(id));
-    message
+    message.with_decision(decision, Some(id))
 }
 
 /// Returns the error for an approved statement that cannot be forwarded. Its grant is already
@@ -86,13 +83,12 @@ pub(super) fn approved_but_not_run_error(
     id: Option<&ApprovalId>,
     reason: &str,
 ) -> DiagnosticMessage {
-    let mut message = DiagnosticMessage::error(
+    let message = DiagnosticMessage::error(
         sqlstate::APPROVAL_ENDED,
         format!("the statement was approved but did not run: {reason}"),
         "nothing was changed; run it again to ask for another approval",
     );
-    message.detail = decision.diagnostic_detail(id);
-    message
+    message.with_decision(decision, id)
 }
 
 pub(super) fn cancelled_before_sync_error() -> DiagnosticMessage {

@@ -79,7 +79,8 @@ impl CutoffReason {
                 "nothing was changed; execute it without a limit on rows",
             ),
         };
-        limit_reached_error(what, next, decision)
+        let holds_retry = matches!(self, Self::Affected { holds_retry: true, .. });
+        limit_reached_error(what, next, decision).with_held_retry(holds_retry)
     }
 }
 
@@ -89,16 +90,14 @@ fn limit_reached_error(
     decision: &StatementDecision,
 ) -> DiagnosticMessage {
     let hint = format!("{next}, or ask a policy author about the named rules");
-    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = decision.diagnostic_detail(None);
-    message
+    let message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
+    message.with_decision(decision, None)
 }
 
 fn delegation_limit_error(what: String, decision: &StatementDecision) -> DiagnosticMessage {
     let hint = "ask the person you act for to start a delegation with a larger budget";
-    let mut message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
-    message.detail = format!("rule=delegation.budget epoch={}", decision.policy.epoch);
-    message
+    let message = DiagnosticMessage::error(sqlstate::LIMIT_REACHED, what, hint);
+    message.with_rules("delegation.budget".to_owned(), None, decision.policy.epoch)
 }
 
 /// Returns the error for an exhausted budget of a delegation.
@@ -127,9 +126,8 @@ fn budget_exhausted_error(
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
     let what = format!("this principal's budget of {unit} for {span} is used up");
-    let mut message = limit_reached_error(what, next, decision);
-    message.detail = format!("rule={} epoch={}", budget.rule, decision.policy.epoch);
-    message
+    let message = limit_reached_error(what, next, decision);
+    message.with_rules(budget.rule.to_string(), None, decision.policy.epoch)
 }
 
 /// Returns an error if the statement's budget is exhausted. The statement must not run at all,

@@ -48,10 +48,9 @@ impl RowLimit {
             ),
         };
         let message = format!("the statement was rolled back: it changed more rows than {what}");
-        DiagnosticMessage {
-            detail: decision.diagnostic_detail(None),
-            ..DiagnosticMessage::error(code, message, RUN_AGAIN_HINT)
-        }
+        DiagnosticMessage::error(code, message, RUN_AGAIN_HINT)
+            .with_decision(decision, None)
+            .with_held_retry(true)
     }
 }
 

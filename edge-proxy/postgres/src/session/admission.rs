@@ -25,7 +25,7 @@ use crate::session::protocol::transaction_block::may_commit_transaction_block;
 use crate::session::running::RunningStatement;
 use crate::session::{Session, StepContext};
 use crate::wire::frame::BindParameters;
-use crate::wire::write::{DiagnosticFrame, NO_HINT};
+use crate::wire::write::NO_HINT;
 
 /// PostgreSQL's error for a statement in a failed transaction.
 const TRANSACTION_ABORTED_MESSAGE: &str =
@@ -106,7 +106,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         let Self { session, cx, .. } = self;
         let effect = match event {
             AdmissionEvent::Notice(notice) => {
-                return notice.write_encoded(session.protocol.charset, b'N', &mut cx.out.to_client);
+                return cx.out.send_diagnostic(&notice, session.protocol.charset, b'N');
             }
             AdmissionEvent::AbandonDryRun => {
                 return dry_run::abandon_dry_run(&mut session.changes, &mut session.enforcer, cx);

@@ -39,7 +39,6 @@ use crate::session::login_change::LoginState;
 use crate::session::masking::MaskingState;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::wire::write::DiagnosticFrame;
 
 /// The largest Query or Parse message, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -263,7 +262,7 @@ impl<G: Gate> Session<G> {
     /// [`Session::on_client_bytes`] afterwards.
     pub fn on_approval(&mut self, number: u64, news: ApprovalUpdate, cx: &mut StepContext<'_>) {
         if let Some(notice) = self.enforcer.admission.on_approval(number, news) {
-            notice.write_encoded(self.protocol.charset, b'N', &mut cx.out.to_client);
+            cx.out.send_diagnostic(&notice, self.protocol.charset, b'N');
         }
     }
 
@@ -291,7 +290,7 @@ impl<G: Gate> Session<G> {
                 "the database closed the connection",
                 "connect again; if the problem persists, contact the database's owner",
             );
-            message.write_encoded(self.protocol.charset, b'E', &mut cx.out.to_client);
+            cx.out.send_diagnostic(&message, self.protocol.charset, b'E');
         }
         self.end(EndReason::UpstreamGone, cx);
     }
@@ -327,10 +326,10 @@ impl<G: Gate> Session<G> {
     ) {
         if self.end_reason.is_none() {
             let unknown = closing::unknown_outcome_error(self, message);
-            unknown.as_ref().unwrap_or(message).write_encoded(
+            cx.out.send_diagnostic(
+                unknown.as_ref().unwrap_or(message),
                 self.protocol.charset,
                 b'E',
-                &mut cx.out.to_client,
             );
             self.lease.abort_wait(message.code);
         }
@@ -355,7 +354,7 @@ impl<G: Gate> Session<G> {
             format!("protocol violation: {what}"),
             "this is a fault of the client's driver; connect again",
         );
-        message.write_encoded(self.protocol.charset, b'E', &mut cx.out.to_client);
+        cx.out.send_diagnostic(&message, self.protocol.charset, b'E');
         self.end(EndReason::Protocol, cx);
     }
 }

@@ -109,7 +109,7 @@ async fn send(stream: &mut ClientStream, bytes: &[u8]) -> io::Result<()> {
 async fn accept_tls(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<ClientStream> {
     match stream {
         ClientStream::Plain(tcp) => Ok(ClientStream::Tls(Box::new(tls.accept(tcp).await?))),
-        ClientStream::Tls(_) | ClientStream::Local(_) => Err(io::Error::other("TLS inside TLS")),
+        ClientStream::Tls(_) | ClientStream::Local(..) => Err(io::Error::other("TLS inside TLS")),
     }
 }
 

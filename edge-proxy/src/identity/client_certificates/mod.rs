@@ -81,7 +81,7 @@ impl ClientCertVerifier for DeferredCertVerifier {
 /// has been verified.
 pub(crate) fn presented_chain(stream: &ClientStream) -> Option<&[CertificateDer<'static>]> {
     match stream {
-        ClientStream::Plain(_) | ClientStream::Local(_) => None,
+        ClientStream::Plain(_) | ClientStream::Local(..) => None,
         ClientStream::Tls(stream) => stream.get_ref().1.peer_certificates(),
     }
 }

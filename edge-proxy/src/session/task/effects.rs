@@ -189,6 +189,7 @@ impl SessionTask {
                     });
                 });
             }
+            Effect::Report(message) => self.client.stream.report_to_local_client(*message),
             Effect::End(reason) => {
                 self.supervisor.end_reason = Some(reason);
                 let now = self.supervisor.now();

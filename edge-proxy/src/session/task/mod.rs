@@ -133,12 +133,14 @@ impl SessionTask {
         if let (Some(trace), UpstreamLink::Own { cancel_key, .. }) = (journal.trace(), &link) {
             trace.set_server(&database.database().dbname, &cancel_key.server);
         }
+        let mut outbox = Outbox::default();
+        outbox.reports_decisions = matches!(client, ClientStream::Local(..));
         Box::new(Self {
             session,
             client: BufferedPeer::new(client, BytesMut::new()),
             link,
             main_login,
-            outbox: Outbox::default(),
+            outbox,
             supervisor,
             database,
             journal,

@@ -24,7 +24,6 @@ use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresEnforcer, ReplyHandler, Session, StepContext};
 use crate::wire::frame::{self, FrameScan};
-use crate::wire::write::DiagnosticFrame;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
 /// for earlier statements in its query string.
@@ -386,7 +385,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         });
         let Some(run) = front else { return };
         let message = ddl_race_error(&run.decision, false);
-        message.write_encoded(protocol.charset, b'E', &mut cx.out.to_client);
+        cx.out.send_diagnostic(&message, protocol.charset, b'E');
         run.refusal = Some(Box::new(message));
         freshness.ddl_race.stage = ReplyHandling::Dropping;
     }

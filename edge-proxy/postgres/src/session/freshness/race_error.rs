@@ -20,11 +20,10 @@ pub(super) fn ddl_race_error(decision: &PostgresDecision, undone: bool) -> Diagn
     // Drivers retry serialization failures automatically, which is unsafe if changes may have been
     // applied.
     let code = if changes { sqlstate::OUTCOME_UNKNOWN } else { sqlstate::SERIALIZATION_FAILURE };
-    let mut message = DiagnosticMessage::error(
+    let message = DiagnosticMessage::error(
         code,
         RESULT_WITHHELD_MESSAGE,
         if changes { CHECK_BEFORE_RETRY_HINT } else { RETRY_HINT },
     );
-    message.detail = decision.diagnostic_detail(None);
-    message
+    message.with_decision(decision, None)
 }

@@ -14,7 +14,7 @@ use crate::session::protocol::replies::CopyInState;
 use crate::session::running::{RunningStatement, record_statement_outcome};
 use crate::session::{ReplyHandler, StepContext};
 use crate::wire::frame;
-use crate::wire::write::{self, DiagnosticFrame, ErrorPositions};
+use crate::wire::write::{self, ErrorPositions};
 
 impl<G: Gate> ReplyHandler<'_, G> {
     pub(crate) fn on_error_response(
@@ -110,9 +110,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         let hides =
             self.session.protocol.must_redact_row_else_note_read(body, &self.session.gate, cx);
         match refusal {
-            Some(message) => {
-                message.write_encoded(self.session.protocol.charset, b'E', &mut cx.out.to_client)
-            }
+            Some(message) => cx.out.send_diagnostic(message, self.session.protocol.charset, b'E'),
             None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
                 let left_out = write::ErrorRedaction { positions, redacts_row: hides };
                 write::redacted_error(body, left_out, &mut cx.out.to_client);

@@ -24,7 +24,6 @@ use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision, SessionNames};
 use crate::session::protocol::ProtocolState;
 use crate::wire::frame;
-use crate::wire::write::DiagnosticFrame;
 
 /// The most settings that a session can carry to another connection.
 const SETTINGS_MAX: usize = 256;
@@ -154,7 +153,7 @@ pub(super) fn note_statement_forwarded(
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), message, hint)
         };
-        notice.write_encoded(protocol.charset, b'N', &mut cx.out.to_client);
+        cx.out.send_diagnostic(&notice, protocol.charset, b'N');
     }
     if login.kind != LoginKind::Writer {
         return;

@@ -11,7 +11,6 @@ use crate::session::masking::MaskingState;
 use crate::session::protocol::ProtocolState;
 use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
 use crate::wire::frame;
-use crate::wire::write::DiagnosticFrame;
 
 /// The substring that identifies a mask whose text differs from row to row.
 const MASK_SUBSTRING: &str = "****";
@@ -45,6 +44,7 @@ impl<G: Gate> Session<G> {
             message: format!("nothing was stopped: you have no session {process_id} at this edge"),
             detail: String::new(),
             hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
+            decision: None,
         };
         send_notice(&self.protocol, &notice, &mut self.enforcer.usage, cx);
     }
@@ -91,6 +91,7 @@ impl MaskingState {
             message: format!("left unchanged: {}", left.join(", ")),
             detail: "the new value is the mask that you are shown in place of the real one".into(),
             hint: "omit masked columns, or write a different value to change them".into(),
+            decision: None,
         };
         send_notice(protocol, &notice, &mut enforcer.usage, cx);
     }
@@ -125,6 +126,7 @@ impl MaskingState {
                 ),
                 detail: String::new(),
                 hint: "ask an administrator for unmasked access if you need the true result".into(),
+                decision: None,
             };
             send_notice(protocol, &notice, usage, cx);
         }
@@ -168,6 +170,7 @@ fn warn_masks_stored(
         message: what.into(),
         detail: read.take(NOTICE_COLUMNS_MAX).collect::<Vec<_>>().join(", "),
         hint: hint.into(),
+        decision: None,
     };
     send_notice(protocol, &notice, &mut enforcer.usage, cx);
 }
@@ -179,7 +182,7 @@ fn send_notice(
     cx: &mut StepContext<'_>,
 ) {
     let start = cx.out.to_client.len();
-    notice.write_encoded(protocol.charset, b'N', &mut cx.out.to_client);
+    cx.out.send_diagnostic(&notice, protocol.charset, b'N');
     usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
 }
 

@@ -69,7 +69,7 @@ impl UncommittedGuesses {
         if enough {
             return None;
         }
-        let mut message = DiagnosticMessage::error(
+        let message = DiagnosticMessage::error(
             sqlstate::LIMIT_REACHED,
             format!(
                 "uncommitted, rolled-back or failed changes to masked columns by {} in the last hour may have revealed more than {} bits of masked data, the limit set by policy",
@@ -77,8 +77,7 @@ impl UncommittedGuesses {
             ),
             "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
         );
-        message.detail = decision.diagnostic_detail(None);
-        Some(message)
+        Some(message.with_decision(decision, None))
     }
 
     /// Accounts for a completed client command.

@@ -14,7 +14,7 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
 use crate::session::{PostgresUsage, ReplyHandler, Session, StepContext};
 use crate::wire::frame;
-use crate::wire::write::{self, DiagnosticFrame};
+use crate::wire::write::{self};
 
 /// The reported settings that can hold arbitrary text.
 const FREE_TEXT_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
@@ -88,7 +88,7 @@ impl<G: Gate> ReplyHandler<'_, G> {
         };
         if !std::mem::replace(&mut masking.screening.sent_mask_notice, true) {
             let start = cx.out.to_client.len();
-            redaction_notice().write_encoded(protocol.charset, b'N', &mut cx.out.to_client);
+            cx.out.send_diagnostic(&redaction_notice(), protocol.charset, b'N');
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
         }
         send_frame_parts(&mut enforcer.usage, b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
@@ -247,5 +247,5 @@ fn redaction_notice() -> DiagnosticMessage {
         message: "notifications contain values that are masked for you; they are replaced by ***".into(),
         detail: String::new(),
         hint: "send ids in notifications and read the rows by them, or ask an administrator for unmasked access".into(),
-    }
+decision: None,    }
 }

@@ -17,7 +17,7 @@ use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::running::record_statement_outcome;
 use crate::session::{PostgresEnforcer, PostgresUsage, RequestHandler, Session, StepContext};
 use crate::wire::frame::{self, BindParameters, FrameScan};
-use crate::wire::write::{self, DiagnosticFrame};
+use crate::wire::write::{self};
 
 impl ConnectionLease {
     /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
@@ -155,7 +155,7 @@ impl<G: Gate> RequestHandler<'_, G> {
         let Session { enforcer, protocol, freshness, lease, .. } = self.session;
         if let Some(message) = told {
             let before = cx.out.to_client.len();
-            message.write_encoded(protocol.charset, b'E', &mut cx.out.to_client);
+            cx.out.send_diagnostic(&message, protocol.charset, b'E');
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
             protocol.replies.skipping_to_sync = !matches!(tag, b'Q' | b'F');
         }

@@ -192,6 +192,7 @@ impl World {
             Effect::ConnectMainLogin | Effect::ReturnToWriter => {}
             // For other sessions: here is one.
             Effect::Redefining | Effect::Redefined | Effect::Stop(_) => {}
+            Effect::Report(_) => unreachable!("the client is not inside the edge"),
             Effect::Acquire => self.request_connection(),
             Effect::StopAcquiring => self.stop_waiting(),
             Effect::Wake { .. } => unreachable!("there is no rate"),
