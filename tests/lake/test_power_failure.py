@@ -217,10 +217,11 @@ def test_cancel_ends_the_wait_for_a_stalled_disk_and_releases_locks(dev, disk):
     connection, cursor = dev.connect("ADMIN", autocommit=False)
     disk.set_mode("stall")
     cursor.execute(WRITE.format(n=-2))
+    cursor.execute("SAVEPOINT keeps_locks")
     threading.Thread(target=lambda: (until("the wait", lambda: waiting_sessions(dev)), connection.cancel()), daemon=True).start()
     with pytest.raises(psycopg2.errors.QueryCanceled, match="audit disk"):
         connection.commit()
-    assert dev.direct("SELECT count(*) FROM pg_locks WHERE relation = 'changes'::regclass") == "0"
+    until("the rollback", lambda: dev.direct("SELECT count(*) FROM pg_locks WHERE relation = 'changes'::regclass") == "0")
     assert dev.direct("SELECT count(*) FROM changes WHERE n = -2") == "0"
     disk.lose_power()
 
@@ -230,7 +231,7 @@ def test_failed_sync_rolls_the_transaction_back_with_58000(dev, disk):
     disk.set_mode("fail")
     for _, cursor in sessions:
         cursor.execute(WRITE.format(n=-1))
-    sessions[0][1].execute("SAVEPOINT keeps_locks")
+        cursor.execute("SAVEPOINT keeps_locks")
     for connection, _ in sessions:
         with pytest.raises(psycopg2.Error) as failed:
             connection.commit()

@@ -1,7 +1,7 @@
 //! Enforces decisions on statements, whatever the database engine. The crate is pure, and it has no SQL analyzer and
 //! no wire code.
 //!
-//! An engine turns bytes into a [`StatementDecision`], with the help of [`Authorization`]. [`admit`] turns that into a
+//! An engine turns bytes into a [`StatementDecision`], with the help of [`Authorization`]. [`try_admit_statement`] turns that into a
 //! [`Permit`], a refusal or a wait. The session's [`Enforcer`] then meters the statement and records its outcome.
 //! `tests/toy_engine/` has a complete example.
 

@@ -91,6 +91,8 @@ pub struct RunningStatement<D> {
     pub refusal: Option<Box<DiagnosticMessage>>,
     /// True if its intent was written, so that it needs an outcome.
     pub(crate) is_recorded: bool,
+    /// True if it was refused because its record could not be written, or was not yet durable.
+    pub is_refused_for_audit: bool,
 }
 
 impl<D> RunningStatement<D> {
@@ -107,6 +109,7 @@ impl<D> RunningStatement<D> {
             tag,
             refusal: None,
             is_recorded: true,
+            is_refused_for_audit: false,
         }
     }
 

@@ -80,6 +80,9 @@ pub enum Effect {
         /// True if the statement will then be refused.
         refused: bool,
     },
+    /// A COMMIT or ROLLBACK could not be recorded, so its transaction has failed but is still open on the server. End the
+    /// session shortly if [`crate::session::Session::is_transaction_failed`] then still returns true.
+    EndIfStillFailed,
     /// Pass this message to the client inside the edge, which also gets it as bytes. See [`Outbox::reports_decisions`].
     Report(Box<DiagnosticMessage>),
     /// Flush buffered output, then close both connections.

@@ -55,6 +55,8 @@ pub enum SessionEvent {
     GraceEnded,
     /// The session ends, because its audit records cannot be synced.
     SyncFailed,
+    /// The session ends if its client has not rolled back after a COMMIT or ROLLBACK that could not be recorded.
+    RollbackOverdue,
     /// A principal terminated the session, or the control plane removed the edge.
     Killed(Arc<TerminationNotice>),
     /// The edge is draining or shutting down. The session should end as soon as it is idle.

@@ -289,7 +289,7 @@ impl SpoolJournal {
         // spool is full.
         self.shared.metrics.records_lost.add(1);
         self.shared.lost_since_gap.fetch_add(1, Ordering::Relaxed);
-        tracing::error!("the audit spool is full: a record was not written");
+        tracing::error!("the audit spool is full or has failed: a record was not written");
     }
 }
 

@@ -70,6 +70,15 @@ pub(crate) fn audit_sync_failed_error() -> DiagnosticMessage {
     )
 }
 
+/// Returns the error that ends a session whose COMMIT or ROLLBACK could not be recorded.
+pub(crate) fn unrecorded_commit_error() -> DiagnosticMessage {
+    DiagnosticMessage::fatal(
+        sqlstate::UNAVAILABLE,
+        "the edge ended the session to roll back its transaction, because the COMMIT or ROLLBACK could not be recorded",
+        "nothing of the transaction was committed; connect again",
+    )
+}
+
 /// The error for the client of a session that the edge ends, and the reason to record.
 pub(crate) type SessionEnd = (DiagnosticMessage, EndReason);
 

@@ -67,7 +67,9 @@ pub fn abandon_pending_admission<E: Engine>(
 ) -> Option<DiagnosticMessage> {
     let pending = engine.context().enforcer.admission.pending.take()?;
     let run = match pending {
-        PendingAdmission::Recorded { run, .. } => RunningStatement { refusal: None, ..run },
+        PendingAdmission::Recorded { run, .. } => {
+            RunningStatement { refusal: None, is_refused_for_audit: false, ..run }
+        }
         PendingAdmission::Held(held) => {
             engine.emit(AdmissionEvent::AbandonDryRun);
             engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
@@ -286,6 +288,7 @@ fn refuse_for_full_spool<D>(run: RunningStatement<D>) -> RunningStatement<D> {
     RunningStatement {
         refusal: Some(Box::new(messages::spool_full_error())),
         is_recorded: false,
+        is_refused_for_audit: true,
         ..run
     }
 }

@@ -116,6 +116,7 @@ impl<D: EngineDecision> Admission<D> {
     pub fn cancel_wait_for_record(&mut self) {
         if let Some(PendingAdmission::Recorded { run, .. }) = &mut self.pending {
             run.refusal = Some(Box::new(messages::cancelled_before_sync_error()));
+            run.is_refused_for_audit = true;
         }
     }
 

@@ -68,7 +68,7 @@ impl<G: Gate> Session<G> {
         )
     }
 
-    /// See [`writ_enforcement::abandon`].
+    /// See [`writ_enforcement::abandon_pending_admission`].
     pub(crate) fn abandon_admission(
         &mut self,
         reason: &'static str,

@@ -96,7 +96,7 @@ fn may_change_data(facts: &StatementFacts) -> bool {
     facts.may_write() || !facts.opaque.is_empty()
 }
 
-fn ends_query_or_series(pending: &PendingReply) -> bool {
+pub(super) fn ends_query_or_series(pending: &PendingReply) -> bool {
     matches!(pending, PendingReply::Query(_) | PendingReply::Sync)
 }
 

@@ -236,6 +236,12 @@ impl<G: Gate> Session<G> {
         self.protocol.replies.is_idle() && !self.enforcer.admission.is_pending()
     }
 
+    /// Returns true if the server accepts nothing but the end of the transaction.
+    #[must_use]
+    pub fn is_transaction_failed(&self) -> bool {
+        self.protocol.replies.is_transaction_failed()
+    }
+
     /// Reports that the journal is durable up to `seq`. Call [`Session::on_client_bytes`] afterwards to
     /// resume a waiting statement.
     pub fn on_durable(&mut self, seq: u64) {
@@ -274,8 +280,10 @@ impl<G: Gate> Session<G> {
             return false;
         }
         let Some(event) = self.enforcer.admission.on_cancel() else {
-            // Earlier statements of a pipeline may be running. If the cancel fails one, the server skips the rest anyway.
-            self.enforcer.admission.cancel_wait_for_record();
+            // A cancel is for the oldest unanswered series. If it fails a statement there, the server skips the rest anyway.
+            if !self.protocol.replies.pending.iter().any(closing::ends_query_or_series) {
+                self.enforcer.admission.cancel_wait_for_record();
+            }
             return self.protocol.replies.runs_client_statement();
         };
         self.admission_engine(ProtocolKind::Simple, None, cx).emit(event);

@@ -1,6 +1,7 @@
 //! Statements in flight, and their outcome records.
 
 use writ_enforcement::EndReason;
+use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, sqlstate};
 
 use super::{Session, StepContext};
@@ -56,6 +57,11 @@ pub(crate) fn record_statement_outcome(
     if !cancelled && run.error_code().is_none() {
         prepared.note_deallocated(&run.decision.facts, login);
         cx.out.effects.extend(run.decision.stop_request.map(Effect::Stop));
+    } else if run.is_refused_for_audit
+        && run.decision.facts.session.contains(&SessionEffect::TransactionEnd)
+    {
+        // E4: a failed COMMIT ends its transaction in PostgreSQL, so a driver may send no ROLLBACK. The locks would stay.
+        cx.out.effects.extend((!cancelled).then_some(Effect::EndIfStillFailed));
     }
 }
 

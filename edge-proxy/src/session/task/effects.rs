@@ -11,9 +11,14 @@ use crate::control_plane::approvals::deployments::OUTCOME_WAIT_MAX;
 use crate::database::{EstimateRequest, estimate_rows_without_values};
 use crate::open_sessions::listing::SHOWN_TEXT_BYTES_MAX;
 use crate::open_sessions::registry::SessionEvent;
-use crate::supervision::{DRAINED_MESSAGE, audit_sync_failed_error, shutdown_error};
+use crate::supervision::{
+    DRAINED_MESSAGE, audit_sync_failed_error, shutdown_error, unrecorded_commit_error,
+};
 use crate::upstream::CancelKey;
 use crate::upstream::pool::CancelInFlight;
+
+/// The time between an error and the end of the session that it causes. The client reads the error meanwhile.
+const CLOSE_AFTER_ERROR_DELAY: Duration = Duration::from_secs(1);
 
 impl SessionTask {
     /// Asks the server to stop the running statement and any change that is queued behind it.
@@ -63,7 +68,7 @@ impl SessionTask {
         match self.session.on_sync_failed(&mut cx) {
             true => self
                 .supervisor
-                .send_event_after_delay(Duration::from_secs(1), SessionEvent::SyncFailed),
+                .send_event_after_delay(CLOSE_AFTER_ERROR_DELAY, SessionEvent::SyncFailed),
             false => self.on_event(SessionEvent::SyncFailed),
         }
     }
@@ -126,6 +131,10 @@ impl SessionTask {
             SessionEvent::SyncFailed => {
                 self.begin_closing(audit_sync_failed_error(), EndReason::Unavailable)
             }
+            SessionEvent::RollbackOverdue if self.session.is_transaction_failed() => {
+                self.begin_closing(unrecorded_commit_error(), EndReason::Unavailable)
+            }
+            SessionEvent::RollbackOverdue => {}
             SessionEvent::Drain => self.supervisor.draining = true,
             SessionEvent::Resume => self.supervisor.draining = false,
             SessionEvent::Kill if self.supervisor.closing.is_some() => {
@@ -189,6 +198,9 @@ impl SessionTask {
                     });
                 });
             }
+            Effect::EndIfStillFailed => self
+                .supervisor
+                .send_event_after_delay(CLOSE_AFTER_ERROR_DELAY, SessionEvent::RollbackOverdue),
             Effect::Report(message) => self.client.stream.report_to_local_client(*message),
             Effect::End(reason) => {
                 self.supervisor.end_reason = Some(reason);

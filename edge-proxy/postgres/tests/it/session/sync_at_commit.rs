@@ -99,5 +99,15 @@ fn cancelled_commit_fails_without_waiting_for_the_sync() {
     assert!(!sent.is_empty() && sent != query("commit"));
     rig.server(&[error("42601"), ready(b'E')].concat());
     assert_eq!(field(&rig.to_client(), b'C').as_deref(), Some("57014"));
+    assert_eq!(rig.effects().last(), Some(&Effect::EndIfStillFailed));
     assert!(waits_for_sync(&mut rig, &[query("commit")]), "the write is still not durable");
+}
+
+#[test]
+fn cancel_for_an_earlier_series_does_not_fail_the_write_that_waits() {
+    let mut rig = Rig::new();
+    assert!(waits_for_sync(&mut rig, &[extended("select 1"), sync(), extended(WRITE)]));
+    rig.to_server();
+    assert_eq!(rig.with(|session, cx| assert!(session.on_cancel(cx))).to_server(), b"");
+    assert!(rig.session.awaited_record_seq().is_some());
 }

@@ -192,6 +192,8 @@ impl World {
             Effect::ConnectMainLogin | Effect::ReturnToWriter => {}
             // For other sessions: here is one.
             Effect::Redefining | Effect::Redefined | Effect::Stop(_) => {}
+            // The fuzzer closes sessions at random anyway.
+            Effect::EndIfStillFailed => {}
             Effect::Report(_) => unreachable!("the client is not inside the edge"),
             Effect::Acquire => self.request_connection(),
             Effect::StopAcquiring => self.stop_waiting(),
