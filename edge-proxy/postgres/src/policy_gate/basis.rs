@@ -16,8 +16,8 @@ use writ_sql::{CatalogDependencies, NameContext, find_dependencies, named_relati
 
 use super::PolicyGate;
 use crate::gate::{CatalogView, PostgresDecision};
-use crate::policy_gate::StatementEvaluator;
 use crate::policy_gate::evaluation::can_planner_estimate_rows;
+use crate::policy_gate::{StatementEvaluator, stored_form};
 use crate::pre_approval::{self, ApprovedChange, DependencyAspect, DependencyDigests};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
@@ -297,10 +297,7 @@ fn visit_dependencies(
             .for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
         let own = catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action);
         for key in own {
-            // Exclude the row count, which comes from statistics.
-            let key =
-                writ_model::implicit_code::RelationConstraint { cascade_rows: 0, ..key.clone() };
-            tell(DependencyAspect::Shape, &thing, name, &key);
+            tell(DependencyAspect::Shape, &thing, name, &stored_form::of_constraint(key));
         }
     }
     for (oid, function) in functions {
@@ -309,7 +306,7 @@ fn visit_dependencies(
             DependencyAspect::Code,
             &oid,
             &function.name,
-            &(function, catalog.function_body(*oid), version),
+            &(function, catalog.function_body(*oid).map(stored_form::of_function_body), version),
         );
     }
     operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));

@@ -24,6 +24,7 @@ mod staleness;
 pub mod state;
 mod state_source;
 pub(crate) mod statement_profile;
+mod stored_form;
 
 use std::sync::Arc;
 

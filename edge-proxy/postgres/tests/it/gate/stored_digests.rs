@@ -44,7 +44,7 @@ fn hex_digest(mut json: Value) -> String {
 
 #[test]
 fn digest_of_unchanged_definitions_is_the_same_in_every_version() {
-    let pinned = "fdd0876387dfea0679dee06061bd2e8318d90de6b13758b813e2769ce3dde49a";
+    let pinned = "3a04f33ca7b28c8738b8a3d2027be2c69914cc7f997560668a56fff4a08ff02a";
     assert_eq!(hex_digest(catalog_json()), pinned);
     for part in ["functions", "operators", "casts", "domains", "hooks", "keys"] {
         let mut without = catalog_json();
