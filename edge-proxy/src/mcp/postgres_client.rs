@@ -136,7 +136,8 @@ impl PostgresClient {
                     Some(request) => on_held(request.as_str()),
                     None => completed.rows.add_notice(&Diagnostic(&body).field(b'M')),
                 },
-                b'E' => match Diagnostic(&body).to_failure(self.decisions.take_for(&body)) {
+                b'E' => match Diagnostic(&body).to_failure(self.decisions.take_for(&body).as_ref())
+                {
                     lost @ Failed::Lost(_) => return Ok(Err(lost)),
                     failed => error = error.or(Some(failed)),
                 },
@@ -276,8 +277,8 @@ impl Diagnostic<'_> {
         }
     }
 
-    fn to_failure(&self, decision: Option<ReportedDecision>) -> Failed {
-        let refusal = self.to_refusal(decision.as_ref());
+    fn to_failure(&self, decision: Option<&ReportedDecision>) -> Failed {
+        let refusal = self.to_refusal(decision);
         match decision {
             _ if self.ends_session() => Failed::Lost(refusal),
             Some(ReportedDecision { holds_retry: true, .. }) => Failed::NeedsApproval(refusal),
@@ -327,7 +328,7 @@ mod tests {
         let body = frame.split_off(FRAME_HEADER_BYTES);
         let (report, incoming) = tokio::sync::mpsc::unbounded_channel();
         let mut decisions = DecisionReports { incoming, unmatched: Vec::new() };
-        let mut read = || Diagnostic(&body).to_failure(decisions.take_for(&body));
+        let mut read = || Diagnostic(&body).to_failure(decisions.take_for(&body).as_ref());
 
         assert!(matches!(read(), Failed::Rejected(it) if it.rule.is_empty()), "from the database");
         report.send(message).expect("a receiver");

@@ -75,7 +75,7 @@ async fn authenticate_scram(
     let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
     let end_point = match &upstream.stream {
         UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
-        UpstreamStream::Plain(_) | UpstreamStream::Local(_) => None,
+        UpstreamStream::Plain(_) | UpstreamStream::Local(..) => None,
     };
     let (mechanism, binding) = match end_point {
         Some(hash) if offers(SCRAM_PLUS) => {

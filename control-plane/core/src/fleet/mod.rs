@@ -205,11 +205,7 @@ pub(crate) fn decide(
         FleetCommand::RenewNode { certificate_expires_at, key } => {
             enrolment::renew_node_certificate(state, actor, *certificate_expires_at, *key)
         }
-        FleetCommand::RemoveNode { name } => {
-            administers()?;
-            state.nodes.get(name).ok_or_else(|| enrolment::unknown_node_refusal(name))?;
-            Ok(vec![Event::NodeRemoved { name: name.clone() }])
-        }
+        FleetCommand::RemoveNode { name } => administers().and_then(|()| remove_node(state, name)),
         FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
         FleetCommand::GoOnFromCopy => {
@@ -235,6 +231,11 @@ pub(crate) fn decide(
             administers().and_then(|()| operations::resume_edge(state, name))
         }
     }
+}
+
+fn remove_node(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
+    state.nodes.get(name).ok_or_else(|| enrolment::unknown_node_refusal(name))?;
+    Ok(vec![Event::NodeRemoved { name: name.clone() }])
 }
 
 /// Advances the epoch past the one that a node holds, and reapplies the revocations in the node's

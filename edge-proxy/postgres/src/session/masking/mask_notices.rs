@@ -182,7 +182,7 @@ fn send_notice(
     cx: &mut StepContext<'_>,
 ) {
     let start = cx.out.to_client.len();
-    cx.out.send_diagnostic(&notice, protocol.charset, b'N');
+    cx.out.send_diagnostic(notice, protocol.charset, b'N');
     usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
 }
 
