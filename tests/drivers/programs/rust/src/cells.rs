@@ -32,9 +32,9 @@ impl Cells {
             setup: texts(&read["setup"]),
             types: pairs("types").map(|(name, values)| (name, texts(&values))).collect(),
             errors: pairs("errors").map(|(name, value)| (name, text(&value))).collect(),
-            many: i32::try_from(number("many"))?,
+            repeat_count: i32::try_from(number("many"))?,
             parameters: i32::try_from(number("parameters"))?,
-            big: "x漢".repeat(usize::try_from(number("big"))? / 4),
+            large_text: "x漢".repeat(usize::try_from(number("big"))? / 4),
         })
     }
 }

@@ -118,12 +118,12 @@ async fn types(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
         "sqlx has only the binary format for parameters",
     );
     let text = "SELECT $1::text, octet_length($1)";
-    let row = sqlx::query(text).bind(&cells.big).fetch_one(&mut *on).await?;
+    let row = sqlx::query(text).bind(&cells.large_text).fetch_one(&mut *on).await?;
     let back: String = row.get(0);
     put(
         "large values",
         "5 MB of text, binary",
-        json!([digest(back.as_bytes()), row.get::<i32, _>(1), back == cells.big]),
+        json!([digest(back.as_bytes()), row.get::<i32, _>(1), back == cells.large_text]),
     );
     let marks: Vec<String> = (1..=cells.parameters).map(|n| format!("${n}")).collect();
     let text = format!("SELECT sum(x) FROM unnest(ARRAY[{}]::int[]) x", marks.join(","));
@@ -143,7 +143,7 @@ async fn prepared(on: &mut PgConnection, cells: &Cells) -> Result<(), Error> {
             .map(|c| format!("{} {}", c.name(), c.type_info()))
             .collect::<Vec<_>>()
     )];
-    for n in 0..cells.many {
+    for n in 0..cells.repeat_count {
         let row = sqlx::query(text).bind(n).bind(1 + n % 2).fetch_one(&mut *on).await?;
         found.push(json!([row.get::<String, _>(0), row.get::<i32, _>(1)]));
     }

@@ -93,7 +93,7 @@ async fn connect(url: &str) -> Result<Session, Failed> {
     let root = root.map(|r| r.replace("%2F", "/").replace("%2f", "/"));
     let mut config: Config = base.parse()?;
     let tls = root.map(|root| tls(&root)).transpose()?;
-    let (sender, heard) = mpsc::unbounded_channel();
+    let (sender, notices) = mpsc::unbounded_channel();
     let client = if let Some(tls) = &tls {
         config.ssl_mode(tokio_postgres::config::SslMode::Require);
         let (client, connection) = config.connect(tls.clone()).await?;
@@ -108,7 +108,7 @@ async fn connect(url: &str) -> Result<Session, Failed> {
     let ([Host::Tcp(host)], [port]) = (config.get_hosts(), config.get_ports()) else {
         return Err("the URL has to name one host and its port".into());
     };
-    Ok(Session { client, heard, server: (host.clone(), *port), tls })
+    Ok(Session { client, notices, server: (host.clone(), *port), tls })
 }
 
 async fn listen<S, T>(
@@ -168,13 +168,13 @@ async fn types(client: &Client, cells: &Cells) {
         "tokio-postgres has only the binary format for parameters",
     );
     typed(client).await;
-    let done = client.query_one("SELECT $1::text, octet_length($1)", &[&cells.big]).await;
+    let done = client.query_one("SELECT $1::text, octet_length($1)", &[&cells.large_text]).await;
     put(
         "large values",
         "5 MB of text, binary",
         or_failure(done.map(|row| {
             let back: &str = row.get(0);
-            json!([digest(back.as_bytes()), row.get::<_, i32>(1), back == cells.big])
+            json!([digest(back.as_bytes()), row.get::<_, i32>(1), back == cells.large_text])
         })),
     );
     let many: Vec<i32> = (0..cells.parameters).collect();
@@ -262,7 +262,7 @@ async fn prepared(client: &Client, cells: &Cells) -> Result<(), Error> {
             .collect::<Vec<_>>()
     ]);
     let mut found = vec![described];
-    for n in 0..cells.many {
+    for n in 0..cells.repeat_count {
         let row = client.query_one(&select, &[&n, &(1 + n % 2)]).await?;
         found.push(json!([row.get::<_, String>(0), row.get::<_, i32>(1)]));
     }
@@ -458,7 +458,7 @@ async fn session(session: &mut Session, url: &str, cells: &Cells) -> Result<(), 
         "a parameter's value",
         or_failure(client.query("SELECT 1 / $1::int4", &[&0]).await.map(|rows| rows.len())),
     );
-    while session.heard.try_recv().is_ok() {}
+    while session.notices.try_recv().is_ok() {}
     for text in [
         "CREATE TEMP TABLE IF NOT EXISTS m (id int)",
         "COMMIT",
@@ -473,7 +473,7 @@ async fn session(session: &mut Session, url: &str, cells: &Cells) -> Result<(), 
     client.batch_execute("NOTIFY one, 'own'").await?;
     let mut heard = Vec::new();
     while let Ok(Some(one)) =
-        tokio::time::timeout(Duration::from_secs(2), session.heard.recv()).await
+        tokio::time::timeout(Duration::from_secs(2), session.notices.recv()).await
     {
         heard.push(one);
     }
