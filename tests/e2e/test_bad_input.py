@@ -51,8 +51,8 @@ def test_a_refused_database_url_does_not_claim_the_directory(dev):
 
 def test_writ_dev_starts_on_a_database_without_tables(dev, new_dev):
     dev.as_superuser("CREATE DATABASE empty")
-    other = new_dev().start("--database-url", dev.url("DIRECT").replace("/shop", "/empty"))
-    assert other.psql("DEVELOPER", "SELECT current_database()").stdout == "empty\n"
+    other = new_dev().start("--database-url", dev.url("DIRECT").replace("/shop?", "/empty?"))
+    assert other.psql("DEVELOPER", "SELECT current_database()") == "empty"
     other.stop()
     dev.as_superuser("DROP DATABASE empty WITH (FORCE)")
 
