@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use writ_model::config::{
     ClassificationSource, ColumnClassification, ConnectionPooling, CredentialRef, Database,
-    Environment, LimitedLogin, PolicyFile, StaleConfigAction, TokenKey, UpstreamTls,
+    DatabaseEngine, Environment, LimitedLogin, PolicyFile, StaleConfigAction, TokenKey,
+    UpstreamTls,
 };
 use writ_model::credential::ClientCertificate;
 use writ_model::ids::IdError;
@@ -57,6 +58,14 @@ fn describe_invalid_enum_value(value: i64) -> String {
         0 => "is required".to_owned(),
         _ => format!("has the unknown value {value}; the sender may be newer than this process"),
     }
+}
+
+/// Parses the name of a database's engine. It is empty for PostgreSQL.
+pub fn parse_engine(text: &str) -> Result<DatabaseEngine, ConvertError> {
+    if text.is_empty() {
+        return Ok(DatabaseEngine::Postgresql);
+    }
+    text.parse().map_err(|reason| ConvertError::Word { field: "database.engine", reason })
 }
 
 /// Parses `target_session_attrs`. Older senders leave it empty.
@@ -206,6 +215,7 @@ impl TryFrom<v1::Database> for Database {
             roles,
             restricted,
             writer,
+            engine,
         } = wire;
         Ok(Self {
             name: parse_id("database.name", &name)?,
@@ -253,6 +263,7 @@ impl TryFrom<v1::Database> for Database {
             roles: roles.iter().map(|rule| parse_role_rule(rule)).collect::<Result<_, _>>()?,
             restricted: restricted.map(limited_login_from_wire).transpose()?,
             writer: writer.map(limited_login_from_wire).transpose()?,
+            engine: parse_engine(&engine)?,
         })
     }
 }
@@ -277,6 +288,7 @@ impl From<&Database> for v1::Database {
             roles,
             restricted,
             writer,
+            engine,
         } = model;
         Self {
             name: name.to_string(),
@@ -308,6 +320,7 @@ impl From<&Database> for v1::Database {
             roles: roles.iter().map(ToString::to_string).collect(),
             restricted: restricted.as_deref().map(Into::into),
             writer: writer.as_deref().map(Into::into),
+            engine: if engine.is_postgresql() { String::new() } else { engine.as_str().to_owned() },
         }
     }
 }

@@ -10,8 +10,8 @@ pub const DATABASE_SET_EVENT: &str = "database_set";
 
 /// The database fields that every reader of events may see. This is an allowlist, so new fields are
 /// hidden by default.
-const PUBLIC_DATABASE_FIELDS: [&str; 6] =
-    ["name", "environment", "owner", "tags", "pooling", "session_attrs"];
+const PUBLIC_DATABASE_FIELDS: [&str; 7] =
+    ["name", "environment", "owner", "tags", "pooling", "session_attrs", "engine"];
 
 /// Returns the payload of a [`DATABASE_SET_EVENT`] event without hosts, ports and credential sources.
 #[must_use]

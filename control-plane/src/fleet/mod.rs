@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tonic::Status;
 use writ_control_core::{ControlState, EventHash, FleetNode};
+use writ_model::config::DatabaseEngine;
 use writ_model::{
     DelegationId, EdgeId, EnvironmentName, Epoch, PrincipalId, Timestamp, Usage, UsageCounter,
 };
@@ -23,6 +24,8 @@ use crate::leader::refusal_log::truncate_reason;
 
 /// Maximum number of unreachable databases stored per node.
 const UNREACHABLE_DATABASES_MAX: usize = 100;
+/// The most MySQL ports of one edge that are kept.
+const MYSQL_PORTS_MAX: usize = 256;
 
 /// The longest wait for the fleet to apply an epoch, and the interval at which it is checked.
 const EPOCH_APPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -71,6 +74,7 @@ impl ProcessReport {
             grounds: _,
             port,
             last_gap_micros,
+            mysql_ports,
             mcp_url,
             now_micros,
             audit_lag_ms,
@@ -93,6 +97,7 @@ impl ProcessReport {
                 database_errors,
                 grounds: Vec::new(),
                 port,
+                mysql_ports,
                 mcp_url,
                 now_micros,
                 audit_lag_ms: this.audit_lag_ms.max(audit_lag_ms),
@@ -212,10 +217,21 @@ impl FleetTracker {
 
     /// Returns the `host:port` of each connected edge of `environment` that accepts new sessions.
     /// The host is the first name in the edge's certificate.
-    pub(crate) fn edge_addresses(&self, state: &ControlState, environment: &str) -> Vec<String> {
+    pub(crate) fn edge_addresses(
+        &self,
+        state: &ControlState,
+        database: &v1::Database,
+    ) -> Vec<String> {
         let address = |(node, heartbeat): (&FleetNode, v1::EdgeHeartbeat)| {
-            node.environment.as_ref().filter(|own| own.as_str() == environment)?;
-            postgres_listener_address(node, &heartbeat)
+            node.environment.as_ref().filter(|own| own.as_str() == database.environment)?;
+            match writ_proto::convert::parse_engine(&database.engine).ok()? {
+                DatabaseEngine::Postgresql => postgres_listener_address(node, &heartbeat),
+                DatabaseEngine::Mysql => Some(format!(
+                    "{}:{}",
+                    node.host_names.first()?,
+                    heartbeat.mysql_ports.get(&database.name)?
+                )),
+            }
         };
         self.edges_accepting_sessions(state).into_iter().filter_map(address).collect()
     }
@@ -394,6 +410,8 @@ impl NodeReporter<'_> {
             names.truncate(UNREACHABLE_DATABASES_MAX);
             names.iter_mut().for_each(|name| *name = truncate_reason(name));
         }
+        let ports = heartbeat.mysql_ports.into_iter().take(MYSQL_PORTS_MAX);
+        heartbeat.mysql_ports = ports.map(|(name, port)| (truncate_reason(&name), port)).collect();
         heartbeat.database_errors.retain(|name, _| heartbeat.unreached.contains(name));
         heartbeat.database_errors.values_mut().for_each(|it| *it = truncate_reason(it));
         let reported = Some(heartbeat.now_micros).filter(|at| *at != 0);

@@ -119,6 +119,7 @@ pub(crate) fn redacted_database(database: &Database) -> v1::Database {
         roles: _,
         restricted: _,
         writer: _,
+        engine,
     } = database.into();
     v1::Database {
         name,
@@ -127,6 +128,7 @@ pub(crate) fn redacted_database(database: &Database) -> v1::Database {
         tags,
         pool_connections_max,
         target_session_attrs,
+        engine,
         ..v1::Database::default()
     }
 }

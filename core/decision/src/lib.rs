@@ -10,6 +10,7 @@ mod deployment;
 pub mod hardening;
 mod labels;
 mod mask_computations;
+pub mod mysql;
 pub mod observe;
 pub mod override_bindings;
 mod recent_renames;

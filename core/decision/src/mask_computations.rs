@@ -38,15 +38,22 @@ pub(crate) fn computation_denial(
     if matches!(decision.verdict, Verdict::Deny(_)) {
         return DecisionOutcome::new(facts, decision, code);
     }
+    DecisionOutcome::new(
+        facts,
+        computation_refusal(column, request.policy.subject.epoch),
+        sqlstate::REFUSED,
+    )
+}
+
+pub(crate) fn computation_refusal(
+    column: &ColumnRef,
+    epoch: writ_model::Epoch,
+) -> writ_model::Decision {
     let denial = Denial {
         reason: format!(
             "column {column} is masked for you, so filtering, joining, grouping or aggregating on it would give a wrong answer"
         ),
         next_step: "only select the column, or request unmasked access, for example: writ access request --group pii-readers --for 1h --reason TEXT".to_owned(),
     };
-    DecisionOutcome::new(
-        facts,
-        crate::builtin_denial(MASKED_COMPUTATION_RULE, denial, request.policy.subject.epoch),
-        sqlstate::REFUSED,
-    )
+    crate::builtin_denial(MASKED_COMPUTATION_RULE, denial, epoch)
 }

@@ -3,9 +3,10 @@
 //! Access rules, limits and masks still apply. So does any hold or refusal that protects masked data (E3), and
 //! the hold on storing code (E9).
 
-use writ_model::{Decision, OpaqueReason, StatementFacts, Verdict};
+use writ_model::{ColumnMasks, Decision, OpaqueReason, StatementFacts, Verdict};
+use writ_policy::session::PolicyContext;
 
-use crate::request::DecisionRequest;
+use crate::classified_catalog::SensitiveColumns;
 use crate::undefined_objects::OPAQUE_DENIAL_RULE;
 
 /// The rule that the record of a statement names if policy would have held it.
@@ -25,18 +26,19 @@ pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
 
 /// Returns the decision to enforce.
 pub(crate) fn apply_observe_mode(
-    request: &DecisionRequest<'_>,
+    (policy, masks): (&PolicyContext<'_>, &ColumnMasks),
+    sensitive: &SensitiveColumns,
     facts: &StatementFacts,
     decision: Decision,
 ) -> Decision {
-    if !request.policy.subject.actor.principal.is_in_observe_mode()
-        || (!facts.opaque.is_empty() && request.masks.masks_non_system_column())
+    if !policy.subject.actor.principal.is_in_observe_mode()
+        || (!facts.opaque.is_empty() && masks.masks_non_system_column())
         || !facts.ddl.code.is_empty()
     {
         return decision;
     }
     // No mask applies inside a function, not even one on a system catalog.
-    let only_calls = request.masks.is_empty()
+    let only_calls = masks.is_empty()
         && !facts.opaque.is_empty()
         && facts.opaque.iter().all(|it| user_function_name(it).is_some());
     match decision.verdict {
@@ -45,8 +47,10 @@ pub(crate) fn apply_observe_mode(
             if only_calls && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE) =>
         {
             // Evaluation stopped at the function, before any rule about the statement's tables.
-            let rest =
-                request.evaluate_policy(&StatementFacts { opaque: [].into(), ..facts.clone() });
+            let rest = policy.evaluate(
+                &StatementFacts { opaque: [].into(), ..facts.clone() },
+                &sensitive.used_by_statement(facts),
+            );
             match rest.verdict {
                 Verdict::Deny(_) => rest,
                 _ => allow_with_observe_rule_id(

@@ -9,6 +9,7 @@ use writ_policy::{ColumnSensitivity, RequestContext};
 use crate::classified_catalog::masks_for_principal;
 use crate::recent_renames::OLD_NAME_RETENTION;
 use crate::request::DecisionRequest;
+use crate::sensitivity::KnownColumns;
 
 impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.
@@ -30,7 +31,7 @@ impl DecisionRequest<'_> {
         let mut then = Vec::new();
         for found in self.sensitive.list().iter().filter(is_masked) {
             let column = renamed_column_ref(moved, &found.column.column);
-            if let Some(why) = self.explain_override_change(&found.column, &column) {
+            if let Some(why) = explain_override_change(self.shared.known, &found.column, &column) {
                 return Some(why);
             }
             if let Some(why) = self.explain_unsafe_name_reuse(relation, found, &column) {
@@ -55,25 +56,6 @@ impl DecisionRequest<'_> {
         ))
     }
 
-    /// Returns the reason to reject a rename if it would change which classification override
-    /// applies. Overrides are keyed by name.
-    fn explain_override_change(&self, before: &ColumnRef, after: &ColumnRef) -> Option<String> {
-        if before == after {
-            return None;
-        }
-        let known = self.shared.known;
-        if known.has_harmless_override(after) {
-            return Some(format!(
-                "an override marks {after} as harmless, and {before} would take that name: choose another name, or ask a DBA to remove the override (writ databases classify … --reset)"
-            ));
-        }
-        (known.has_override_tag(before) && !known.has_override_tag(after)).then(|| {
-            format!(
-                "{before} is classified by an override: ask a DBA to classify {after} first (writ databases classify … --ahead)"
-            )
-        })
-    }
-
     fn explain_unsafe_name_reuse(
         &self,
         relation: &Relation,
@@ -93,8 +75,30 @@ impl DecisionRequest<'_> {
     }
 }
 
+/// Returns the reason to reject a rename if it would change which classification override
+/// applies. Overrides are keyed by name.
+pub(crate) fn explain_override_change(
+    known: &KnownColumns,
+    before: &ColumnRef,
+    after: &ColumnRef,
+) -> Option<String> {
+    if before == after {
+        return None;
+    }
+    if known.has_harmless_override(after) {
+        return Some(format!(
+            "an override marks {after} as harmless, and {before} would take that name: choose another name, or ask a DBA to remove the override (writ databases classify … --reset)"
+        ));
+    }
+    (known.has_override_tag(before) && !known.has_override_tag(after)).then(|| {
+            format!(
+                "{before} is classified by an override: ask a DBA to classify {after} first (writ databases classify … --ahead)"
+            )
+        })
+}
+
 /// Returns the name of a column after the rename.
-fn renamed_column_ref(moved: &RenamedRelation, column: &str) -> ColumnRef {
+pub(crate) fn renamed_column_ref(moved: &RenamedRelation, column: &str) -> ColumnRef {
     ColumnRef {
         schema: moved.schema.clone(),
         relation: moved.name.clone(),

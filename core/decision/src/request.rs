@@ -80,7 +80,7 @@ pub fn opaque_facts(reason: OpaqueReason) -> StatementFacts {
     }
 }
 
-fn unmaskable_denial() -> Denial {
+pub(crate) fn unmaskable_denial() -> Denial {
     Denial {
         reason: "the statement uses masked columns in a way that cannot be masked safely".into(),
         next_step: "leave those columns out, or ask an administrator for unmasked access".into(),
@@ -112,7 +112,12 @@ impl DecisionRequest<'_> {
         let mut decision = match self.policy.context.deployment() {
             Some(_) => decision,
             None => self.policy.apply_session_rules(
-                observe::apply_observe_mode(self, facts, decision),
+                observe::apply_observe_mode(
+                    (&self.policy, self.masks),
+                    self.sensitive,
+                    facts,
+                    decision,
+                ),
                 facts,
                 &self.names.role,
             ),

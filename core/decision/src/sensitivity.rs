@@ -226,6 +226,16 @@ pub fn sensitive_columns(
             found.push(column_sensitivity(schema, relation, column, &tag));
         }
     }
+    add_sensitive_user_columns(catalog, known, is_own, found)
+}
+
+/// Adds the sensitive columns of users' tables to `found`, which has those of the engine's own.
+pub(crate) fn add_sensitive_user_columns(
+    catalog: &Catalog,
+    known: &KnownColumns,
+    is_own: impl Fn(&Relation) -> bool,
+    mut found: Vec<ColumnSensitivity>,
+) -> Vec<ColumnSensitivity> {
     for relation in catalog.relations() {
         if has_own_rows(relation.kind) && !relation.is_system() && !is_temporary(relation) {
             let known = known.column_tags_of_relation(&relation.schema, &relation.name);
@@ -384,7 +394,12 @@ pub fn can_type_hold_personal_data(category: char) -> bool {
     category == 'D' || can_hold_text(category)
 }
 
-fn column_sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnSensitivity {
+pub(crate) fn column_sensitivity(
+    schema: &str,
+    relation: &str,
+    column: &str,
+    tag: &Tag,
+) -> ColumnSensitivity {
     ColumnSensitivity {
         column: ColumnRef {
             schema: schema.to_owned(),

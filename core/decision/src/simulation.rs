@@ -85,6 +85,7 @@ impl From<DatabaseProfile> for SimulatedDatabase {
         let DatabaseProfile { name, environment, owner, tags, roles, protected } = profile;
         let is_protected = is_environment_protected(environment.as_str(), protected);
         let entry = Database {
+            engine: writ_model::config::DatabaseEngine::Postgresql,
             name,
             environment,
             owner,

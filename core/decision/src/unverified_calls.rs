@@ -8,7 +8,7 @@ use crate::request::DecisionRequest;
 use crate::undefined_objects::OPAQUE_DENIAL_RULE;
 
 /// The comment with which a statement asks for an approval.
-const APPROVAL_REQUEST_COMMENT: &str = "/* writ:request-approval */";
+pub(crate) const APPROVAL_REQUEST_COMMENT: &str = "/* writ:request-approval */";
 
 /// Returns the OIDs of the functions that a reason names, except built-in ones, which can reach the server's files.
 fn user_function_oids(reason: &OpaqueReason, catalog: &Catalog) -> Vec<u32> {
@@ -54,7 +54,7 @@ pub(crate) fn make_opaque_reasons_approvable(
     }
 }
 
-fn is_denied_as_opaque(decision: &Decision) -> bool {
+pub(crate) fn is_denied_as_opaque(decision: &Decision) -> bool {
     matches!(decision.verdict, Verdict::Deny(_))
         && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE)
 }
@@ -65,13 +65,19 @@ pub(crate) fn add_approval_hint(
     facts: &StatementFacts,
     decision: &mut Decision,
 ) {
-    let can_ask = is_denied_as_opaque(decision)
-        && request.policy.subject.actor.chain.is_empty()
+    let can_ask = request.policy.subject.actor.chain.is_empty()
         && facts
             .opaque
             .iter()
             .any(|reason| !user_function_oids(reason, request.catalog).is_empty());
-    if let (Verdict::Deny(denial), true) = (&mut decision.verdict, can_ask)
+    if can_ask {
+        suggest_approval_comment(decision);
+    }
+}
+
+/// Adds the comment that asks for an approval to the refusal of an opaque statement.
+pub(crate) fn suggest_approval_comment(decision: &mut Decision) {
+    if let (true, Verdict::Deny(denial)) = (is_denied_as_opaque(decision), &mut decision.verdict)
         && !denial.next_step.contains(APPROVAL_REQUEST_COMMENT)
     {
         denial.next_step.push_str(&format!(

@@ -5,6 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+/// The schema that facts give to temporary objects, in every engine.
+pub const TEMPORARY_SCHEMA: &str = "pg_temp";
+
+/// The schema that facts give to MySQL's built-in functions. PostgreSQL's are in `pg_catalog`.
+pub const MYSQL_BUILT_IN_SCHEMA: &str = "builtin";
+
 /// The kind of a statement, as policy and audit name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -422,7 +428,8 @@ impl StatementFacts {
     /// takes an advisory lock.
     #[must_use]
     pub fn affects_other_sessions(&self) -> bool {
-        let does = |name: &str| name == "pg_notify" || name.contains("_advisory_");
+        let does =
+            |name: &str| matches!(name, "pg_notify" | "get_lock") || name.contains("_advisory_");
         [StatementKind::Notify, StatementKind::Lock].iter().any(|kind| self.kinds.contains(kind))
             || self.built_in_functions().any(does)
     }
@@ -437,7 +444,10 @@ impl StatementFacts {
     }
 
     fn built_in_functions(&self) -> impl Iterator<Item = &str> {
-        self.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."))
+        let names = self.functions.iter().filter_map(|name| name.split_once('.'));
+        names
+            .filter(|(schema, _)| ["pg_catalog", MYSQL_BUILT_IN_SCHEMA].contains(schema))
+            .map(|it| it.1)
     }
 
     /// Returns the names of the objects that are defined, altered or dropped, and of the relations
@@ -516,7 +526,7 @@ impl StatementFacts {
     pub fn has_permanent_ddl(&self) -> bool {
         use StatementKind as K;
         [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|kind| self.kinds.contains(kind))
-            && self.ddl.schemas.iter().any(|schema| schema.as_deref() != Some("pg_temp"))
+            && self.ddl.schemas.iter().any(|schema| schema.as_deref() != Some(TEMPORARY_SCHEMA))
     }
 
     /// Returns true if the query creates or drops named prepared statements.

@@ -10,6 +10,22 @@ pub use crate::mask_kind::{
     BucketSize, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError, VisiblePart,
 };
 
+/// The redacted strings, by the last part of a tag. Every other tag gets `***`.
+pub const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
+    (&["email", "e_mail"], "***@***.***"),
+    (&["ssn", "national_id", "tax_id"], "***-**-****"),
+    (&["phone", "phone_number"], "***-***-****"),
+    (&["card", "credit_card", "card_number", "pan"], "****-****-****-****"),
+    (&["ip", "ip_address"], "0.0.0.0"),
+];
+
+/// Returns the redacted string for a tag.
+#[must_use]
+pub fn redaction_for_tag(tag: &str) -> &'static str {
+    let leaf = tag.rsplit('.').next().unwrap_or(tag);
+    REDACTIONS_BY_TAG.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
+}
+
 /// One masked column.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ColumnMask {

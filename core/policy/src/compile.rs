@@ -174,6 +174,14 @@ impl Policies {
         self.rules.values().any(|rule| rule.strict && rules.contains(&rule.id))
     }
 
+    /// Returns true if one of `rules` has `@dry_run`.
+    #[must_use]
+    pub fn demands_dry_run(&self, rules: &[RuleId]) -> bool {
+        let demands =
+            |rule: &&CompiledRule| rule.hold.as_ref().is_some_and(|it| it.dry_run == Some(true));
+        self.rules.values().filter(demands).any(|rule| rules.contains(&rule.id))
+    }
+
     /// Compiles `files` into one set and validates it against the schema. An empty set permits
     /// nothing, so callers add the [`default_pack`] to their own files.
     ///

@@ -229,6 +229,7 @@ pub(crate) fn build_entities(
         ("name".to_owned(), cedar_string(database.name.as_str())),
         ("environment".to_owned(), cedar_string(database.environment.as_str())),
         ("owner".to_owned(), cedar_string(&database.owner)),
+        ("engine".to_owned(), cedar_string(database.engine.as_str())),
         ("tag".to_owned(), cedar_string("")),
         ("masked".to_owned(), RestrictedExpression::new_bool(false)),
     ]
@@ -323,6 +324,7 @@ pub(crate) fn build_context(
         ("environment", cedar_string(s.database.environment.as_str())),
         ("protected", RestrictedExpression::new_bool(s.is_protected)),
         ("database", cedar_string(s.database.name.as_str())),
+        ("engine", cedar_string(s.database.engine.as_str())),
         ("application", cedar_string(&c.application_name)),
         ("delegation", delegation_context(s.actor, delegated)?),
         ("channel", cedar_string(delegated.map(|it| it.channel).unwrap_or_default().as_str())),

@@ -30,7 +30,7 @@ const HOLD_ANNOTATIONS: [&str; 8] = [
 pub(crate) struct RuleHold {
     pub(crate) terms: HoldTerms,
     /// The value of `@dry_run`, if the rule has one.
-    dry_run: Option<bool>,
+    pub(crate) dry_run: Option<bool>,
 }
 
 impl RuleHold {

@@ -22,6 +22,7 @@ pub fn principal(id: &str, groups: &[&str], behind: Option<&str>) -> Principal {
 #[must_use]
 pub fn shop() -> Database {
     Database {
+        engine: writ_model::config::DatabaseEngine::Postgresql,
         name: "shop".parse().expect("name"),
         environment: "prod".parse().expect("name"),
         owner: "shop team".into(),

@@ -14,7 +14,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("writ-sql-tree", &[]),
     ("writ-sql", &["writ-model", "writ-sql-tree"]),
     ("writ-policy", &["writ-model"]),
-    ("writ-decision", &["writ-model", "writ-sql", "writ-policy"]),
+    ("writ-mysql", &["writ-model"]),
+    ("writ-decision", &["writ-model", "writ-sql", "writ-mysql", "writ-policy"]),
     ("writ-audit", &["writ-model"]),
     ("writ-evidence", &["writ-model", "writ-audit"]),
     ("writ-classify", &["writ-model"]),
@@ -28,6 +29,17 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-enforcement",
             "writ-model",
             "writ-sql",
+            "writ-policy",
+            "writ-decision",
+            "writ-audit",
+        ],
+    ),
+    (
+        "writ-edge-mysql",
+        &[
+            "writ-enforcement",
+            "writ-model",
+            "writ-mysql",
             "writ-policy",
             "writ-decision",
             "writ-audit",
@@ -55,7 +67,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-proto",
             "writ-node",
             "writ-enforcement",
+            "writ-mysql",
             "writ-edge-postgres",
+            "writ-edge-mysql",
             "writ-edge-mcp",
         ],
     ),
@@ -114,6 +128,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "writ",
         &[
+            "writ-edge-mysql",
             "writ-model",
             "writ-policy",
             "writ-sql",
@@ -167,6 +182,8 @@ const PURE: &[&str] = &[
     "writ-control-core",
     "writ-enforcement",
     "writ-edge-postgres",
+    "writ-mysql",
+    "writ-edge-mysql",
 ];
 const IMPURE: &[&str] =
     &["tokio", "tonic", "hyper", "openraft", "rocksdb", "object_store", "reqwest"];

@@ -1,8 +1,8 @@
 //! Environments, their databases, and column classifications.
 
 use writ_model::config::{
-    CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
-    POOL_SIZE_MAX, UpstreamTls,
+    CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, DatabaseEngine, Environment,
+    LoginKind, POOL_SIZE_MAX, UpstreamTls,
 };
 use writ_model::database_reference::{self, ReferenceError, qualified_name};
 use writ_model::role::ROLE_RULES_MAX;
@@ -196,9 +196,35 @@ fn check_restricted_or_writer_role(database: &Database, kind: LoginKind) -> Resu
     Err(Refusal::Invalid(format!("{what} of database {} {problem}", database.name)))
 }
 
+/// Refuses the settings that the database's engine does not support, so that none is ignored (C9).
+fn check_engine_settings(database: &Database) -> Result<(), Refusal> {
+    let unsupported = match database.engine {
+        DatabaseEngine::Postgresql => return Ok(()),
+        DatabaseEngine::Mysql => [
+            (database.host.contains(','), "several hosts"),
+            (database.pooling != ConnectionPooling::Session, "transaction pooling"),
+            (database.session_attrs != Default::default(), "--target-session-attrs"),
+            (database.label != Default::default(), "--label"),
+            (!database.roles.is_empty(), "--role"),
+            (
+                database.restricted.is_some() || database.writer.is_some(),
+                "a restricted role or a writer role",
+            ),
+        ],
+    };
+    match unsupported.into_iter().find(|(is_set, _)| *is_set) {
+        Some((_, setting)) => Err(Refusal::Invalid(format!(
+            "database {} is a MySQL database, which cannot have {setting}",
+            database.name
+        ))),
+        None => Ok(()),
+    }
+}
+
 fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>, Refusal> {
     check_length("the owner", &database.owner)?;
     require_environment(state, &database.environment)?;
+    check_engine_settings(database)?;
     if database.host.is_empty() || database.port == 0 || database.dbname.is_empty() {
         return Err(Refusal::Invalid(format!(
             "database {} needs a host, a port and the database name on the server",
@@ -241,6 +267,13 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         .try_for_each(|kind| check_restricted_or_writer_role(database, kind))?;
     let key = match state.database_in_environment(&database.environment, &database.name) {
         Some((_, known)) if known == database => return Ok(Vec::new()),
+        Some((_, known)) if known.engine != database.engine => {
+            return Err(Refusal::Conflict(format!(
+                "database {0} has the engine {1}; add --engine {1}, or remove the database first",
+                known.name,
+                known.engine.as_str()
+            )));
+        }
         Some((key, _)) => key,
         None => allocate_database_key(state, database)?,
     };

@@ -37,7 +37,9 @@ use crate::scim::{ScimResource, ScimUser};
 ///
 /// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
 /// would silently ignore the addition and compute a different state.
-pub const LATEST_FORMAT_LEVEL: u32 = 17;
+pub const LATEST_FORMAT_LEVEL: u32 = 18;
+/// The level that added MySQL databases.
+const ENGINE_LEVEL: u32 = 18;
 /// The level that added database credentials from cloud providers and from Vault's static roles.
 const CREDENTIAL_LEVEL: u32 = 17;
 /// The level that added open groups, changes that take effect on approval, `verify-ca` and login parameters.

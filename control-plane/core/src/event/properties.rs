@@ -4,9 +4,9 @@ use writ_model::ApprovalId;
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
 use super::{
-    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, Event, IMPACT_LEVEL,
-    MIGRATION_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL, TWO_ADMIN_SETTING_LEVEL,
-    WORKLOAD_ENROLLMENT_LEVEL, WRITER_ROLE_LEVEL,
+    AGENT_LEVEL, CONFIG_CHANGE_LEVEL, CONSOLE_LEVEL, CREDENTIAL_LEVEL, ENGINE_LEVEL, Event,
+    IMPACT_LEVEL, MIGRATION_LEVEL, OPEN_GROUPS_LEVEL, PROTECTED_ENVIRONMENT_LEVEL,
+    TWO_ADMIN_SETTING_LEVEL, WORKLOAD_ENROLLMENT_LEVEL, WRITER_ROLE_LEVEL,
 };
 use crate::federation::trust::Trust;
 use crate::notifications::message::NotificationKind;
@@ -141,6 +141,7 @@ impl Event {
     /// Returns the level of the newest optional field that the event uses.
     fn format_level_of_fields(&self) -> u32 {
         match self {
+            Self::DatabaseSet { database, .. } if !database.engine.is_postgresql() => ENGINE_LEVEL,
             Self::DatabaseSet { database, .. } if needs_credential_format_level(database) => {
                 CREDENTIAL_LEVEL
             }

@@ -242,6 +242,7 @@ pub(crate) fn environment(name: &str) -> Environment {
 
 pub(crate) fn database(name: &str) -> Database {
     Database {
+        engine: writ_model::config::DatabaseEngine::Postgresql,
         name: name.parse().expect("id"),
         environment: "prod".parse().expect("id"),
         owner: "shop team".into(),

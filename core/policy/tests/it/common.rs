@@ -45,6 +45,7 @@ pub(crate) fn danas_agent() -> Actor {
 
 pub(crate) fn database(environment: &str) -> Database {
     Database {
+        engine: writ_model::config::DatabaseEngine::Postgresql,
         name: "shop".parse().expect("a name"),
         environment: environment.parse().expect("a name"),
         owner: "team-shop".to_owned(),

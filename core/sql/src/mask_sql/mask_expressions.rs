@@ -9,7 +9,7 @@
 //! - The SQL never contains a key. Keyed masks read [`MASK_KEY_SETTINGS`], which the edge sets when
 //!   it connects.
 
-use writ_model::mask::ColumnMask;
+use writ_model::mask::{ColumnMask, REDACTIONS_BY_TAG, redaction_for_tag};
 use writ_model::{Column, MaskKind};
 
 use crate::mask_sql::{hmac_masks, json_masks, unkeyed_masks};
@@ -210,15 +210,6 @@ const REDACTIONS_BY_TYPE: [(&[&str], &str); 16] = [
     (&["xml"], "<masked/>"),
 ];
 
-/// The redacted strings, by the last part of a tag. Every other tag gets `***`.
-const REDACTIONS_BY_TAG: [(&[&str], &str); 5] = [
-    (&["email", "e_mail"], "***@***.***"),
-    (&["ssn", "national_id", "tax_id"], "***-**-****"),
-    (&["phone", "phone_number"], "***-***-****"),
-    (&["card", "credit_card", "card_number", "pan"], "****-****-****-****"),
-    (&["ip", "ip_address"], "0.0.0.0"),
-];
-
 /// Returns the redacted constant for a type, or `None` if no constant is certain to be valid.
 fn redacted_constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
     if matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext") {
@@ -266,10 +257,4 @@ pub(crate) fn split_type_and_length(type_name: &str) -> (&str, Option<usize>) {
         (base, _) => base,
     };
     (base, inside.parse().ok())
-}
-
-/// Returns the redacted string for a tag.
-fn redaction_for_tag(tag: &str) -> &'static str {
-    let leaf = tag.rsplit('.').next().unwrap_or(tag);
-    REDACTIONS_BY_TAG.iter().find(|(tags, _)| tags.contains(&leaf)).map_or("***", |(_, look)| look)
 }

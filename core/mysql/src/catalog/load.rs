@@ -1,0 +1,441 @@
+//! The queries that read `information_schema`, and the catalog that their rows describe.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::implicit_code::{ColumnDependency, RelationConstraint, RelationConstraintKind};
+use writ_model::{Catalog, Column, ImplicitCode, Relation, RelationKind};
+
+use super::{
+    ForeignKey, MysqlCatalog, MysqlTable, SYSTEM_SCHEMAS, TableColumn, TableIndex, TypeFamily,
+};
+use crate::syntax::lexer::{ServerVersion, tokenize};
+
+/// One row of a result. NULL is an empty string.
+pub type TextRow = Vec<String>;
+
+/// Selects the server's version, and whether it ignores the case of table names.
+pub const SERVER_QUERY: &str = "SELECT VERSION(), @@lower_case_table_names";
+
+/// Selects the schema, the name, the estimated rows and the time of the last write of each table. That time has whole
+/// seconds, so it advances until it is certain to cover the write.
+pub const ROW_ESTIMATES_QUERY: &str = "SELECT table_schema, table_name, table_rows, \
+    FLOOR(UNIX_TIMESTAMP(LEAST(NOW(), update_time + INTERVAL 2 SECOND))) FROM information_schema.tables \
+    WHERE table_schema NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys') ORDER BY 1, 2";
+
+/// The number of queries in [`catalog_queries`].
+pub const CATALOG_QUERY_COUNT: usize = 10;
+
+/// The rows of [`catalog_queries`], in the same order. Equal rows describe the same catalog.
+pub type CatalogRows = [Vec<TextRow>; CATALOG_QUERY_COUNT];
+
+/// Returns the queries that read the definitions.
+#[must_use]
+pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] {
+    let system = SYSTEM_SCHEMAS.map(|it| format!("'{it}'")).join(", ");
+    let select = |schema: &str, columns: &str, from: &str, order: &str| {
+        format!(
+            "SELECT {schema}, {columns} FROM information_schema.{from} WHERE {schema} NOT IN ({system}) ORDER BY 1, 2{order}"
+        )
+    };
+    let (index_details, checks) = match version.is_mariadb {
+        true => ("'', ignored = 'YES'", "check_constraints"),
+        false => (
+            "expression, is_visible = 'NO'",
+            "check_constraints JOIN information_schema.table_constraints USING (constraint_schema, constraint_name)",
+        ),
+    };
+    [
+        select("table_schema", "table_name, table_type, engine", "tables", ""),
+        select(
+            "table_schema",
+            "table_name, column_name, column_type, is_nullable, extra, generation_expression",
+            "columns",
+            ", ordinal_position",
+        ),
+        select(
+            "table_schema",
+            &format!("table_name, index_name, non_unique, column_name, sub_part, {index_details}"),
+            "statistics",
+            ", 3, seq_in_index",
+        ),
+        select("constraint_schema", "table_name, constraint_name, check_clause", checks, ", 3"),
+        select(
+            "table_schema",
+            "table_name, constraint_name, column_name, referenced_table_schema, referenced_table_name, referenced_column_name",
+            "key_column_usage",
+            ", 3, ordinal_position",
+        ),
+        select(
+            "constraint_schema",
+            "table_name, constraint_name, delete_rule, update_rule",
+            "referential_constraints",
+            ", 3",
+        ),
+        select(
+            "table_schema",
+            "table_name, partition_method, partition_expression, subpartition_expression",
+            "partitions",
+            ", 3",
+        )
+        .replacen("SELECT", "SELECT DISTINCT", 1),
+        select(
+            "event_object_schema",
+            "event_object_table, trigger_name, event_manipulation, MD5(action_statement)",
+            "triggers",
+            ", 3",
+        ),
+        select("table_schema", "table_name, view_definition", "views", ""),
+        select("routine_schema", "routine_name, routine_type", "routines", ", 3"),
+    ]
+}
+
+fn type_family(type_name: &str) -> TypeFamily {
+    match type_name.split(['(', ' ']).next().unwrap_or_default() {
+        "char" | "varchar" | "tinytext" | "text" | "mediumtext" | "longtext" => TypeFamily::Text,
+        "json" => TypeFamily::Json,
+        "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => {
+            TypeFamily::Binary
+        }
+        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "float"
+        | "double" => TypeFamily::Number,
+        "date" => TypeFamily::Date,
+        "datetime" => TypeFamily::DateTime,
+        "timestamp" => TypeFamily::Timestamp,
+        "time" => TypeFamily::Time,
+        "year" => TypeFamily::Year,
+        "uuid" => TypeFamily::Uuid,
+        _ => TypeFamily::Other,
+    }
+}
+
+/// Returns the category of [`Column::type_category`] that is closest to the column's type.
+fn type_category(column: &TableColumn) -> char {
+    let starts = |prefix| column.type_name.starts_with(prefix);
+    match column.family {
+        TypeFamily::Number if starts("tinyint(1)") => 'B',
+        TypeFamily::Number => 'N',
+        TypeFamily::Text => 'S',
+        TypeFamily::Date
+        | TypeFamily::DateTime
+        | TypeFamily::Timestamp
+        | TypeFamily::Time
+        | TypeFamily::Year => 'D',
+        TypeFamily::Other if starts("enum") || starts("set") => 'S',
+        TypeFamily::Other if starts("inet") => 'I',
+        TypeFamily::Other if starts("bit") => 'V',
+        TypeFamily::Json | TypeFamily::Binary | TypeFamily::Uuid | TypeFamily::Other => 'U',
+    }
+}
+
+/// Returns the columns that a stored expression names. MySQL escapes its quotes in some views of `information_schema`,
+/// so an expression that cannot be read counts as naming every column whose name it contains.
+fn columns_in_expression(table: &MysqlTable, expression: &str) -> BTreeSet<String> {
+    let lowercase = expression.to_lowercase();
+    let tokens = tokenize(expression.as_bytes(), ServerVersion::default(), false).ok();
+    let is_named = |name: &String| match &tokens {
+        Some(tokens) if name.is_ascii() => (0..tokens.len())
+            .any(|at| tokens.identifier(at).is_some_and(|it| it.eq_ignore_ascii_case(name))),
+        _ => lowercase.contains(&name.to_lowercase().replace('`', "``")),
+    };
+    table
+        .columns
+        .iter()
+        .map(|it| &it.name)
+        .filter(|it| !expression.is_empty() && is_named(it))
+        .cloned()
+        .collect()
+}
+
+/// Returns a column's name in the case of its definition.
+fn exact_column_name(table: &MysqlTable, name: &str) -> String {
+    let found = table.columns.iter().find(|it| it.name.to_lowercase() == name.to_lowercase());
+    found.map_or(name, |it| &it.name).to_owned()
+}
+
+impl MysqlTable {
+    fn add_column(&mut self, row: &[String], before: Option<&Self>) {
+        let [name, type_name, nullable, extra, _] = row else { return };
+        let known = before.and_then(|it| it.columns.iter().find(|it| it.name == *name));
+        let number = known.map(|it| it.number).unwrap_or_else(|| {
+            self.last_column_number = self.last_column_number.checked_add(1).unwrap_or(1);
+            self.last_column_number
+        });
+        self.columns.push(TableColumn {
+            number,
+            name: name.clone(),
+            type_name: type_name.clone(),
+            family: type_family(type_name),
+            is_nullable: nullable == "YES",
+            is_invisible: extra.contains("INVISIBLE"),
+            sources: BTreeSet::new(),
+        });
+    }
+
+    fn add_generation_expression(&mut self, row: &[String]) {
+        let [name, .., expression] = row else { return };
+        if !expression.is_empty() {
+            let sources = columns_in_expression(self, expression);
+            self.columns
+                .iter_mut()
+                .filter(|it| it.name == *name)
+                .for_each(|it| it.sources.clone_from(&sources));
+        }
+    }
+
+    fn add_index_part(&mut self, row: &[String]) {
+        let [name, non_unique, column, prefix, expression, invisible] = row else { return };
+        let columns = match column.as_str() {
+            "" => columns_in_expression(self, expression),
+            column => [exact_column_name(self, column)].into(),
+        };
+        if self.indexes.last().is_none_or(|it| it.name != *name) {
+            let (is_unique, is_invisible) = (non_unique == "0", invisible == "1");
+            self.indexes.push(TableIndex {
+                name: name.clone(),
+                columns: Vec::new(),
+                is_unique,
+                is_partial: false,
+                is_invisible,
+            });
+        }
+        if let Some(index) = self.indexes.last_mut() {
+            index.columns.extend(columns);
+            index.is_partial |= column.is_empty() || !prefix.is_empty();
+        }
+    }
+
+    fn add_check(&mut self, row: &[String]) {
+        let [name, clause] = row else { return };
+        let columns = columns_in_expression(self, clause);
+        // MariaDB's JSON type is text with this constraint.
+        for column in
+            self.columns.iter_mut().filter(|it| *clause == format!("json_valid(`{}`)", it.name))
+        {
+            (column.family, column.type_name) = (TypeFamily::Json, "json".to_owned());
+        }
+        self.checks.entry(name.clone()).or_default().extend(columns);
+    }
+
+    fn add_foreign_key_part(&mut self, row: &[String]) {
+        let [name, column, schema, parent, parent_column] = row else { return };
+        if parent.is_empty() {
+            return;
+        }
+        let column = exact_column_name(self, column);
+        if self.foreign_keys.last().is_none_or(|it| it.name != *name) {
+            // The row with its actions can be missing if the key is new.
+            self.foreign_keys.push(ForeignKey {
+                name: name.clone(),
+                columns: Vec::new(),
+                parent: (schema.clone(), parent.clone()),
+                parent_columns: Vec::new(),
+                acts_on_delete: true,
+                acts_on_update: true,
+            });
+        }
+        if let Some(key) = self.foreign_keys.last_mut() {
+            key.columns.push(column);
+            key.parent_columns.push(parent_column.clone());
+        }
+    }
+
+    fn set_foreign_key_actions(&mut self, row: &[String]) {
+        let [name, on_delete, on_update] = row else { return };
+        let acts = |rule: &String| !matches!(rule.as_str(), "RESTRICT" | "NO ACTION");
+        for key in self.foreign_keys.iter_mut().filter(|it| it.name == *name) {
+            (key.acts_on_delete, key.acts_on_update) = (acts(on_delete), acts(on_update));
+        }
+    }
+
+    fn add_partitioning(&mut self, row: &[String]) {
+        let [method, expression, inner] = row else { return };
+        // `PARTITION BY KEY ()` uses the clustered index, which counts anyway.
+        if !method.is_empty() {
+            let columns = [expression, inner].map(|it| columns_in_expression(self, it));
+            self.partition_columns.extend(columns.into_iter().flatten());
+        }
+    }
+
+    fn to_relation(&self) -> Relation {
+        let column = |it: &TableColumn| Column {
+            number: it.number,
+            name: it.name.clone(),
+            type_name: it.type_name.clone(),
+            type_category: type_category(it),
+            not_null: !it.is_nullable,
+            generated: !it.sources.is_empty(),
+        };
+        Relation {
+            oid: self.oid,
+            schema: self.schema.clone(),
+            name: self.name.clone(),
+            kind: if self.definition.is_some() { RelationKind::View } else { RelationKind::Table },
+            owner: String::new(),
+            columns: self.columns.iter().map(column).collect(),
+            definition: self.definition.clone(),
+            parents: Vec::new(),
+            has_triggers: !self.triggers.is_empty(),
+            row_security: false,
+            row_estimate: self.row_estimate as f32,
+        }
+    }
+
+    fn column_numbers<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Vec<i16> {
+        names.into_iter().filter_map(|name| Some(self.column(name)?.number)).collect()
+    }
+}
+
+impl MysqlCatalog {
+    /// Builds a catalog from the row of [`SERVER_QUERY`], the rows of [`catalog_queries`], and those of
+    /// [`ROW_ESTIMATES_QUERY`]. Tables and columns keep the numbers that they have in `before`.
+    #[must_use]
+    pub fn from_rows(
+        server: &TextRow,
+        rows: &CatalogRows,
+        estimates: &[TextRow],
+        before: Option<&Self>,
+    ) -> Option<Self> {
+        let [version, name_case] = server.as_slice() else { return None };
+        let [
+            tables,
+            columns,
+            indexes,
+            checks,
+            keys,
+            actions,
+            partitions,
+            triggers,
+            views,
+            routines,
+        ] = rows;
+        let mut catalog = Self {
+            version: ServerVersion::parse(version)?,
+            ignores_name_case: name_case != "0",
+            last_oid: before.map_or(FIRST_USER_OID, |it| it.last_oid),
+            ..Self::default()
+        };
+        tables.iter().for_each(|row| catalog.add_table(row, before));
+        catalog.for_each_row(columns, |table, row| {
+            table.add_column(row, before.and_then(|it| it.table(&table.schema, &table.name)));
+        });
+        catalog.for_each_row(columns, MysqlTable::add_generation_expression);
+        catalog.for_each_row(indexes, MysqlTable::add_index_part);
+        catalog.for_each_row(checks, MysqlTable::add_check);
+        catalog.for_each_row(keys, MysqlTable::add_foreign_key_part);
+        catalog.for_each_row(actions, MysqlTable::set_foreign_key_actions);
+        catalog.for_each_row(partitions, MysqlTable::add_partitioning);
+        catalog.for_each_row(triggers, |table, row| {
+            table.triggers.extend(<&[String; 3]>::try_from(row).ok().cloned())
+        });
+        catalog.for_each_row(views, |table, row| table.definition = row.first().cloned());
+        catalog.for_each_row(estimates, |table, row| {
+            table.row_estimate = row.first().and_then(|it| it.parse().ok()).unwrap_or(0)
+        });
+        for row in routines {
+            if let [schema, name, kind] = row.as_slice()
+                && kind == "FUNCTION"
+            {
+                catalog
+                    .functions
+                    .entry(catalog.normalize_name(schema))
+                    .or_default()
+                    .insert(name.to_lowercase());
+            }
+        }
+        // A table without columns was not read completely, so nothing is known about its data.
+        catalog.tables.values_mut().for_each(|tables| {
+            tables.retain(|_, it| !it.columns.is_empty() || it.definition.is_some())
+        });
+        catalog.build_lookups();
+        Some(catalog)
+    }
+
+    fn add_table(&mut self, row: &TextRow, before: Option<&Self>) {
+        let [schema, name, kind, engine] = row.as_slice() else { return };
+        // The shared code takes these for PostgreSQL's own schemas, and would not classify their columns.
+        if ["pg_catalog", "pg_temp", "pg_toast"].iter().any(|it| schema.starts_with(it))
+            || kind == "TEMPORARY"
+        {
+            return;
+        }
+        let known = before.and_then(|it| it.table(schema, name));
+        self.last_oid += u32::from(known.is_none());
+        let table = MysqlTable {
+            oid: known.map_or(self.last_oid, |it| it.oid),
+            schema: schema.clone(),
+            name: name.clone(),
+            definition: (kind == "VIEW").then(String::new),
+            is_transactional: engine == "InnoDB",
+            last_column_number: known.map_or(0, |it| it.last_column_number),
+            ..MysqlTable::default()
+        };
+        let (schema, name) = (self.normalize_name(schema), self.normalize_name(name));
+        self.tables.entry(schema).or_default().insert(name, table);
+    }
+
+    /// Passes each row to the table that its first two columns name.
+    fn for_each_row(&mut self, rows: &[TextRow], mut add: impl FnMut(&mut MysqlTable, &[String])) {
+        for row in rows {
+            let [schema, name, rest @ ..] = row.as_slice() else { continue };
+            let (schema, name) = (self.normalize_name(schema), self.normalize_name(name));
+            if let Some(table) = self.tables.get_mut(&schema).and_then(|it| it.get_mut(&name)) {
+                add(table, rest);
+            }
+        }
+    }
+
+    fn build_lookups(&mut self) {
+        let (mut relations, mut code, mut children) =
+            (Vec::new(), ImplicitCode::default(), std::mem::take(&mut self.children));
+        for table in self.tables.values().flat_map(|it| it.values()) {
+            relations.push(table.to_relation());
+            for column in &table.columns {
+                let (relation, source) = (table.oid, table.oid);
+                let sources = table.column_numbers(&column.sources).into_iter();
+                code.dependencies.extend(sources.map(|source_column| ColumnDependency {
+                    relation,
+                    column: column.number,
+                    source,
+                    source_column,
+                }));
+            }
+            let constraint = |name: &String, kind, columns: &Vec<String>| RelationConstraint {
+                relation: table.oid,
+                name: name.clone(),
+                kind,
+                columns: table.column_numbers(columns),
+                referenced: 0,
+                referenced_columns: Vec::new(),
+                has_action: false,
+                cascade_rows: 0,
+            };
+            code.keys.extend(
+                table
+                    .primary_key()
+                    .map(|it| constraint(&it.name, RelationConstraintKind::Primary, &it.columns)),
+            );
+            for key in &table.foreign_keys {
+                let Some(parent) = self.table(&key.parent.0, &key.parent.1) else { continue };
+                let (known, own) = (
+                    children.entry(parent.oid).or_default(),
+                    (table.schema.clone(), table.name.clone()),
+                );
+                if known.last() != Some(&own) {
+                    known.push(own);
+                }
+                code.keys.push(RelationConstraint {
+                    referenced: parent.oid,
+                    referenced_columns: parent.column_numbers(&key.parent_columns),
+                    has_action: key.acts_on_delete || key.acts_on_update,
+                    ..constraint(&key.name, RelationConstraintKind::Foreign, &key.columns)
+                });
+            }
+        }
+        self.children = children;
+        self.shared = Arc::new(
+            Catalog::new(self.version.number, relations, Vec::new()).with_implicit_code(code),
+        );
+    }
+}

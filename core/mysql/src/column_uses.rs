@@ -1,0 +1,305 @@
+//! Reads the identifiers of a query that are not tables: its columns, its function calls, and any table that the finder
+//! has missed.
+//!
+//! MySQL has no whole-row values. A column is therefore used only if its name is a token, or through `*` or `NATURAL`.
+
+use std::collections::BTreeSet;
+
+use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
+use writ_model::{OpaqueReason, StatementKind};
+
+use crate::analyzer::{
+    IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
+};
+use crate::catalog::MysqlTable;
+use crate::syntax::lexer::{TokenKind, Tokens};
+use crate::syntax::scan::Clause;
+use crate::syntax::tokens::before;
+use crate::syntax::words::{
+    can_precede_parenthesis, is_harmless_function, is_reserved, starts_select_list,
+};
+
+/// The keywords after which a name is part of an expression, and never a table.
+const WORDS_BEFORE_EXPRESSION: [&str; 17] = [
+    "select", "distinct", "where", "and", "or", "not", "by", "on", "set", "as", "having", "case",
+    "when", "then", "else", "like", "between",
+];
+
+/// Returns the columns of `table` that an identifier can name. The server's case folding outside ASCII is not known, and
+/// `_rowid` stands for a key.
+pub(crate) fn columns_named<'t>(
+    table: &'t MysqlTable,
+    name: &'t str,
+) -> impl Iterator<Item = &'t String> {
+    let is_any = !name.is_ascii() || name == "_rowid";
+    let is_alike = move |known: &&String| {
+        is_any
+            || known.eq_ignore_ascii_case(name)
+            || (!known.is_ascii() && known.chars().count() == name.len())
+    };
+    table.columns.iter().map(|it| &it.name).filter(is_alike)
+}
+
+/// Returns true if the `*` at `at` selects columns, and is not a multiplication or part of `COUNT(*)`.
+pub(crate) fn is_wildcard(tokens: &Tokens, at: usize) -> bool {
+    let previous = before(at);
+    tokens.is_symbol(at, b'*')
+        && (matches!(tokens.kind(previous), TokenKind::Symbol(b',' | b'.'))
+            || starts_select_list(tokens.keyword(previous)))
+}
+
+/// Returns the name before the dot that precedes `at`.
+pub(crate) fn qualifier(tokens: &Tokens, at: usize) -> Option<&str> {
+    tokens.identifier(before(before(at))).filter(|_| tokens.is_symbol(before(at), b'.'))
+}
+
+impl<'a> StatementAnalyzer<'a> {
+    /// Returns the identifier at `at` if it can be a column whose value is read.
+    pub(crate) fn column_token(&self, at: usize) -> Option<&'a str> {
+        let tokens = self.tokens;
+        let is_value =
+            !matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns)
+                && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b'(' | b'.'))
+                && tokens.keyword(before(at)) != "as";
+        tokens.identifier(at).filter(|_| is_value)
+    }
+
+    /// Returns a test for the table references that the column or the `*` at `at` can belong to.
+    pub(crate) fn owners_of(&self, at: usize) -> impl Fn(&UsedTable<'_>) -> bool + use<'a> {
+        let is_alias = |name: &&str| {
+            self.tables.iter().any(|it| it.reference.alias.eq_ignore_ascii_case(name))
+        };
+        let is_exact = !self.scan.has_period_clause
+            && self.tables.iter().all(|it| it.reference.alias.is_ascii());
+        let alias = qualifier(self.tokens, at).filter(|_| is_exact).filter(is_alias);
+        move |table| alias.is_none_or(|alias| table.reference.alias.eq_ignore_ascii_case(alias))
+    }
+
+    /// Fills in the columns of each table reference.
+    pub(crate) fn collect_columns(&mut self) {
+        let (tokens, mut seen) = (self.tokens, BTreeSet::new());
+        for at in self.scan.start..tokens.len() {
+            let is_all = (is_wildcard(tokens, at)
+                && self.scan.place(at).clause != Clause::TableName)
+                || tokens.keyword(at) == "natural";
+            let Some(name) = self.column_token(at).or(is_all.then_some("*")) else { continue };
+            // A `*` in an outer query selects only what a derived table has named.
+            let query = Some(self.scan.place(at).query)
+                .filter(|_| is_all && qualifier(tokens, at).is_none());
+            if !seen.insert((name, qualifier(tokens, at), query, is_all)) {
+                continue;
+            }
+            let is_owner = self.owners_of(at);
+            for used in self
+                .tables
+                .iter_mut()
+                .filter(|it| is_owner(it) && query.is_none_or(|query| query == it.reference.query))
+            {
+                match is_all {
+                    true => used.columns = used.table.column_names(),
+                    false => used.columns.extend(columns_named(used.table, name).cloned()),
+                }
+            }
+        }
+        for used in self.tables.iter_mut().filter(|it| it.reference.is_table_statement) {
+            used.columns = used.table.column_names();
+        }
+    }
+
+    /// Records each function call as harmless or as untrusted.
+    pub(crate) fn collect_calls(&mut self) {
+        let tokens = self.tokens;
+        for at in self.scan.start..tokens.len() {
+            if tokens.has_keywords(at, &["next", "value", "for"]) {
+                self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.nextval"));
+            }
+            let Some(name) = tokens.identifier(at).filter(|_| tokens.is_symbol(at + 1, b'('))
+            else {
+                continue;
+            };
+            if self.scan.place(at).clause == Clause::TableName || tokens.keyword(before(at)) == "as"
+            {
+                continue;
+            }
+            let own_schema = qualifier(tokens, at).and_then(|_| tokens.exact_identifier(at - 2));
+            let schema =
+                own_schema.as_deref().or(self.names.database.as_deref()).unwrap_or_default();
+            // `count (1)`, with a space, calls a stored function of that name.
+            let is_built_in = own_schema.is_none() && !self.catalog.may_have_function(schema, name);
+            if is_built_in && is_harmless_function(name) {
+                self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
+            } else if !(is_built_in && can_precede_parenthesis(tokens.keyword(at)))
+                && name != "load_file"
+            {
+                self.facts.functions.insert(format!("{schema}.{name}"));
+                self.facts
+                    .opaque
+                    .insert(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
+            }
+        }
+    }
+
+    /// Counts each name that could be a table as a read of all its columns, so that a fault of the finder is no leak.
+    pub(crate) fn collect_missed_tables(&mut self) {
+        let tokens = self.tokens;
+        for at in self.scan.start..tokens.len() {
+            let Some(word) = tokens.identifier(at).filter(|_| !tokens.is_symbol(before(at), b'.'))
+            else {
+                continue;
+            };
+            if matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns)
+                || !self.can_follow_table_keyword(at)
+            {
+                continue;
+            }
+            let Some(name) = tokens.object_name(at) else { continue };
+            let is_column = name.schema.is_none()
+                && self.tables.iter().any(|it| it.table.column(word).is_some());
+            if is_column || matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.')) {
+                continue;
+            }
+            match self.resolve(&name) {
+                ResolvedName::Table(table) => {
+                    merge_use(&mut self.facts.reads, relation_use(table, table.column_names()));
+                    self.indirect.push(IndirectUse::Whole(
+                        "its name is also used for something else; choose another alias",
+                        table,
+                    ));
+                    self.read_view(table, &mut BTreeSet::new());
+                }
+                ResolvedName::System(schema, table) if name.schema.is_some() => {
+                    self.read_system_table(schema, &table)
+                }
+                ResolvedName::System(..) | ResolvedName::Temporary | ResolvedName::Unknown => {}
+            }
+        }
+    }
+
+    /// Returns false if the previous token shows that `at` is not a table. This uses nothing that the finder computed.
+    fn can_follow_table_keyword(&self, at: usize) -> bool {
+        let (tokens, previous) = (self.tokens, before(at));
+        match tokens.kind(previous) {
+            TokenKind::Symbol(symbol) => matches!(symbol, b',' | b'('),
+            TokenKind::Word => {
+                let word = tokens.keyword(previous);
+                is_reserved(word) && !WORDS_BEFORE_EXPRESSION.contains(&word)
+            }
+            TokenKind::Name
+            | TokenKind::String
+            | TokenKind::Number
+            | TokenKind::UserVariable
+            | TokenKind::SystemVariable
+            | TokenKind::End => false,
+        }
+    }
+
+    /// Marks a statement that reads or writes a file on the server.
+    pub(crate) fn check_server_files(&mut self) {
+        let tokens = self.tokens;
+        let uses_file = |at: usize| {
+            tokens.identifier(at) == Some("load_file")
+                || (tokens.keyword(at) == "into"
+                    && matches!(tokens.keyword(at + 1), "outfile" | "dumpfile")
+                    && tokens.kind(at + 2) == TokenKind::String)
+        };
+        if (0..tokens.len()).any(uses_file) {
+            self.add_kind(StatementKind::CopyServerFile);
+            self.facts
+                .opaque
+                .insert(OpaqueReason::UnknownNode("access to the server's files".into()));
+        }
+    }
+
+    /// Adds what a view reads and calls. `seen` has the views that were already added.
+    pub(crate) fn read_view(&mut self, view: &'a MysqlTable, seen: &mut BTreeSet<u32>) {
+        const VIEWS_MAX: usize = 64;
+        let Some(definition) = view.definition.as_ref().filter(|_| seen.insert(view.oid)) else {
+            return;
+        };
+        let name = format!("{}.{}", view.schema, view.name);
+        let tokens =
+            crate::syntax::lexer::tokenize(definition.as_bytes(), self.catalog.version, false);
+        let Some(tokens) = tokens.ok().filter(|it| it.len() > 0 && seen.len() <= VIEWS_MAX) else {
+            self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
+                "the view {name}, whose definition the edge cannot read,"
+            )));
+            return;
+        };
+        let names =
+            crate::NameScope { database: Some(view.schema.clone()), ..crate::NameScope::default() };
+        let mut inner = StatementAnalyzer::new(&tokens, self.catalog, &names);
+        inner.check_server_files();
+        inner.read_query(0, seen);
+        let has_statistics = inner
+            .system_tables
+            .iter()
+            .any(|(_, it)| matches!(it.as_str(), "column_statistics" | "partitions"));
+        self.server_data =
+            self.server_data.take().or(inner.server_data).or(has_statistics.then(|| name.clone()));
+        self.facts.opaque.extend(inner.facts.opaque);
+        self.facts.functions.extend(inner.facts.functions);
+        for read in inner.facts.reads {
+            let table = self.catalog.table(&read.schema, &read.name);
+            self.indirect
+                .extend(table.map(|it| IndirectUse::View(name.clone(), it, read.columns.clone())));
+            merge_use(
+                &mut self.facts.reads,
+                writ_model::RelationUse { through_view: true, ..read },
+            );
+        }
+    }
+
+    /// Analyzes the tokens from `start` as a query, a change or a list of expressions.
+    pub(crate) fn read_query(&mut self, start: usize, seen_views: &mut BTreeSet<u32>) {
+        match crate::syntax::finder::find_tables(self.tokens, start, self.catalog.version) {
+            Ok(scan) => self.scan = scan,
+            Err(reason) => return crate::analyzer::mark_unknown(&mut self.facts, reason),
+        }
+        self.resolve_references();
+        self.collect_columns();
+        self.collect_calls();
+        self.collect_missed_tables();
+        for used in self.tables.clone() {
+            merge_use(&mut self.facts.reads, relation_use(used.table, used.columns));
+            self.read_view(used.table, seen_views);
+        }
+    }
+
+    fn resolve_references(&mut self) {
+        const REFERENCES_MAX: usize = 1_000;
+        if self.scan.tables.len() + self.scan.cte_names.len() > REFERENCES_MAX {
+            self.scan.tables.clear();
+            self.facts
+                .opaque
+                .insert(OpaqueReason::Limit(format!("{REFERENCES_MAX} references to tables")));
+            return;
+        }
+        let database = self.names.database.as_deref().unwrap_or_default();
+        // The finder does not follow the scope of a CTE.
+        if let Some(name) = self.scan.cte_names.iter().find(|it| self.shadows_table((database, it)))
+        {
+            self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
+                "a CTE with the name of a table, {name},"
+            )));
+        }
+        for reference in self.scan.tables.clone() {
+            match self.resolve(&reference.name) {
+                ResolvedName::Table(table) => self.tables.push(UsedTable {
+                    reference,
+                    table,
+                    columns: BTreeSet::new(),
+                    is_target: false,
+                }),
+                ResolvedName::System(schema, name) => {
+                    self.read_system_table(schema, &name);
+                    self.system_tables.push((reference, name));
+                }
+                ResolvedName::Temporary => self.session.reads_earlier_values = true,
+                ResolvedName::Unknown
+                    if reference.name.schema.is_none()
+                        && self.scan.is_cte_name(&reference.name.name) => {}
+                ResolvedName::Unknown => self.add_unknown_table(&reference.name),
+            }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Determines how many existing rows the `WHERE` clause of a change can select.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use writ_model::facts::WriteExtent;
+
+use crate::analyzer::UsedTable;
+use crate::catalog::{TableColumn, TypeFamily};
+use crate::syntax::lexer::{TokenKind, Tokens};
+
+/// The most rows that a condition on a key can list and still be bounded.
+const BOUNDED_ROWS_MAX: usize = 100;
+
+/// Reads the condition of a change. `tables` are the tables that the change itself lists.
+pub(crate) struct ConditionReader<'a> {
+    pub(crate) tokens: &'a Tokens,
+    pub(crate) tables: Vec<&'a UsedTable<'a>>,
+}
+
+impl ConditionReader<'_> {
+    /// Returns the extent of a change with this condition, and the most rows that it selects if it is bounded.
+    pub(crate) fn extent(
+        &self,
+        condition: Range<usize>,
+        is_single_table: bool,
+    ) -> (WriteExtent, usize) {
+        match self
+            .rows_selected_by_key(condition.clone())
+            .filter(|rows| is_single_table && *rows <= BOUNDED_ROWS_MAX)
+        {
+            Some(rows) => (WriteExtent::Bounded, rows),
+            None if self.can_exclude_rows(condition) => (WriteExtent::Filtered, usize::MAX),
+            None => (WriteExtent::Everything, usize::MAX),
+        }
+    }
+
+    fn without_parentheses(&self, mut range: Range<usize>) -> Range<usize> {
+        let tokens = self.tokens;
+        while tokens.is_symbol(range.start, b'(')
+            && tokens.skip_group(range.start) == range.end
+            && tokens.keyword(range.start + 1) != "select"
+        {
+            range = range.start + 1..range.end - 1;
+        }
+        range
+    }
+
+    /// Splits a condition into its alternatives, and each of those into its terms. Returns `None` for operators whose
+    /// precedence depends on the SQL mode or is lower than that of `OR`.
+    fn split(&self, range: Range<usize>) -> Option<Vec<Vec<Range<usize>>>> {
+        let tokens = self.tokens;
+        let (mut alternatives, mut terms, mut start) = (Vec::new(), Vec::new(), range.start);
+        let (mut case_depth, mut is_in_between) = (0_usize, false);
+        for at in tokens.top_level(range.clone()) {
+            let is_doubled =
+                |symbol| tokens.is_symbol(at, symbol) && tokens.is_symbol(at + 1, symbol);
+            match tokens.keyword(at) {
+                "case" => case_depth += 1,
+                // A column can be named `end`, so nothing after a CASE is split.
+                "or" | "xor" if case_depth > 0 => return None,
+                "xor" => return None,
+                _ if is_doubled(b'|') || is_doubled(b'&') || tokens.is_symbol(at, b':') => {
+                    return None;
+                }
+                _ if case_depth > 0 => {}
+                "between" => is_in_between = true,
+                "and" if is_in_between => is_in_between = false,
+                word @ ("and" | "or") => {
+                    terms.push(std::mem::replace(&mut start, at + 1)..at);
+                    if word == "or" {
+                        alternatives.push(std::mem::take(&mut terms));
+                    }
+                }
+                _ => {}
+            }
+        }
+        terms.push(start..range.end);
+        alternatives.push(terms);
+        Some(alternatives)
+    }
+
+    /// Reads a column of the change's own tables at `at`. Returns it with the position after it.
+    fn column_at(&self, mut at: usize) -> Option<(&TableColumn, usize)> {
+        while self.tokens.is_symbol(at + 1, b'.') {
+            at += 2;
+        }
+        let name = self.tokens.identifier(at).filter(|_| !self.tokens.is_symbol(at + 1, b'('))?;
+        // An unquoted TRUE or NULL is never a column.
+        if crate::syntax::words::is_reserved(self.tokens.keyword(at)) {
+            return None;
+        }
+        Some((self.tables.iter().find_map(|it| it.table.column(name))?, at + 1))
+    }
+
+    /// Returns true if equality with the token at `at` selects one value. A text compared with a number is converted to
+    /// a number, so `name = 0` selects nearly every row. A parameter can have either type.
+    fn is_single_value(&self, column: &TableColumn, at: usize) -> bool {
+        match self.tokens.kind(at) {
+            TokenKind::String => true,
+            TokenKind::Number | TokenKind::Symbol(b'?') => column.family == TypeFamily::Number,
+            _ => false,
+        }
+    }
+
+    /// Adds the number of values that each column can have, for the terms `column = value` and `column IN (values)`.
+    fn collect_fixed_columns<'s>(
+        &'s self,
+        range: Range<usize>,
+        counts: &mut BTreeMap<&'s str, usize>,
+    ) -> Option<()> {
+        let (tokens, range) = (self.tokens, self.without_parentheses(range));
+        let [terms] = <[_; 1]>::try_from(self.split(range.clone())?).ok()?;
+        if terms.len() > 1 {
+            for term in terms {
+                self.collect_fixed_columns(term, counts);
+            }
+            return Some(());
+        }
+        let (column, next) = self.column_at(range.start)?;
+        let values = match tokens.keyword(next) {
+            "in" if tokens.skip_group(next + 1) == range.end => {
+                tokens.split_at_commas(next + 2..range.end - 1)
+            }
+            _ if tokens.is_symbol(next, b'=') => std::iter::once(next + 1..range.end).collect(),
+            _ => return None,
+        };
+        if values.iter().all(|it| it.len() == 1 && self.is_single_value(column, it.start)) {
+            counts.insert(&column.name, values.len());
+        }
+        Some(())
+    }
+
+    fn rows_selected_by_key(&self, range: Range<usize>) -> Option<usize> {
+        let mut counts = BTreeMap::new();
+        self.collect_fixed_columns(range, &mut counts)?;
+        let keys =
+            self.tables.first()?.table.indexes.iter().filter(|it| it.is_unique && !it.is_partial);
+        keys.filter_map(|key| {
+            key.columns
+                .iter()
+                .try_fold(1_usize, |rows, it| Some(rows.saturating_mul(*counts.get(it.as_str())?)))
+        })
+        .min()
+    }
+
+    fn can_exclude_rows(&self, range: Range<usize>) -> bool {
+        let range = self.without_parentheses(range);
+        match self.split(range.clone()).as_deref() {
+            None => false,
+            Some([terms]) if terms.len() == 1 => self.is_selective_term(range),
+            Some(alternatives) => alternatives
+                .iter()
+                .all(|terms| terms.iter().any(|it| self.can_exclude_rows(it.clone()))),
+        }
+    }
+
+    /// Returns true if a term depends on a column, and is not one of the usual ways to write "every row".
+    fn is_selective_term(&self, term: Range<usize>) -> bool {
+        let tokens = self.tokens;
+        let Some((column, next)) = self.column_at(term.start) else {
+            return term.into_iter().any(|at| self.column_at(at).is_some());
+        };
+        let operand = (next..term.end)
+            .find(|at| !matches!(tokens.kind(*at), TokenKind::Symbol(b'=' | b'<' | b'>')))
+            .unwrap_or(term.end);
+        let is_same_column =
+            tokens.text(term.start..next).eq_ignore_ascii_case(&tokens.text(operand..term.end));
+        let is_converted =
+            column.family == TypeFamily::Text && tokens.kind(operand) == TokenKind::Number;
+        let is_never_null =
+            !column.is_nullable && tokens.has_keywords(next, &["is", "not", "null"]);
+        let matches_all = tokens.keyword(next) == "like"
+            && tokens.text(next + 1..term.end).trim_matches(['\'', '"', '%']).is_empty();
+        !(is_same_column || is_converted || is_never_null || matches_all)
+    }
+}

@@ -1,0 +1,148 @@
+//! Analyzes the SQL of MySQL and MariaDB, and rewrites it to read masked values. The entry point is [`analyze`].
+//!
+//! The analysis works on tokens and never prints a syntax tree. The server receives the client's own tokens, without
+//! comments and with masked tables replaced by derived tables. A statement form that is not listed here is opaque (E2).
+
+mod analyzer;
+pub mod catalog;
+mod column_uses;
+mod extent;
+mod masking;
+mod statements;
+mod syntax;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use writ_model::{ColumnMasks, ColumnRef, OpaqueReason, StatementFacts};
+
+use crate::analyzer::StatementAnalyzer;
+use crate::catalog::MysqlCatalog;
+pub use crate::masking::{SERVER_DATA_COLUMN, masks_user_data};
+pub use crate::syntax::lexer::ServerVersion;
+use crate::syntax::lexer::{TokenKind, tokenize};
+pub use crate::syntax::tokens::quote_name;
+
+/// The state of a session that determines how its SQL is read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NameScope {
+    /// The default database.
+    pub database: Option<String>,
+    /// True if the client sends latin1. Only string literals can then have characters outside ASCII.
+    pub is_latin1: bool,
+    /// The database and the name of each temporary table.
+    pub temporary_tables: BTreeSet<(String, String)>,
+}
+
+/// A `KILL` statement. The edge performs it, because the server's ids are not the client's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KillStatement {
+    /// The connection id.
+    pub connection: u64,
+    /// True to end the session, and false to cancel only its statement.
+    pub ends_session: bool,
+}
+
+/// The effects of a statement on its own session.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SessionEffects {
+    /// The temporary table that it creates.
+    pub creates: Option<(String, String)>,
+    /// The temporary tables that it drops.
+    pub drops: Vec<(String, String)>,
+    /// True if it names a user variable.
+    pub uses_variables: bool,
+    /// True if it can return values that an earlier statement has read: from a temporary table or as a warning.
+    pub reads_earlier_values: bool,
+    /// The request, if it is a `KILL`.
+    pub kill: Option<KillStatement>,
+}
+
+/// The result of analyzing one statement for one principal.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StatementAnalysis {
+    /// The facts for policy.
+    pub facts: StatementFacts,
+    /// The client's SQL without comments, and with executable comments resolved.
+    pub sql: Vec<u8>,
+    /// The SQL to send in place of `sql`, if the statement uses a table with masked columns.
+    pub masked_sql: Option<Vec<u8>>,
+    /// True if the statement must not run with these masks, whatever policy says (E3). `facts.opaque` has the reason.
+    pub is_unmaskable: bool,
+    /// The columns with a constant mask that the statement filters, joins, groups or computes on (E10).
+    pub computed_on: Vec<ColumnRef>,
+    /// The effects on the session.
+    pub session: SessionEffects,
+    /// The positions of the literals in `sql`, or `None` if the SQL could not be read.
+    literals: Option<Vec<Range<usize>>>,
+}
+
+impl StatementAnalysis {
+    /// Returns the SQL with `?` in place of each literal, or `None` if the SQL could not be read.
+    #[must_use]
+    pub fn sql_without_literals(&self) -> Option<String> {
+        let edits = self.literals.as_ref()?.iter().map(|range| (range.clone(), "?".to_owned()));
+        Some(String::from_utf8_lossy(&masking::splice(&self.sql, edits.collect())).into_owned())
+    }
+
+    /// Returns each literal as it is written, with its quotes.
+    pub fn literals(&self) -> impl Iterator<Item = &[u8]> {
+        self.literals.iter().flatten().filter_map(|range| self.sql.get(range.clone()))
+    }
+}
+
+/// Analyzes one statement, and applies `masks` to it. The analysis never fails: whatever it cannot determine is listed
+/// in `facts.opaque`.
+#[must_use]
+pub fn analyze(
+    text: &[u8],
+    catalog: &MysqlCatalog,
+    names: &NameScope,
+    masks: &ColumnMasks,
+) -> StatementAnalysis {
+    let tokens = match tokenize(text, catalog.version, names.is_latin1) {
+        Ok(tokens) => tokens,
+        Err(reason) => return unreadable_statement(text, reason, masks),
+    };
+    let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
+    statements::analyze_statement(&mut analyzer);
+    let mut analysis = masking::apply_masks(analyzer, masks);
+    let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
+    let literals = (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1));
+    analysis.literals = Some(literals.collect());
+    // The server accepts a statement that has only a comment, but not an empty one.
+    let had_only_comments = tokens.len() == 0 && tokens.sql != text;
+    analysis.sql = if had_only_comments { b"DO 0".to_vec() } else { tokens.sql };
+    analysis
+}
+
+fn unreadable_statement(
+    text: &[u8],
+    reason: OpaqueReason,
+    masks: &ColumnMasks,
+) -> StatementAnalysis {
+    let mut facts = StatementFacts { statements: 1, ..StatementFacts::default() };
+    analyzer::mark_unknown(&mut facts, reason);
+    StatementAnalysis {
+        facts,
+        sql: text.to_vec(),
+        is_unmaskable: !masks.is_empty(),
+        ..StatementAnalysis::default()
+    }
+}
+
+/// Returns the SQL with the default database before the name of each table that the analysis finds, or `None` if it
+/// cannot read the SQL. A server without a default database accepts the result only if no table was missed.
+#[must_use]
+pub fn qualify_tables(text: &[u8], version: ServerVersion, database: &str) -> Option<Vec<u8>> {
+    let tokens = tokenize(text, version, false).ok()?;
+    let scan = syntax::finder::find_tables(&tokens, 0, version).ok()?;
+    let is_plain = |it: &&syntax::scan::TableReference| {
+        it.name.schema.is_none() && !scan.is_cte_name(&it.name.name)
+    };
+    let edits = scan.tables.iter().filter(is_plain).map(|it| {
+        let start = tokens.span(it.name.tokens.clone()).start;
+        (start..start, format!(" {}.", quote_name(database)))
+    });
+    Some(masking::splice(&tokens.sql, edits.collect()))
+}

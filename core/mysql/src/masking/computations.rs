@@ -1,0 +1,252 @@
+//! Finds computations on constant masks, whose results would be plausible wrong answers (E10).
+//!
+//! A column may stand by itself in a select list and in `ORDER BY`. If its mask keeps NULL, it may also be tested for
+//! NULL and counted. Where rows are compared, as by `DISTINCT` and `GROUP BY`, it may stand beside its table's primary key.
+
+use std::collections::BTreeSet;
+
+use writ_model::ColumnRef;
+
+use super::{StatementMasker, expressions};
+use crate::analyzer::{StatementAnalyzer, UsedTable};
+use crate::catalog::TableColumn;
+use crate::column_uses::{is_wildcard, qualifier};
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::scan::{Clause, QueryOutput, TokenPlace};
+use crate::syntax::tokens::before;
+use crate::syntax::words::{is_reserved, starts_select_list};
+
+/// The most renames of a column through derived tables that are followed.
+const ALIAS_DEPTH_MAX: usize = 8;
+
+/// The use of a column at one position.
+enum ColumnPosition<'t> {
+    /// It is returned, perhaps under this alias.
+    Selected(Option<&'t str>),
+    /// It is an item of `GROUP BY`.
+    Grouped,
+    /// Only whether it is NULL matters.
+    NullTest,
+    /// It is an alias itself, or its value does not affect the answer.
+    Harmless,
+    Computed,
+}
+
+/// The parts of a statement that compute on selected values without naming them.
+#[derive(Default)]
+struct RowComparisons {
+    /// The queries with `DISTINCT`, or with a position in `GROUP BY`.
+    distinct_queries: BTreeSet<u32>,
+    /// True if one of those selects `*`.
+    has_distinct_wildcard: bool,
+    /// True for `UNION`, `EXCEPT` and `INTERSECT`, which all compare rows except for `UNION ALL`.
+    has_set_operator: bool,
+    has_comparing_set_operator: bool,
+    has_natural_join: bool,
+}
+
+impl RowComparisons {
+    fn of_statement(StatementAnalyzer { tokens, scan, .. }: &StatementAnalyzer<'_>) -> Self {
+        let mut found = Self::default();
+        for at in scan.start..tokens.len() {
+            let TokenPlace { clause, query, .. } = scan.place(at);
+            match (clause, tokens.keyword(at)) {
+                (Clause::SelectList, "distinct" | "distinctrow" | "unique") => {
+                    _ = found.distinct_queries.insert(query)
+                }
+                (Clause::GroupBy, _) if tokens.kind(at) == TokenKind::Number => {
+                    _ = found.distinct_queries.insert(query)
+                }
+                (Clause::SelectList, _) if is_wildcard(tokens, at) => {
+                    found.has_distinct_wildcard |= found.distinct_queries.contains(&query)
+                }
+                (_, "union") if tokens.keyword(at + 1) == "all" => found.has_set_operator = true,
+                (_, "union" | "except" | "intersect") => {
+                    (found.has_set_operator, found.has_comparing_set_operator) = (true, true)
+                }
+                (_, "natural") => found.has_natural_join = true,
+                _ => {}
+            }
+        }
+        found
+    }
+}
+
+impl StatementMasker<'_, '_> {
+    pub(super) fn computed_columns(&self) -> Vec<ColumnRef> {
+        let (comparisons, mut computed) =
+            (RowComparisons::of_statement(self.analyzer), BTreeSet::new());
+        for used in self.analyzer.tables.iter().filter(|it| !it.is_target) {
+            let Some(masks) = self.masks_of(used.table) else { continue };
+            for column in used.table.columns.iter().filter(|it| used.columns.contains(&it.name)) {
+                let mask =
+                    masks.get(&column.name).filter(|it| expressions::is_constant(column, it));
+                if mask.is_some_and(|it| {
+                    self.is_computed_on(
+                        used,
+                        (column, expressions::keeps_null(column, it)),
+                        &comparisons,
+                    )
+                }) {
+                    let (schema, relation) = (used.table.schema.clone(), used.table.name.clone());
+                    computed.insert(ColumnRef { schema, relation, column: column.name.clone() });
+                }
+            }
+        }
+        computed.into_iter().collect()
+    }
+
+    fn is_computed_on(
+        &self,
+        used: &UsedTable<'_>,
+        (column, keeps_null): (&TableColumn, bool),
+        comparisons: &RowComparisons,
+    ) -> bool {
+        let analyzer @ StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;
+        let is_shared =
+            || tables.iter().filter(|it| it.table.column(&column.name).is_some()).count() > 1;
+        if comparisons.has_natural_join && is_shared() {
+            return true;
+        }
+        let mut names = BTreeSet::from([column.name.to_ascii_lowercase()]);
+        for _ in 0..ALIAS_DEPTH_MAX {
+            let known = names.len();
+            for at in scan.start..tokens.len() {
+                let position = match analyzer.column_token(at) {
+                    Some(name) if names.contains(name) && analyzer.owners_of(at)(used) => {
+                        self.position_of_column(at)
+                    }
+                    _ if self.selects_all_columns(at, used) => {
+                        selected_position(scan.place(at), None)
+                    }
+                    _ => continue,
+                };
+                let is_computed = match position {
+                    ColumnPosition::Selected(alias) => {
+                        names.extend(alias.map(str::to_owned));
+                        self.is_selection_computed_on(at, used, comparisons)
+                    }
+                    ColumnPosition::Grouped => !self.lists_primary_key(at, used),
+                    ColumnPosition::NullTest => !keeps_null,
+                    ColumnPosition::Harmless => false,
+                    ColumnPosition::Computed => true,
+                };
+                if is_computed {
+                    return true;
+                }
+            }
+            if names.len() == known {
+                break;
+            }
+        }
+        false
+    }
+
+    fn selects_all_columns(&self, at: usize, used: &UsedTable<'_>) -> bool {
+        let (analyzer, place) = (self.analyzer, self.analyzer.scan.place(at));
+        is_wildcard(analyzer.tokens, at)
+            && place.clause == Clause::SelectList
+            && place.query == used.reference.query
+            && analyzer.owners_of(at)(used)
+    }
+
+    /// Returns true if the statement compares or stores the value that is selected at `at`, or may do so under another name.
+    fn is_selection_computed_on(
+        &self,
+        at: usize,
+        used: &UsedTable<'_>,
+        found: &RowComparisons,
+    ) -> bool {
+        let (StatementAnalyzer { scan, facts, .. }, place) =
+            (self.analyzer, self.analyzer.scan.place(at));
+        let is_inner = place.output == QueryOutput::OuterQuery;
+        let is_lost =
+            is_inner && (scan.renames_columns || found.has_set_operator || found.has_natural_join);
+        // The protocol has no notice that could say that the stored values are masks.
+        let is_stored = scan.change.is_some() && !facts.writes.is_empty() && !is_inner;
+        let is_compared = found.distinct_queries.contains(&place.query)
+            || found.has_comparing_set_operator
+            || (is_inner && found.has_distinct_wildcard);
+        is_lost || is_stored || (is_compared && !self.lists_primary_key(at, used))
+    }
+
+    /// Returns true if the select list or the `GROUP BY` list around `at` has the table's unmasked primary key.
+    fn lists_primary_key(&self, at: usize, used: &UsedTable<'_>) -> bool {
+        let (analyzer, place) = (self.analyzer, self.analyzer.scan.place(at));
+        let is_in_list = |at: &usize| {
+            (analyzer.scan.place(*at).clause, analyzer.scan.place(*at).query)
+                == (place.clause, place.query)
+        };
+        let is_listed = |key: &String| {
+            let is_key = |at: usize| {
+                analyzer.column_token(at).is_some_and(|it| it.eq_ignore_ascii_case(key))
+                    && analyzer.owners_of(at)(used)
+                    && matches!(
+                        self.position_of_column(at),
+                        ColumnPosition::Selected(_) | ColumnPosition::Grouped
+                    )
+            };
+            let is_masked = self.masks_of(used.table).is_some_and(|it| it.contains_key(key));
+            !is_masked
+                && (0..analyzer.tokens.len())
+                    .filter(is_in_list)
+                    .any(|at| is_key(at) || self.selects_all_columns(at, used))
+        };
+        used.table.primary_key().is_some_and(|key| key.columns.iter().all(is_listed))
+    }
+
+    fn position_of_column(&self, at: usize) -> ColumnPosition<'_> {
+        let (tokens, place) = (self.analyzer.tokens, self.analyzer.scan.place(at));
+        let mut first = at;
+        while qualifier(tokens, first).is_some() {
+            first -= 2;
+        }
+        let previous = before(first);
+        let ends_item = |at: usize| {
+            matches!(tokens.kind(at), TokenKind::Symbol(b',' | b')') | TokenKind::End)
+                || self.analyzer.scan.place(at).clause == Clause::TableName
+        };
+        let is_counted = tokens.is_symbol(previous, b'(')
+            && tokens.keyword(before(previous)) == "count"
+            && tokens.is_symbol(at + 1, b')');
+        let is_null_test = tokens.has_keywords(at + 1, &["is", "null"])
+            || tokens.has_keywords(at + 1, &["is", "not", "null"]);
+        let follows_operator =
+            matches!(tokens.kind(previous), TokenKind::Symbol(symbol) if !b",()".contains(&symbol));
+        let follows_value = matches!(
+            tokens.kind(previous),
+            TokenKind::Name | TokenKind::String | TokenKind::Number | TokenKind::Symbol(b')')
+        );
+        let starts_item = tokens.is_symbol(previous, b',')
+            || starts_select_list(tokens.keyword(previous))
+            || tokens.keyword(previous) == "by";
+        let alias = tokens.skip_phrase(at + 1, &["as"]);
+        let has_alias =
+            matches!(tokens.kind(alias), TokenKind::Name | TokenKind::Word | TokenKind::String)
+                && !is_reserved(tokens.keyword(alias))
+                && ends_item(alias + 1);
+        match place.clause {
+            // Without AS, an alias follows its value directly.
+            _ if follows_value => ColumnPosition::Harmless,
+            _ if is_counted || (is_null_test && !follows_operator) => ColumnPosition::NullTest,
+            Clause::OrderBy
+                if starts_item && ends_item(tokens.skip_keywords(at + 1, &["asc", "desc"])) =>
+            {
+                ColumnPosition::Harmless
+            }
+            Clause::SelectList if starts_item && (ends_item(at + 1) || has_alias) => {
+                selected_position(place, tokens.identifier(alias).filter(|_| has_alias))
+            }
+            Clause::GroupBy if starts_item && ends_item(at + 1) => ColumnPosition::Grouped,
+            _ => ColumnPosition::Computed,
+        }
+    }
+}
+
+fn selected_position(place: TokenPlace, alias: Option<&str>) -> ColumnPosition<'_> {
+    match place.output {
+        QueryOutput::Statement | QueryOutput::OuterQuery => ColumnPosition::Selected(alias),
+        QueryOutput::Existence => ColumnPosition::Harmless,
+        QueryOutput::Operand => ColumnPosition::Computed,
+    }
+}

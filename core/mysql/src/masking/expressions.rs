@@ -1,0 +1,121 @@
+//! Builds the SQL that computes a mask. No value makes an expression fail or warn, because that would reveal something
+//! about the value (E3).
+//!
+//! MySQL cannot hide a key from its clients, so keyed masks are not available. Like every other kind that is not
+//! `null` or `partial`, they redact.
+
+use writ_model::MaskKind;
+use writ_model::mask::{ColumnMask, VisiblePart, redaction_for_tag};
+
+use super::TableMasks;
+use crate::catalog::{MysqlTable, TableColumn, TypeFamily};
+use crate::syntax::lexer::ServerVersion;
+use crate::syntax::tokens::quote_name;
+
+/// The number of stars that replace the hidden part of a string. It is fixed, so that the length is hidden too.
+const ASTERISK_COUNT: usize = 4;
+
+/// Returns the declared length of a `char` or `varchar` column.
+fn length_max(column: &TableColumn) -> usize {
+    let digits = column.type_name.split(['(', ')']).nth(1);
+    digits.and_then(|it| it.parse().ok()).unwrap_or(255)
+}
+
+fn redacted_text(column: &TableColumn, mask: &ColumnMask) -> String {
+    let text: String =
+        redaction_for_tag(mask.tag.as_str()).chars().take(length_max(column)).collect();
+    format!("'{text}'")
+}
+
+/// Returns a constant that the column could hold, or `None` if none is certain to be valid.
+fn redacted_constant(
+    column: &TableColumn,
+    mask: &ColumnMask,
+    version: ServerVersion,
+) -> Option<String> {
+    let constant = match column.family {
+        TypeFamily::Text => return Some(redacted_text(column, mask)),
+        TypeFamily::Number if column.type_name.starts_with("decimal(") => {
+            let digits = column.type_name.split(['(', ')']).nth(1)?;
+            return Some(format!("CAST(0 AS DECIMAL({digits}))"));
+        }
+        TypeFamily::Number if column.type_name.contains("int") => "0",
+        TypeFamily::Number => "0e0",
+        TypeFamily::Json if version.is_mariadb => r#"'"***"'"#,
+        TypeFamily::Json => r#"CAST('"***"' AS JSON)"#,
+        TypeFamily::Binary => "x''",
+        TypeFamily::Date => "DATE '1900-01-01'",
+        TypeFamily::DateTime => "TIMESTAMP '1900-01-01 00:00:00'",
+        // A TIMESTAMP column starts in 1970, at an hour that depends on the time zone.
+        TypeFamily::Timestamp => "TIMESTAMP '1970-01-02 00:00:00'",
+        TypeFamily::Time => "TIME '00:00:00'",
+        TypeFamily::Year => "1901",
+        TypeFamily::Uuid => "'00000000-0000-0000-0000-000000000000'",
+        TypeFamily::Other => return None,
+    };
+    Some(constant.to_owned())
+}
+
+fn visible_part(column: &TableColumn, mask: &ColumnMask) -> Option<VisiblePart> {
+    match mask.kind {
+        MaskKind::Partial(part) if column.family == TypeFamily::Text => Some(part),
+        _ => None,
+    }
+}
+
+/// Returns true if the mask is the same for all values that are not NULL.
+pub(super) fn is_constant(column: &TableColumn, mask: &ColumnMask) -> bool {
+    visible_part(column, mask).is_none()
+}
+
+/// Returns true if the mask is NULL exactly when the value is.
+pub(super) fn keeps_null(column: &TableColumn, mask: &ColumnMask) -> bool {
+    mask.kind != MaskKind::Null && column.family != TypeFamily::Other
+}
+
+pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerVersion) -> String {
+    let value = quote_name(&column.name);
+    let Some(constant) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
+    let masked = match visible_part(column, mask) {
+        _ if mask.kind == MaskKind::Null => return format!("IF(TRUE, NULL, {constant})"),
+        None => constant,
+        // A string is redacted if its ends are more than half of it.
+        Some(VisiblePart::Ends { first, last }) => {
+            let shown = usize::from(first) + usize::from(last);
+            let stars = "*".repeat(length_max(column).saturating_sub(shown).min(ASTERISK_COUNT));
+            format!(
+                "IF(CHAR_LENGTH({value}) < {}, {constant}, CONCAT(LEFT({value}, {first}), '{stars}', RIGHT({value}, {last})))",
+                shown * 2
+            )
+        }
+        Some(VisiblePart::Domain) => {
+            let host = format!("SUBSTRING({value}, LOCATE('@', {value}) + 1)");
+            format!(
+                "IF(LOCATE('@', {value}) > 0 AND CHAR_LENGTH({host}) < 256 AND LEFT({host}, 256) REGEXP '^[A-Za-z0-9.-]+$', CONCAT('***@', {host}), {constant})"
+            )
+        }
+    };
+    format!("IF({value} IS NULL, NULL, {masked})")
+}
+
+/// Returns a mask that ends with the row's primary key, if the column is in a unique index. A dump with equal values
+/// there could not be restored.
+pub(super) fn unique_mask_sql(
+    table: &MysqlTable,
+    column: &TableColumn,
+    masks: &TableMasks,
+) -> Option<String> {
+    let mask = masks
+        .get(&column.name)
+        .filter(|it| it.kind != MaskKind::Null && column.family == TypeFamily::Text)?;
+    let key =
+        table.primary_key().filter(|key| !key.columns.iter().any(|it| masks.contains_key(it)))?;
+    table.indexes.iter().find(|it| it.is_unique && it.columns.contains(&column.name))?;
+    let key: Vec<String> = key.columns.iter().map(|it| quote_name(it)).collect();
+    let (value, constant, length) =
+        (quote_name(&column.name), redacted_text(column, mask), length_max(column));
+    Some(format!(
+        "IF({value} IS NULL, NULL, RIGHT(CONCAT_WS('-', {constant}, {}), {length}))",
+        key.join(", ")
+    ))
+}

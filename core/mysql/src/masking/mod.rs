@@ -1,0 +1,320 @@
+//! Replaces each table that has masked columns with a derived table that computes the masks (E3), and refuses what cannot
+//! be replaced.
+
+mod changes;
+mod computations;
+mod expressions;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use writ_model::mask::ColumnMask;
+use writ_model::{ColumnMasks, OpaqueReason};
+
+use crate::StatementAnalysis;
+use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};
+use crate::catalog::MysqlTable;
+use crate::column_uses::is_wildcard;
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::scan::{Clause, QueryOutput, TableReference};
+use crate::syntax::tokens::quote_name;
+
+/// The column that stands for the server's statistics and its other sessions' SQL. If it is masked, they are closed.
+pub const SERVER_DATA_COLUMN: (&str, &str, &str) = ("information_schema", "processlist", "info");
+
+/// The longest name of a result column, in bytes.
+const ALIAS_BYTES_MAX: usize = 255;
+
+/// The masks of one table, by the name of the column.
+type TableMasks = BTreeMap<String, ColumnMask>;
+
+/// A range of bytes, and the SQL that replaces it.
+type Edit = (Range<usize>, String);
+
+/// Returns true if a column of a user's table is masked.
+#[must_use]
+pub fn masks_user_data(masks: &ColumnMasks) -> bool {
+    masks.iter().any(|(schema, ..)| schema != SERVER_DATA_COLUMN.0)
+}
+
+/// Applies edits that do not overlap.
+pub(crate) fn splice(sql: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
+    edits.sort_by_key(|(range, _)| (range.start, range.end));
+    let (mut result, mut position) = (Vec::with_capacity(sql.len()), 0);
+    for (range, text) in edits {
+        result.extend_from_slice(sql.get(position..range.start).unwrap_or_default());
+        result.extend_from_slice(text.as_bytes());
+        position = range.end;
+    }
+    result.extend_from_slice(sql.get(position..).unwrap_or_default());
+    result
+}
+
+/// Completes an analysis. The caller adds the SQL and its literals.
+pub(crate) fn apply_masks(
+    analyzer: StatementAnalyzer<'_>,
+    masks: &ColumnMasks,
+) -> StatementAnalysis {
+    let mut masker =
+        StatementMasker { analyzer: &analyzer, masks, edits: Vec::new(), approvable: Vec::new() };
+    let refusal = if masks.is_empty() { None } else { masker.rewrite().err() };
+    let computed_on = if masker.edits.is_empty() { Vec::new() } else { masker.computed_columns() };
+    let StatementMasker { edits, approvable, .. } = masker;
+    let masked_sql = (!edits.is_empty()).then(|| splice(&analyzer.tokens.sql, edits));
+    let StatementAnalyzer { mut facts, session, .. } = analyzer;
+    let is_unmaskable = refusal.is_some();
+    facts.opaque.extend(refusal.into_iter().chain(approvable));
+    StatementAnalysis {
+        facts,
+        masked_sql,
+        is_unmaskable,
+        computed_on,
+        session,
+        ..StatementAnalysis::default()
+    }
+}
+
+struct StatementMasker<'m, 'a> {
+    analyzer: &'m StatementAnalyzer<'a>,
+    masks: &'m ColumnMasks,
+    edits: Vec<Edit>,
+    /// The ways in which the statement reveals something about masked values, which policy can approve.
+    approvable: Vec<OpaqueReason>,
+}
+
+fn refusal(table: &MysqlTable, reason: &str) -> OpaqueReason {
+    OpaqueReason::Rewrite(format!(
+        "{}.{} has masked columns, and {reason}",
+        table.schema, table.name
+    ))
+}
+
+/// Returns the hint that keeps the optimizer from reading the rows in the order of masked values. It can be empty.
+fn ignore_index_hint(table: &MysqlTable, masks: &TableMasks) -> String {
+    let indexes = table
+        .indexes
+        .iter()
+        .filter(|it| !it.is_invisible && it.columns.iter().any(|it| masks.contains_key(it)));
+    match indexes.map(|it| quote_name(&it.name)).collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => names,
+        names => format!(" IGNORE INDEX ({names})"),
+    }
+}
+
+impl<'m> StatementMasker<'m, '_> {
+    fn masks_of(&self, table: &MysqlTable) -> Option<&'m TableMasks> {
+        self.masks.masks_of_relation(&table.schema, &table.name)
+    }
+
+    fn rewrite(&mut self) -> Result<(), OpaqueReason> {
+        let analyzer = self.analyzer;
+        // Policy can permit a function by its name and approve stored code. Nothing else that is opaque can run with masks.
+        let is_unknown = |it: &&OpaqueReason| {
+            !matches!(it, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_))
+        };
+        if let Some(reason) =
+            analyzer.facts.opaque.iter().find(is_unknown).filter(|_| masks_user_data(self.masks))
+        {
+            return Err(reason.clone());
+        }
+        if let Some(source) = &analyzer.server_data {
+            return Err(OpaqueReason::Rewrite(format!(
+                "{source} can show masked values or the SQL of other sessions"
+            )));
+        }
+        analyzer.indirect.iter().try_for_each(|it| self.check_indirect_use(it))?;
+        analyzer
+            .system_tables
+            .iter()
+            .try_for_each(|(reference, name)| self.mask_statistics(reference, name))?;
+        for used in &analyzer.tables {
+            if used.is_target {
+                self.check_foreign_keys(used);
+            }
+            let Some(masks) = self.masks_of(used.table) else { continue };
+            if analyzer.scan.has_period_clause {
+                return Err(refusal(
+                    used.table,
+                    "FOR SYSTEM_TIME and FOR PORTION OF cannot be masked",
+                ));
+            }
+            if used.table.storage_order_columns().any(|it| masks.contains_key(it)) {
+                self.approvable.push(OpaqueReason::Comparison(format!(
+                    "{}.{}",
+                    used.table.schema, used.table.name
+                )));
+            }
+            match used.is_target {
+                true => self.check_change(used, masks)?,
+                false => self.replace_table(used, masks),
+            }
+        }
+        self.shorten_column_names();
+        self.keep_result_names();
+        match self.edits.iter().any(|(_, sql)| analyzer.names.is_latin1 && !sql.is_ascii()) {
+            true => Err(OpaqueReason::Rewrite(
+                "a table has a name outside ASCII, so the session must use utf8mb4".into(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn check_indirect_use(&self, used: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
+        let (IndirectUse::View(_, table, _)
+        | IndirectUse::Columns(table, _)
+        | IndirectUse::Whole(_, table)) = used;
+        let Some(masks) = self.masks_of(table) else { return Ok(()) };
+        let is_masked = |column: &String| masks.contains_key(column);
+        match used {
+            IndirectUse::Whole(reason, _) => Err(refusal(table, reason)),
+            IndirectUse::Columns(_, columns) if columns.iter().any(is_masked) => {
+                Err(refusal(table, "the definition names one of them"))
+            }
+            IndirectUse::Columns(..) => Ok(()),
+            IndirectUse::View(view, _, columns) => {
+                let indexed = table.indexes.iter().flat_map(|it| &it.columns);
+                match columns.iter().chain(indexed).chain(&table.partition_columns).any(is_masked) {
+                    true => Err(refusal(
+                        table,
+                        &format!(
+                            "the view {view} would show their values or their order; query the table"
+                        ),
+                    )),
+                    false => Ok(()),
+                }
+            }
+        }
+    }
+
+    /// Hides the parts of `information_schema` that describe the values of masked columns.
+    fn mask_statistics(
+        &mut self,
+        reference: &TableReference,
+        name: &str,
+    ) -> Result<(), OpaqueReason> {
+        let is_partitioned_by = |(schema, table, column, _)| {
+            self.analyzer
+                .catalog
+                .table(schema, table)
+                .is_some_and(|it| it.partition_columns.contains(column))
+        };
+        match name {
+            "partitions" if self.masks.iter().any(is_partitioned_by) => Err(OpaqueReason::Rewrite(
+                "information_schema.partitions counts the rows of masked values".into(),
+            )),
+            // mysqldump fails if it cannot read the histograms.
+            "column_statistics" if masks_user_data(self.masks) => {
+                self.replace_reference(
+                    reference,
+                    "SELECT * FROM information_schema.column_statistics LIMIT 0",
+                );
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn replace_reference(&mut self, reference: &TableReference, query: &str) {
+        let select = if reference.is_table_statement { "SELECT * FROM " } else { "" };
+        let sql = format!(" {select}({query}) AS {} ", quote_name(&reference.alias));
+        self.edits.push((self.analyzer.tokens.span(reference.tokens.clone()), sql));
+    }
+
+    fn replace_table(&mut self, used: &UsedTable<'_>, masks: &TableMasks) {
+        let (UsedTable { reference, table, .. }, tokens) = (used, self.analyzer.tokens);
+        let has_wildcard =
+            || reference.is_table_statement || (0..tokens.len()).any(|at| is_wildcard(tokens, at));
+        let columns = table
+            .columns
+            .iter()
+            .filter(|it| !it.is_invisible || (used.columns.contains(&it.name) && !has_wildcard()));
+        // mysqldump marks its queries with this option.
+        let is_dump = tokens.has_keywords(0, &["select", "sql_no_cache"]);
+        let items: Vec<String> = columns
+            .map(|column| match masks.get(&column.name) {
+                None => quote_name(&column.name),
+                Some(mask) => {
+                    let unique = is_dump
+                        .then(|| expressions::unique_mask_sql(table, column, masks))
+                        .flatten();
+                    let sql = unique.unwrap_or_else(|| {
+                        expressions::mask_sql(column, mask, self.analyzer.catalog.version)
+                    });
+                    format!("{sql} AS {}", quote_name(&column.name))
+                }
+            })
+            .collect();
+        // A lock on the outer query alone would lock nothing.
+        let alias = reference.alias.to_ascii_lowercase();
+        let mut locks = self.analyzer.scan.locks.iter();
+        let lock = locks.find(|it| {
+            it.query == reference.query && (it.aliases.is_empty() || it.aliases.contains(&alias))
+        });
+        // Under LOCK TABLES, the table must have the alias with which it was locked.
+        let query = format!(
+            "SELECT {} FROM {}.{} {} AS {}{} {}",
+            items.join(", "),
+            quote_name(&table.schema),
+            quote_name(&table.name),
+            tokens.text(reference.partition.clone()),
+            quote_name(&reference.alias),
+            ignore_index_hint(table, masks),
+            lock.map_or("", |it| &it.sql),
+        );
+        self.replace_reference(reference, &query);
+    }
+
+    /// Changes `database.table.column` to `table.column`, because a derived table belongs to no database.
+    fn shorten_column_names(&mut self) {
+        let StatementAnalyzer { tokens, tables, catalog, .. } = self.analyzer;
+        for at in (0..tokens.len())
+            .filter(|at| tokens.is_symbol(at + 1, b'.') && tokens.is_symbol(at + 3, b'.'))
+        {
+            let named =
+                tokens.object_name(at).and_then(|it| catalog.table(it.schema.as_ref()?, &it.name));
+            let is_replaced = |table: &&MysqlTable| {
+                self.masks_of(table).is_some()
+                    && tables.iter().any(|it| it.table.oid == table.oid && !it.is_target)
+            };
+            if named.filter(is_replaced).is_some()
+                && self.analyzer.scan.place(at).clause != Clause::TableName
+            {
+                self.edits.push((tokens.span(at..at + 2), " ".to_owned()));
+            }
+        }
+    }
+
+    /// A result column without an alias is named after its SQL. Gives each changed one its original name.
+    fn keep_result_names(&mut self) {
+        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
+        if self.edits.is_empty() || tokens.keyword(0) != "select" {
+            return;
+        }
+        let is_in_list = |at: usize| {
+            scan.place(at).clause == Clause::SelectList
+                && scan.place(at).output == QueryOutput::Statement
+        };
+        let start = (1..)
+            .find(|at| !crate::syntax::words::starts_select_list(tokens.keyword(*at)))
+            .unwrap_or(1);
+        let end = tokens
+            .top_level(start..tokens.len())
+            .find(|at| !is_in_list(*at))
+            .unwrap_or(tokens.len());
+        for item in tokens.split_at_commas(start..end) {
+            let span = tokens.span(item.clone());
+            let has_no_alias =
+                matches!(tokens.kind(item.end - 1), TokenKind::Symbol(b')') | TokenKind::Number);
+            if has_no_alias && self.edits.iter().any(|(range, _)| span.contains(&range.start)) {
+                let name: String = tokens
+                    .text(item)
+                    .chars()
+                    .map(|it| if it.is_ascii() && it != '\0' { it } else { '?' })
+                    .take(ALIAS_BYTES_MAX)
+                    .collect();
+                self.edits
+                    .push((span.end..span.end, format!(" AS {} ", quote_name(name.trim_end()))));
+            }
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Determines the targets and the extent of `INSERT`, `REPLACE`, `UPDATE` and `DELETE`.
+
+use std::collections::BTreeSet;
+
+use writ_model::facts::{ValueRetention, WriteExtent};
+use writ_model::{OpaqueReason, RelationUse, StatementKind};
+
+use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable, merge_use, relation_use};
+use crate::catalog::MysqlTable;
+use crate::column_uses::{columns_named, qualifier};
+use crate::extent::ConditionReader;
+use crate::syntax::scan::{CHANGE_QUERY, ChangeParts, ChangeVerb, TableReference};
+
+/// The deepest chain of foreign key actions that InnoDB follows.
+const CASCADE_DEPTH_MAX: u32 = 15;
+
+impl<'a> StatementAnalyzer<'a> {
+    pub(super) fn read_change(&mut self, change: &ChangeParts) {
+        let kinds: &[_] = match change.verb {
+            ChangeVerb::Insert if change.is_upsert => {
+                &[StatementKind::Insert, StatementKind::Update]
+            }
+            ChangeVerb::Insert => &[StatementKind::Insert],
+            ChangeVerb::Replace => &[StatementKind::Insert, StatementKind::Delete],
+            ChangeVerb::Update => &[StatementKind::Update],
+            ChangeVerb::Delete => &[StatementKind::Delete],
+        };
+        self.facts.kinds.extend(kinds);
+        let tokens = self.tokens;
+        self.facts.rows.upserts = change.is_upsert || change.verb == ChangeVerb::Replace;
+        self.facts.rows.has_returning =
+            tokens.top_level(0..tokens.len()).any(|at| tokens.keyword(at) == "returning");
+        if self.session.reads_earlier_values {
+            self.facts.rows.retention = ValueRetention::Kept;
+        }
+        if self.system_tables.iter().any(|(it, _)| self.is_target(change, it, None)) {
+            self.add_kind(StatementKind::Server);
+        }
+        let targets: Vec<bool> = self
+            .tables
+            .iter()
+            .map(|it| self.is_target(change, &it.reference, Some(it.table)))
+            .collect();
+        self.tables
+            .iter_mut()
+            .zip(targets)
+            .for_each(|(used, is_target)| used.is_target = is_target);
+        for used in self.tables.clone().iter().filter(|it| it.is_target) {
+            self.write_table(change, used);
+        }
+        self.forget_unread_targets(change);
+        self.facts.extent = self.find_extent(change);
+    }
+
+    /// Returns true if the change may write through this reference. A name that is not certain counts for every table.
+    fn is_target(
+        &self,
+        change: &ChangeParts,
+        reference: &TableReference,
+        table: Option<&MysqlTable>,
+    ) -> bool {
+        let is_alias = |name: &str| {
+            !name.is_ascii()
+                || !reference.alias.is_ascii()
+                || self.scan.has_period_clause
+                || reference.alias.eq_ignore_ascii_case(name)
+        };
+        let assigns = |at: &usize| match (qualifier(self.tokens, *at), table) {
+            (Some(alias), _) => is_alias(alias),
+            (None, Some(table)) => {
+                columns_named(table, self.tokens.identifier(*at).unwrap_or_default())
+                    .next()
+                    .is_some()
+            }
+            (None, None) => self.tables.is_empty() || !self.is_column_of_own_table(*at),
+        };
+        reference.query == CHANGE_QUERY
+            && match change.verb {
+                _ if self.own_references().count() == 1 => true,
+                ChangeVerb::Insert | ChangeVerb::Replace => true,
+                ChangeVerb::Update => change.assigned.iter().any(assigns),
+                ChangeVerb::Delete => {
+                    change.delete_targets.is_empty()
+                        || change.delete_targets.iter().any(|it| is_alias(&it.name))
+                }
+            }
+    }
+
+    fn is_column_of_own_table(&self, at: usize) -> bool {
+        let name = self.tokens.identifier(at).unwrap_or_default();
+        self.tables
+            .iter()
+            .any(|it| it.reference.query == CHANGE_QUERY && it.table.column(name).is_some())
+    }
+
+    fn own_references(&self) -> impl Iterator<Item = &TableReference> {
+        self.scan.tables.iter().filter(|it| it.query == CHANGE_QUERY)
+    }
+
+    /// Returns the columns of a target that are named at these positions.
+    pub(crate) fn columns_at(&self, used: &UsedTable<'_>, positions: &[usize]) -> BTreeSet<String> {
+        let own = positions.iter().filter(|at| self.owners_of(**at)(used));
+        own.filter_map(|at| self.tokens.identifier(*at))
+            .flat_map(|name| columns_named(used.table, name))
+            .cloned()
+            .collect()
+    }
+
+    fn write_table(&mut self, change: &ChangeParts, used: &UsedTable<'a>) {
+        let (table, assigned) = (used.table, self.columns_at(used, &change.assigned));
+        let columns = match (change.verb, &change.inserted) {
+            (ChangeVerb::Delete, _) => BTreeSet::new(),
+            (ChangeVerb::Update, _) => assigned.clone(),
+            (ChangeVerb::Insert, Some(inserted)) => &self.columns_at(used, inserted) | &assigned,
+            (ChangeVerb::Insert, None) | (ChangeVerb::Replace, _) => table.column_names(),
+        };
+        merge_use(&mut self.facts.writes, relation_use(table, columns));
+        self.facts.uncounted_changes |= !table.is_transactional;
+        let mut written = vec![table];
+        if table.definition.is_some() {
+            // Any table that a view reads may be the one that it writes.
+            let below =
+                self.facts.reads.iter().filter_map(|it| self.catalog.table(&it.schema, &it.name));
+            written = below.filter(|it| self.is_read_by_view(it)).collect();
+            for &table in &written {
+                merge_use(
+                    &mut self.facts.writes,
+                    RelationUse { through_view: true, ..relation_use(table, table.column_names()) },
+                );
+                self.indirect.push(IndirectUse::Whole("it is changed through a view", table));
+            }
+        }
+        for table in written {
+            let fired = table.triggers.iter().filter(|[_, event, _]| {
+                self.facts.kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event))
+            });
+            // Policy can permit a trigger by its name, as it can a function.
+            let reasons: Vec<_> = fired
+                .map(|[name, ..]| {
+                    OpaqueReason::UntrustedFunction(format!("{}.{name}", table.schema))
+                })
+                .collect();
+            self.facts.opaque.extend(reasons);
+        }
+        let deletes = self.facts.kinds.contains(&StatementKind::Delete);
+        let rows = self.add_cascades(table, (deletes, &assigned), &mut BTreeSet::new(), 0);
+        self.facts.cascade_rows = self.facts.cascade_rows.max(rows);
+    }
+
+    fn is_read_by_view(&self, table: &MysqlTable) -> bool {
+        self.indirect
+            .iter()
+            .any(|it| matches!(it, IndirectUse::View(_, read, _) if read.oid == table.oid))
+    }
+
+    /// Adds the tables that foreign key actions change. Returns their estimated rows for each row of `parent`.
+    fn add_cascades(
+        &mut self,
+        parent: &'a MysqlTable,
+        (deletes, assigned): (bool, &BTreeSet<String>),
+        seen: &mut BTreeSet<u32>,
+        depth: u32,
+    ) -> u32 {
+        let mut rows = 0_u32;
+        for (child, key) in self.catalog.references_to(parent) {
+            let is_assigned = key
+                .parent_columns
+                .iter()
+                .any(|it| assigned.iter().any(|name| name.eq_ignore_ascii_case(it)));
+            if !((deletes && key.acts_on_delete) || (is_assigned && key.acts_on_update)) {
+                continue;
+            }
+            let columns: BTreeSet<String> = key.columns.iter().cloned().collect();
+            let changed = if deletes { BTreeSet::new() } else { columns.clone() };
+            merge_use(
+                &mut self.facts.writes,
+                RelationUse { through_view: true, ..relation_use(child, changed) },
+            );
+            let is_new = depth < CASCADE_DEPTH_MAX && seen.insert(child.oid);
+            let further = if is_new {
+                self.add_cascades(child, (deletes, &columns), seen, depth + 1)
+            } else {
+                0
+            };
+            let direct = u32::try_from(child.row_estimate.div_ceil(parent.row_estimate.max(1)))
+                .unwrap_or(u32::MAX)
+                .max(1);
+            rows = rows.saturating_add(direct.saturating_mul(further.saturating_add(1)));
+        }
+        rows
+    }
+
+    /// Removes the read of a table that the change only writes, so that it needs no permission to read.
+    fn forget_unread_targets(&mut self, change: &ChangeParts) {
+        let is_only_written = |read: &RelationUse| {
+            let mut uses = self.tables.iter().filter(|it| it.table.oid == read.oid).peekable();
+            let is_inserted = matches!(change.verb, ChangeVerb::Insert | ChangeVerb::Replace)
+                && !change.is_upsert
+                && !self.facts.rows.has_returning;
+            let is_indirect = self.indirect.iter().any(|it| matches!(it, IndirectUse::View(_, table, _) | IndirectUse::Whole(_, table) if table.oid == read.oid));
+            uses.peek().is_some()
+                && !is_indirect
+                && uses.all(|it| it.is_target && (is_inserted || it.columns.is_empty()))
+        };
+        self.facts.reads =
+            self.facts.reads.iter().filter(|it| !is_only_written(it)).cloned().collect();
+    }
+
+    fn find_extent(&mut self, change: &ChangeParts) -> WriteExtent {
+        let tokens = self.tokens;
+        let has_source_query =
+            (0..tokens.len()).any(|at| matches!(tokens.keyword(at), "select" | "table"));
+        let extent = match change.verb {
+            // Only the session's own temporary tables are changed.
+            _ if self.facts.writes.is_empty() && self.facts.opaque.is_empty() => {
+                WriteExtent::Bounded
+            }
+            ChangeVerb::Insert | ChangeVerb::Replace
+                if self.facts.rows.upserts && has_source_query =>
+            {
+                WriteExtent::Filtered
+            }
+            ChangeVerb::Insert | ChangeVerb::Replace => WriteExtent::Bounded,
+            ChangeVerb::Update | ChangeVerb::Delete => {
+                let Some(start) =
+                    tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == "where")
+                else {
+                    return WriteExtent::Everything;
+                };
+                let ends = |at: &usize| match tokens.keyword(*at) {
+                    "order" | "limit" => true,
+                    "returning" => self.catalog.version.is_mariadb,
+                    _ => false,
+                };
+                let end = tokens.top_level(start..tokens.len()).find(ends).unwrap_or(tokens.len());
+                let tables =
+                    self.tables.iter().filter(|it| it.reference.query == CHANGE_QUERY).collect();
+                let is_single_table =
+                    self.own_references().count() == 1 && !self.has_derived_table(start);
+                let (extent, rows) =
+                    ConditionReader { tokens, tables }.extent(start + 1..end, is_single_table);
+                self.changes_one_row = rows == 1;
+                extent
+            }
+        };
+        // The rows of a cascade count towards the limits of changes that are not bounded.
+        if self.facts.cascade_rows > 0 { extent.min(WriteExtent::Filtered) } else { extent }
+    }
+
+    /// Returns true if the change joins something that is not a table. Its columns could pass for the table's key.
+    fn has_derived_table(&self, end: usize) -> bool {
+        use crate::syntax::scan::Clause;
+        self.tokens.top_level(0..end).any(|at| self.scan.place(at).clause == Clause::TableList)
+    }
+}

@@ -1,0 +1,455 @@
+//! Reads the kind and the objects of DDL from its first words, for policy to judge.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use writ_model::facts::{RenamedRelation, SessionEffect, TEMPORARY_SCHEMA, ValueRetention};
+use writ_model::{OpaqueReason, StatementKind};
+
+use super::ReadResult;
+use crate::analyzer::{
+    IndirectUse, ResolvedName, StatementAnalyzer, merge_use, relation_use, system_schema,
+};
+use crate::catalog::MysqlTable;
+use crate::column_uses::columns_named;
+use crate::syntax::lexer::{TokenKind, syntax_error};
+use crate::syntax::tokens::{ObjectName, before};
+
+/// The storage engines that keep a table's own rows. Others can show the rows of another table, or a file.
+const ORDINARY_ENGINES: [&str; 6] = ["innodb", "myisam", "aria", "memory", "heap", "default"];
+
+/// The reason why most DDL cannot run on a table with masked columns.
+const REDEFINED: &str = "this change of its definition could reveal its values";
+
+impl<'a> StatementAnalyzer<'a> {
+    pub(super) fn read_definition(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        let verb = match tokens.keyword(0) {
+            "create" => StatementKind::Create,
+            "drop" => StatementKind::Drop,
+            "truncate" => return self.read_truncate(),
+            _ => StatementKind::Alter,
+        };
+        let at = self.skip_definition_options();
+        let has_option = |word| (1..at).any(|at| tokens.keyword(at) == word);
+        let (object, name) = (tokens.keyword(at), self.skip_existence_test(at + 1));
+        if matches!(object, "user" | "role") {
+            self.add_kind(StatementKind::Role);
+            return Ok(());
+        }
+        let kind = match object {
+            "tables" => "table",
+            "database" => "schema",
+            other => other,
+        };
+        self.facts.ddl.kinds.insert(kind.to_owned());
+        if has_option("replace") && !has_option("temporary") {
+            self.add_kind(if matches!(kind, "table" | "schema" | "sequence") {
+                StatementKind::Drop
+            } else {
+                StatementKind::Alter
+            });
+        }
+        match (kind, verb) {
+            ("table", _) if tokens.keyword(0) == "rename" => self.read_rename(name),
+            ("table", StatementKind::Create) => {
+                self.read_create_table(name, has_option("temporary"))
+            }
+            ("table", StatementKind::Alter) => self.read_alter_table(name),
+            ("table" | "view" | "sequence", StatementKind::Drop) => {
+                self.read_drop_tables(name, has_option("temporary"))
+            }
+            ("sequence", _) if !has_option("temporary") => {
+                self.define_table(verb, &self.name_at(name)?).map(drop)
+            }
+            ("index", _) => self.read_index(verb, name),
+            ("schema", _) => self.read_schema(verb, name),
+            ("view" | "function" | "procedure" | "trigger" | "event", _) => {
+                self.read_stored_code(verb, kind, name)
+            }
+            _ => {
+                self.add_kind(StatementKind::Server);
+                Err(self.unsupported(1))
+            }
+        }
+    }
+
+    /// Returns the position of the word that names the kind of object.
+    fn skip_definition_options(&self) -> usize {
+        let (tokens, mut at) = (self.tokens, 1);
+        loop {
+            at += match tokens.keyword(at) {
+                "or" | "replace" | "temporary" | "unique" | "fulltext" | "spatial" | "online" => 1,
+                "algorithm" | "sql" => 3,
+                "definer" if tokens.kind(at + 3) == TokenKind::UserVariable => 4,
+                "definer" if tokens.is_symbol(at + 3, b'(') && tokens.is_symbol(at + 4, b')') => 5,
+                "definer" => 3,
+                _ => return at,
+            };
+        }
+    }
+
+    fn skip_existence_test(&self, at: usize) -> usize {
+        self.tokens
+            .skip_phrase(self.tokens.skip_phrase(at, &["if", "exists"]), &["if", "not", "exists"])
+    }
+
+    fn name_at(&self, at: usize) -> Result<ObjectName, OpaqueReason> {
+        self.tokens.object_name(at).ok_or_else(|| syntax_error("a name was expected"))
+    }
+
+    /// Records the definition of a permanent object.
+    fn define(&mut self, kind: StatementKind, (schema, name): (String, String)) {
+        self.add_kind(if system_schema(&schema).is_some() { StatementKind::Server } else { kind });
+        self.facts.defines.insert(if name.is_empty() {
+            schema.clone()
+        } else {
+            format!("{schema}.{name}")
+        });
+        self.facts.ddl.schemas.insert(Some(schema).filter(|it| !it.is_empty()));
+        self.facts.session.extend([SessionEffect::Definitions, SessionEffect::TransactionEnd]);
+    }
+
+    fn define_temporary(&mut self, kind: StatementKind, name: &ObjectName) {
+        self.add_kind(if kind == StatementKind::Create { kind } else { StatementKind::AlterNew });
+        self.facts.defines.insert(format!("{TEMPORARY_SCHEMA}.{}", name.name));
+        self.facts.ddl.schemas.insert(Some(TEMPORARY_SCHEMA.to_owned()));
+    }
+
+    /// Records DDL on a table or a view, and returns it if it is in the catalog.
+    fn define_table(
+        &mut self,
+        kind: StatementKind,
+        name: &ObjectName,
+    ) -> Result<Option<&'a MysqlTable>, OpaqueReason> {
+        match self.resolve(name) {
+            ResolvedName::Temporary if kind != StatementKind::Create => {
+                self.define_temporary(kind, name)
+            }
+            ResolvedName::Table(table) => {
+                self.define(kind, self.full_name(name));
+                merge_use(&mut self.facts.writes, relation_use(table, BTreeSet::new()));
+                return Ok(Some(table));
+            }
+            // A table that the catalog lacks could have masked columns.
+            ResolvedName::Unknown
+                if kind == StatementKind::Alter && self.facts.ddl.moves.is_empty() =>
+            {
+                self.define(kind, self.full_name(name));
+                self.add_unknown_table(name);
+            }
+            ResolvedName::Unknown | ResolvedName::Temporary | ResolvedName::System(..) => {
+                self.define(kind, self.full_name(name))
+            }
+        }
+        Ok(None)
+    }
+
+    /// Records that DDL looks at the columns of `table` that these tokens name.
+    fn use_named_columns(&mut self, table: &'a MysqlTable, range: Range<usize>) {
+        let names = range.filter_map(|at| self.tokens.identifier(at));
+        let columns = names.flat_map(|name| columns_named(table, name)).cloned().collect();
+        self.indirect.push(IndirectUse::Columns(table, columns));
+    }
+
+    /// Checks the column definitions and options of `table`, which are in `range`.
+    fn read_table_body(&mut self, table: &ObjectName, range: Range<usize>) -> ReadResult {
+        let tokens = self.tokens;
+        // A column can be named `engine`, but its definition is in parentheses or follows one of these words.
+        let is_column = |at: usize| {
+            matches!(
+                tokens.keyword(before(at)),
+                "add" | "column" | "modify" | "change" | "drop" | "after" | "alter" | "to"
+            )
+        };
+        let in_columns = range.start
+            ..if tokens.is_symbol(range.start, b'(')
+                && tokens.keyword(range.start + 1) != "partition"
+            {
+                tokens.skip_group(range.start)
+            } else {
+                range.start
+            };
+        for at in range.clone() {
+            let value = at + 1 + usize::from(tokens.is_symbol(at + 1, b'='));
+            let is_option = !in_columns.contains(&at)
+                && !is_column(at)
+                && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b',' | b')'));
+            match tokens.keyword(at) {
+                "engine"
+                    if is_option
+                        && !ORDINARY_ENGINES.contains(
+                            &tokens
+                                .text(value..value + 1)
+                                .to_ascii_lowercase()
+                                .trim_matches(['\'', '"', '`']),
+                        ) =>
+                {
+                    return Err(OpaqueReason::UnknownNode("this storage engine".into()));
+                }
+                "directory"
+                    if tokens.kind(value) == TokenKind::String
+                        && matches!(tokens.keyword(before(at)), "data" | "index") =>
+                {
+                    return Err(OpaqueReason::UnknownNode("a table's DIRECTORY".into()));
+                }
+                "union" | "select" | "table" => return Err(self.unsupported(2)),
+                "import" if tokens.keyword(at + 1) == "tablespace" => {
+                    return Err(self.unsupported(2));
+                }
+                "references" => {
+                    let mut parent = self.name_at(at + 1)?;
+                    parent.schema = parent.schema.or_else(|| table.schema.clone());
+                    if let ResolvedName::Table(table) = self.resolve(&parent) {
+                        self.use_named_columns(
+                            table,
+                            parent.tokens.end..tokens.skip_group(parent.tokens.end),
+                        );
+                        self.indirect.push(IndirectUse::Columns(
+                            table,
+                            table.storage_order_columns().cloned().collect(),
+                        ));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn read_create_table(&mut self, at: usize, is_temporary: bool) -> ReadResult {
+        let (tokens, name) = (self.tokens, self.name_at(at)?);
+        let full = self.full_name(&name);
+        if !is_temporary {
+            self.define_table(StatementKind::Create, &name)?;
+            self.facts.ddl.creates.insert(full);
+        } else if self.shadows_table((&full.0, &full.1)) {
+            return Err(OpaqueReason::UnknownNode(
+                "a temporary table with the name of another table".into(),
+            ));
+        } else {
+            self.define_temporary(StatementKind::Create, &name);
+            self.session.creates = Some(full);
+            self.facts.rows.retention = ValueRetention::Kept;
+        }
+        let starts_query = |at: &usize| match tokens.keyword(*at) {
+            "select" | "table" => true,
+            "with" => {
+                !matches!(tokens.keyword(at + 1), "parser" | "system")
+                    || tokens.keyword(at + 2) == "as"
+                    || tokens.is_symbol(at + 2, b'(')
+            }
+            "values" => !matches!(tokens.keyword(at + 1), "less" | "in"),
+            _ => false,
+        };
+        let query = (name.tokens.end..tokens.len()).find(starts_query).map(|mut start| {
+            while tokens.is_symbol(start - 1, b'(') {
+                start -= 1;
+            }
+            start
+        });
+        self.read_table_body(&name, name.tokens.end..query.unwrap_or(tokens.len()))?;
+        query.into_iter().for_each(|start| self.read_expressions(StatementKind::Select, start));
+        Ok(())
+    }
+
+    fn read_alter_table(&mut self, at: usize) -> ReadResult {
+        let (tokens, name) = (self.tokens, self.name_at(at)?);
+        let body = name.tokens.end..tokens.len();
+        let table = self.define_table(StatementKind::Alter, &name)?;
+        self.read_table_body(&name, body.clone())?;
+        let renames = body.clone().any(|at| tokens.keyword(at) == "rename");
+        let Some(table) = table else {
+            return if renames && self.facts.opaque.is_empty() {
+                Err(self.unsupported(2))
+            } else {
+                Ok(())
+            };
+        };
+        let only_adds = |item: &Range<usize>| match (
+            tokens.keyword(item.start),
+            tokens.keyword(item.start + 1),
+        ) {
+            ("add", _) => !item.clone().any(|at| {
+                matches!(
+                    tokens.keyword(at),
+                    "partition" | "primary" | "versioning" | "auto_increment" | "serial"
+                )
+            }),
+            ("disable" | "enable", "keys") => item.len() == 2,
+            ("algorithm" | "lock", _) => item.len() <= 3,
+            _ => false,
+        };
+        match tokens.split_at_commas(body.clone()).iter().all(only_adds) {
+            true => self.use_named_columns(table, body.clone()),
+            false => self.indirect.push(IndirectUse::Whole(REDEFINED, table)),
+        }
+        let (mut new_name, mut columns) =
+            ((table.schema.clone(), table.name.clone()), BTreeMap::new());
+        for at in tokens.top_level(body) {
+            let column = self.skip_existence_test(tokens.skip_phrase(at + 1, &["column"]));
+            let new_column = match (tokens.keyword(at), tokens.keyword(at + 1)) {
+                ("change", _) => column + 1,
+                ("rename", "column") => column + 2,
+                ("rename", "index" | "key") => continue,
+                ("rename", _) => {
+                    let target = tokens.skip_keywords(at + 1, &["to", "as"]);
+                    new_name = self.full_name(
+                        &self.name_at(target + usize::from(tokens.is_symbol(target, b'=')))?,
+                    );
+                    self.define(StatementKind::Alter, new_name.clone());
+                    continue;
+                }
+                _ => continue,
+            };
+            let old = columns_named(table, tokens.identifier(column).unwrap_or_default());
+            columns.extend(
+                old.filter_map(|old| Some((old.clone(), tokens.exact_identifier(new_column)?)))
+                    .filter(|(old, new)| old != new),
+            );
+        }
+        if !columns.is_empty() || (&new_name.0, &new_name.1) != (&table.schema, &table.name) {
+            self.add_rename(table, new_name, columns);
+        }
+        Ok(())
+    }
+
+    /// A rule can forbid reading a table or a column by its name, so a rename counts as a read.
+    fn add_rename(
+        &mut self,
+        table: &'a MysqlTable,
+        (schema, name): (String, String),
+        columns: BTreeMap<String, String>,
+    ) {
+        merge_use(&mut self.facts.reads, relation_use(table, table.column_names()));
+        self.indirect.push(IndirectUse::Whole(REDEFINED, table));
+        self.facts.ddl.moves.insert(RenamedRelation { oid: table.oid, schema, name, columns });
+    }
+
+    fn read_rename(&mut self, at: usize) -> ReadResult {
+        let mut new_names = BTreeSet::new();
+        for item in self.tokens.split_at_commas(at..self.tokens.len()) {
+            let old = self.name_at(item.start)?;
+            let new = self.name_at(old.tokens.end + 1)?;
+            if self.tokens.keyword(old.tokens.end) != "to" || new.tokens.end != item.end {
+                return Err(self.unsupported(2));
+            }
+            self.define(StatementKind::Alter, self.full_name(&new));
+            match self.resolve(&old) {
+                ResolvedName::Table(table) => {
+                    self.define_table(StatementKind::Alter, &old)?;
+                    self.add_rename(table, self.full_name(&new), BTreeMap::new());
+                }
+                // A swap goes through a name that an earlier item has introduced.
+                ResolvedName::Unknown if new_names.contains(&self.full_name(&old)) => {}
+                ResolvedName::Unknown => self.add_unknown_table(&old),
+                ResolvedName::Temporary | ResolvedName::System(..) => {
+                    return Err(self.unsupported(2));
+                }
+            }
+            new_names.insert(self.full_name(&new));
+        }
+        Ok(())
+    }
+
+    fn read_drop_tables(&mut self, at: usize, is_temporary: bool) -> ReadResult {
+        for item in self.tokens.split_at_commas(at..self.tokens.len()) {
+            let name = self.name_at(item.start)?;
+            match is_temporary {
+                true => self.define_temporary(StatementKind::Drop, &name),
+                false => drop(self.define_table(StatementKind::Drop, &name)?),
+            }
+            self.session.drops.push(self.full_name(&name));
+        }
+        Ok(())
+    }
+
+    fn read_truncate(&mut self) -> ReadResult {
+        let name = self.name_at(self.tokens.skip_phrase(1, &["table"]))?;
+        self.define_table(StatementKind::Truncate, &name)?;
+        self.facts.uncounted_changes = self.facts.kinds.contains(&StatementKind::Truncate);
+        Ok(())
+    }
+
+    fn read_index(&mut self, verb: StatementKind, at: usize) -> ReadResult {
+        let tokens = self.tokens;
+        let on = (at..tokens.len())
+            .find(|at| tokens.keyword(*at) == "on")
+            .ok_or_else(|| syntax_error("ON was expected"))?;
+        let name = self.name_at(on + 1)?;
+        match (self.resolve(&name), self.define_table(verb, &name)?) {
+            (_, Some(table)) if verb == StatementKind::Create => {
+                self.use_named_columns(table, name.tokens.end..tokens.len())
+            }
+            (_, Some(table)) if tokens.identifier(at) == Some("primary") => {
+                self.indirect.push(IndirectUse::Whole(REDEFINED, table))
+            }
+            (ResolvedName::Unknown, _) => self.add_unknown_table(&name),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn read_schema(&mut self, verb: StatementKind, at: usize) -> ReadResult {
+        let is_option =
+            matches!(self.tokens.keyword(at), "default" | "character" | "charset" | "collate");
+        let name =
+            if is_option { self.names.database.clone() } else { self.tokens.exact_identifier(at) };
+        let name = self.catalog.normalize_name(
+            &name.ok_or_else(|| syntax_error("the name of a database was expected"))?,
+        );
+        if verb == StatementKind::Drop || self.facts.kinds.contains(&StatementKind::Drop) {
+            for table in self.catalog.tables_of(&name) {
+                self.facts.writes.insert(relation_use(table, BTreeSet::new()));
+            }
+        }
+        self.define(verb, (name, String::new()));
+        self.facts.session.insert(SessionEffect::Names);
+        Ok(())
+    }
+
+    /// Reads the definition of a view, a routine, a trigger or an event.
+    fn read_stored_code(&mut self, verb: StatementKind, kind: &str, at: usize) -> ReadResult {
+        let (tokens, name) = (self.tokens, self.name_at(at)?);
+        let (schema, own_name) = self.full_name(&name);
+        if verb != StatementKind::Drop && kind != "view" {
+            self.facts.ddl.code.insert(format!("{kind} {schema}.{own_name}"));
+            self.facts
+                .opaque
+                .insert(OpaqueReason::StoredCode(format!("{kind} {schema}.{own_name}")));
+        }
+        if (at..tokens.len()).any(|at| tokens.keyword(at) == "soname") {
+            self.add_kind(StatementKind::Server);
+        }
+        // A view's names are resolved in the default database, and a routine's in its own.
+        for named in (name.tokens.end..tokens.len()).filter_map(|at| tokens.object_name(at)) {
+            let in_own_schema = ObjectName {
+                schema: named.schema.clone().or_else(|| Some(schema.clone())),
+                ..named.clone()
+            };
+            for resolved in [self.resolve(&named), self.resolve(&in_own_schema)] {
+                if let ResolvedName::Table(table) = resolved {
+                    self.indirect.push(IndirectUse::Whole(
+                        "stored code that names it would see its real values",
+                        table,
+                    ));
+                }
+            }
+        }
+        self.define(verb, (schema, own_name));
+        Ok(())
+    }
+
+    pub(super) fn read_maintenance(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        let start = tokens.skip_keywords(1, &["local", "no_write_to_binlog"]) + 1;
+        for item in tokens.split_at_commas(start..tokens.len()) {
+            let name = self.name_at(item.start)?;
+            if name.tokens.end != item.end {
+                return Err(self.unsupported(1));
+            }
+            self.define_table(StatementKind::Maintenance, &name)?;
+        }
+        Ok(())
+    }
+}

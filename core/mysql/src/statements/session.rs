@@ -1,0 +1,267 @@
+//! The statements that concern a session: transactions, table locks, `USE`, `SET`, `SHOW` and `KILL`.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use writ_model::facts::{MYSQL_BUILT_IN_SCHEMA, SessionEffect};
+use writ_model::{OpaqueReason, StatementKind};
+
+use super::ReadResult;
+use crate::KillStatement;
+use crate::analyzer::{ResolvedName, StatementAnalyzer, merge_use, relation_use};
+use crate::syntax::lexer::{TokenKind, syntax_error};
+
+/// The variables that change how the server reads SQL or encodes results. The edge checks their new values.
+const CHECKED_VARIABLES: [&str; 5] = [
+    "sql_mode",
+    "character_set_client",
+    "character_set_connection",
+    "character_set_results",
+    "collation_connection",
+];
+
+/// The other session variables that a client may set.
+const HARMLESS_VARIABLES: [&str; 32] = [
+    "auto_increment_increment",
+    "auto_increment_offset",
+    "autocommit",
+    "cte_max_recursion_depth",
+    "div_precision_increment",
+    "explicit_defaults_for_timestamp",
+    "foreign_key_checks",
+    "group_concat_max_len",
+    "information_schema_stats_expiry",
+    "innodb_lock_wait_timeout",
+    "innodb_strict_mode",
+    "interactive_timeout",
+    "lc_time_names",
+    "lock_wait_timeout",
+    "max_execution_time",
+    "max_join_size",
+    "max_recursive_iterations",
+    "max_statement_time",
+    "net_read_timeout",
+    "net_write_timeout",
+    "note_verbosity",
+    "sql_auto_is_null",
+    "sql_big_selects",
+    "sql_notes",
+    "sql_quote_show_create",
+    "sql_safe_updates",
+    "sql_select_limit",
+    "time_zone",
+    "transaction_isolation",
+    "tx_isolation",
+    "unique_checks",
+    "wait_timeout",
+];
+
+/// The forms of `SHOW` that show definitions or settings.
+const SHOWN_DEFINITIONS: [&str; 19] = [
+    "databases",
+    "schemas",
+    "tables",
+    "table",
+    "columns",
+    "fields",
+    "index",
+    "indexes",
+    "keys",
+    "variables",
+    "collation",
+    "character",
+    "charset",
+    "engines",
+    "triggers",
+    "events",
+    "function",
+    "procedure",
+    "plugins",
+];
+
+/// The forms of `SHOW` that show the server's activity.
+const SHOWN_ACTIVITY: [&str; 9] =
+    ["processlist", "status", "engine", "open", "master", "binary", "replica", "slave", "replicas"];
+
+impl StatementAnalyzer<'_> {
+    /// Returns true if the tokens from `start` are only names and commas.
+    fn has_only_words(&self, start: usize) -> bool {
+        (start..self.tokens.len())
+            .all(|at| self.tokens.identifier(at).is_some() || self.tokens.is_symbol(at, b','))
+    }
+
+    fn note_read_write_option(&mut self) {
+        if (0..self.tokens.len()).any(|at| self.tokens.has_keywords(at, &["read", "write"])) {
+            self.facts.session.insert(SessionEffect::ReadWrite);
+        }
+    }
+
+    pub(super) fn read_transaction(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        let is_known = match tokens.keyword(0) {
+            "begin" => tokens.skip_phrase(1, &["work"]) == tokens.len(),
+            "start" => tokens.keyword(1) == "transaction",
+            _ => true,
+        };
+        if !is_known || !self.has_only_words(1) {
+            return Err(self.unsupported(1));
+        }
+        self.add_kind(StatementKind::Transaction);
+        self.facts.session.insert(SessionEffect::TransactionEnd);
+        self.note_read_write_option();
+        Ok(())
+    }
+
+    pub(super) fn read_table_locks(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        if !matches!(tokens.keyword(1), "table" | "tables") {
+            return Err(self.unsupported(1));
+        }
+        if tokens.keyword(0) == "unlock" {
+            self.add_kind(StatementKind::Transaction);
+            return if tokens.len() == 2 { Ok(()) } else { Err(self.unsupported(1)) };
+        }
+        self.add_kind(StatementKind::Lock);
+        for item in tokens.split_at_commas(2..tokens.len()) {
+            let name = tokens
+                .object_name(item.start)
+                .ok_or_else(|| syntax_error("a table's name was expected"))?;
+            let writes = (name.tokens.end..item.end).any(|at| tokens.keyword(at) == "write");
+            match self.resolve(&name) {
+                ResolvedName::Table(table) => {
+                    let uses = if writes { &mut self.facts.writes } else { &mut self.facts.reads };
+                    merge_use(uses, relation_use(table, BTreeSet::new()));
+                }
+                ResolvedName::System(..) => self.add_kind(StatementKind::Server),
+                ResolvedName::Temporary => {}
+                ResolvedName::Unknown => self.add_unknown_table(&name),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_use(&mut self) -> ReadResult {
+        if self.tokens.len() != 2 || self.tokens.identifier(1).is_none() {
+            return Err(syntax_error("USE needs the name of a database"));
+        }
+        self.add_kind(StatementKind::Set);
+        self.facts.session.insert(SessionEffect::Names);
+        Ok(())
+    }
+
+    pub(super) fn read_set(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        let first = tokens.skip_keywords(1, &["session", "local"]);
+        match tokens.keyword(first) {
+            "transaction" if self.has_only_words(first) => {
+                self.add_kind(StatementKind::Set);
+                self.note_read_write_option();
+                return Ok(());
+            }
+            "role" => self.add_kind(StatementKind::SetRole),
+            "password" | "default" => self.add_kind(StatementKind::Role),
+            _ => {
+                tokens
+                    .split_at_commas(1..tokens.len())
+                    .into_iter()
+                    .try_for_each(|item| self.read_assignment(item))?;
+                self.read_expressions(StatementKind::Set, 1);
+                return Ok(());
+            }
+        }
+        Err(self.unsupported(2))
+    }
+
+    fn read_assignment(&mut self, item: Range<usize>) -> ReadResult {
+        let tokens = self.tokens;
+        let mut at = item.start + usize::from(tokens.kind(item.start) == TokenKind::SystemVariable);
+        match tokens.identifier(at) {
+            _ if tokens.kind(at) == TokenKind::UserVariable => return Ok(()),
+            Some("global" | "persist" | "persist_only") => {
+                self.add_kind(StatementKind::Server);
+                return Err(OpaqueReason::UnknownNode("SET GLOBAL".into()));
+            }
+            Some("session" | "local") => at += 1 + usize::from(tokens.is_symbol(at + 1, b'.')),
+            _ => {}
+        }
+        let name = tokens.identifier(at).unwrap_or_default();
+        let is_assigned = matches!(tokens.kind(at + 1), TokenKind::Symbol(b'=' | b':'));
+        match name {
+            "names" | "charset" | "character" if !is_assigned => {
+                self.facts.session.insert(SessionEffect::Names);
+            }
+            _ if !is_assigned => return Err(self.unsupported(2)),
+            "transaction_read_only" | "tx_read_only" => {
+                if !matches!(
+                    &*tokens.text(at + 2..item.end).to_ascii_lowercase(),
+                    "1" | "on" | "true"
+                ) {
+                    self.facts.session.insert(SessionEffect::ReadWrite);
+                }
+            }
+            // The edge does not offer session tracking, so these have no effect.
+            _ if HARMLESS_VARIABLES.contains(&name) || name.starts_with("session_track_") => {}
+            _ if CHECKED_VARIABLES.contains(&name) => {
+                self.facts.session.insert(SessionEffect::Names);
+            }
+            _ => return Err(OpaqueReason::UnknownNode(format!("the variable {name}"))),
+        }
+        self.facts.settings.insert(name.to_owned());
+        Ok(())
+    }
+
+    pub(super) fn read_show(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        let at =
+            tokens.skip_keywords(1, &["full", "extended", "session", "local", "global", "storage"]);
+        let filter =
+            (at..tokens.len()).find(|at| tokens.keyword(*at) == "where").unwrap_or(tokens.len());
+        let is_count = tokens.keyword(at) == "count"
+            && tokens.is_symbol(at + 2, b'*')
+            && tokens.len() == at + 5;
+        if !is_count && (at..filter).any(|at| tokens.is_symbol(at, b'(')) {
+            return Err(self.unsupported(at + 1));
+        }
+        let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
+        match tokens.keyword(at) {
+            "warnings" | "errors" | "count" => self.session.reads_earlier_values = true,
+            "create"
+                if [
+                    "table",
+                    "view",
+                    "database",
+                    "schema",
+                    "trigger",
+                    "function",
+                    "procedure",
+                    "event",
+                    "sequence",
+                ]
+                .contains(&tokens.keyword(at + 1)) => {}
+            "status"
+                if tokens.len() == at + 3
+                    && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'") => {}
+            word if SHOWN_DEFINITIONS.contains(&word) => {}
+            word if SHOWN_ACTIVITY.contains(&word) => {
+                self.server_data = Some(format!("SHOW {}", word.to_uppercase()))
+            }
+            _ => return Err(self.unsupported(at + 1)),
+        }
+        self.read_expressions(StatementKind::Select, filter);
+        Ok(())
+    }
+
+    pub(super) fn read_kill(&mut self) -> ReadResult {
+        let tokens = self.tokens;
+        let at = tokens.skip_keywords(1, &["query", "connection"]).min(2);
+        let id = tokens
+            .text(at..tokens.len())
+            .parse()
+            .map_err(|_| syntax_error("KILL needs a connection id"))?;
+        self.session.kill =
+            Some(KillStatement { connection: id, ends_session: tokens.keyword(1) != "query" });
+        self.add_kind(StatementKind::Select);
+        self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.kill"));
+        Ok(())
+    }
+}

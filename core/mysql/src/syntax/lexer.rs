@@ -1,0 +1,420 @@
+//! Splits SQL into tokens, and removes its comments.
+//!
+//! The server gets the text that this lexer produces, so it never has to agree about comments (E1). Input that MySQL and
+//! MariaDB could split differently is refused.
+
+use smol_str::SmolStr;
+use writ_model::OpaqueReason;
+
+/// The maximum number of tokens in one statement.
+const TOKENS_MAX: usize = 4_000_000;
+/// The maximum depth of parentheses.
+const NESTING_MAX: usize = 200;
+/// The versions in executable comments that MariaDB skips, because they refer to MySQL 5.7 and later.
+const MYSQL_ONLY_VERSIONS: std::ops::RangeInclusive<u32> = 50_700..=99_999;
+
+/// The product and the version of a server.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ServerVersion {
+    /// The version as executable comments write it, such as 80402 for 8.4.2.
+    pub number: u32,
+    /// True for MariaDB.
+    pub is_mariadb: bool,
+}
+
+impl ServerVersion {
+    /// Returns true for MySQL 8.0.23 and MariaDB 10.6, and for later versions.
+    #[must_use]
+    pub fn is_supported(self) -> bool {
+        self.number >= if self.is_mariadb { 100_600 } else { 80_023 }
+    }
+
+    /// Parses the result of `VERSION()`, such as `10.11.19-MariaDB`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u8>);
+        let mut part = || parts.next()?.ok().map(u32::from);
+        let number = part()? * 10_000 + part()? * 100 + part()?;
+        Some(Self { number, is_mariadb: text.contains("MariaDB") })
+    }
+}
+
+/// The kind of a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TokenKind {
+    /// An unquoted word, which is a keyword or an identifier.
+    Word,
+    /// An identifier that cannot be a keyword, because it is quoted or touches a dot.
+    Name,
+    String,
+    Number,
+    /// `@name`.
+    UserVariable,
+    /// The `@@` before the name of a system variable.
+    SystemVariable,
+    /// One byte of punctuation. An operator such as `<=` is several tokens.
+    Symbol(u8),
+    /// Any position after the last token.
+    End,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Token {
+    pub(super) kind: TokenKind,
+    pub(super) start: u32,
+    pub(super) end: u32,
+    /// For an identifier, its index in `Tokens::names`. For `(`, the position of its `)`.
+    pub(super) link: u32,
+}
+
+/// The tokens of one statement. Semicolons at its end are not listed.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens {
+    /// The SQL without comments.
+    pub(crate) sql: Vec<u8>,
+    pub(super) list: Vec<Token>,
+    /// The identifiers in lowercase, without quotes.
+    pub(super) names: Vec<SmolStr>,
+}
+
+/// Reads one statement.
+pub(crate) fn tokenize(
+    text: &[u8],
+    version: ServerVersion,
+    is_latin1: bool,
+) -> Result<Tokens, OpaqueReason> {
+    if u32::try_from(text.len() * 2).is_err() {
+        return Err(OpaqueReason::Limit("its length".into()));
+    }
+    let tokens = Tokens { sql: Vec::with_capacity(text.len()), ..Tokens::default() };
+    let mut lexer =
+        Lexer { rest: text, version, is_latin1, tokens, open: Vec::new(), is_in_comment: false };
+    while !lexer.rest.is_empty() {
+        lexer.read_next()?;
+    }
+    if lexer.is_in_comment {
+        return Err(syntax_error("a comment is not closed"));
+    }
+    if !lexer.open.is_empty() {
+        return Err(syntax_error("a parenthesis is not closed"));
+    }
+    while lexer.tokens.list.pop_if(|it| it.kind == TokenKind::Symbol(b';')).is_some() {}
+    Ok(lexer.tokens)
+}
+
+pub(crate) fn syntax_error(what: &str) -> OpaqueReason {
+    OpaqueReason::Syntax(format!("syntax error: {what}"))
+}
+
+fn is_word_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
+}
+
+fn count_leading(bytes: &[u8], test: impl Fn(&u8) -> bool) -> usize {
+    bytes.iter().take_while(|byte| test(byte)).count()
+}
+
+/// Returns the length of the quoted text at the start of `bytes`, with its quotes.
+fn quoted_length(bytes: &[u8]) -> Result<usize, OpaqueReason> {
+    let (quote, mut at) = (bytes.first(), 1);
+    loop {
+        match bytes.get(at) {
+            None => return Err(syntax_error("a quote is not closed")),
+            Some(b'\\') if quote != Some(&b'`') => at += 2,
+            byte if byte == quote && bytes.get(at + 1) == quote => at += 2,
+            byte if byte == quote => return Ok(at + 1),
+            Some(_) => at += 1,
+        }
+    }
+}
+
+struct Lexer<'t> {
+    rest: &'t [u8],
+    version: ServerVersion,
+    is_latin1: bool,
+    tokens: Tokens,
+    /// The positions of the open parentheses.
+    open: Vec<usize>,
+    /// True inside an executable comment whose content counts.
+    is_in_comment: bool,
+}
+
+impl<'t> Lexer<'t> {
+    fn after(&self, count: usize) -> &'t [u8] {
+        self.rest.get(count..).unwrap_or_default()
+    }
+
+    fn take(&mut self, count: usize) -> &'t [u8] {
+        let (taken, rest) = self.rest.split_at_checked(count).unwrap_or((self.rest, &[]));
+        self.rest = rest;
+        taken
+    }
+
+    fn last_kind(&self) -> TokenKind {
+        self.tokens.list.last().map_or(TokenKind::End, |it| it.kind)
+    }
+
+    fn read_next(&mut self) -> Result<(), OpaqueReason> {
+        let follows_dot = self.last_kind() == TokenKind::Symbol(b'.');
+        match self.rest {
+            [byte @ (b' ' | b'\t'..=b'\r'), rest @ ..] => {
+                self.tokens.sql.push(*byte);
+                self.rest = rest;
+            }
+            [b'#', ..] | [b'-', b'-'] | [b'-', b'-', ..=b' ' | 0x7f, ..] => {
+                self.skip_comment(count_leading(self.rest, |byte| *byte != b'\n'));
+            }
+            [b'/', b'*', ..] => self.read_block_comment()?,
+            [b'*', b'/', ..] if self.is_in_comment => {
+                self.is_in_comment = false;
+                self.skip_comment(2);
+            }
+            [b'\'' | b'"', ..] => self.push(TokenKind::String, quoted_length(self.rest)?)?,
+            [b'`', ..] => self.push_identifier(TokenKind::Name, quoted_length(self.rest)?)?,
+            [b'@', ..] => self.read_variable()?,
+            [b'0'..=b'9', ..] if !follows_dot => self.read_number()?,
+            [b'.', ..] => self.read_dot()?,
+            [b'$', ..] => return Err(syntax_error("a name that starts with $ needs backticks")),
+            [byte, ..] if is_word_byte(byte) => self.read_word()?,
+            [byte, ..] if b"(),;+-*/%=<>!~^&|:?".contains(byte) => self.read_symbol(*byte)?,
+            _ => return Err(syntax_error("the statement has an unsupported character")),
+        }
+        Ok(())
+    }
+
+    fn skip_comment(&mut self, length: usize) {
+        self.take(length);
+        self.tokens.sql.push(b' ');
+    }
+
+    fn read_block_comment(&mut self) -> Result<(), OpaqueReason> {
+        let marker = match self.after(2) {
+            [b'!', ..] => Some(3),
+            [b'M', b'!', ..] if self.version.is_mariadb => Some(4),
+            _ => None,
+        };
+        if let Some(marker) = marker {
+            if self.is_in_comment {
+                return Err(syntax_error("executable comments cannot be nested"));
+            }
+            let digits = count_leading(self.after(marker), u8::is_ascii_digit).min(6);
+            let digits = if digits < 5 { 0 } else { digits };
+            let needed = self.after(marker).iter().take(digits);
+            let needed = needed.fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
+            let is_for_mysql =
+                self.version.is_mariadb && marker == 3 && MYSQL_ONLY_VERSIONS.contains(&needed);
+            if needed <= self.version.number && !is_for_mysql {
+                self.is_in_comment = true;
+                self.skip_comment(marker + digits);
+                return Ok(());
+            }
+        }
+        let end = self.after(2).windows(2).position(|pair| pair == b"*/");
+        self.skip_comment(end.ok_or_else(|| syntax_error("a comment is not closed"))? + 4);
+        Ok(())
+    }
+
+    fn read_variable(&mut self) -> Result<(), OpaqueReason> {
+        let length = match self.after(1) {
+            [b'@', next, ..] if is_word_byte(next) || *next == b'`' => {
+                return self.push(TokenKind::SystemVariable, 2);
+            }
+            name @ [b'\'' | b'"' | b'`', ..] => quoted_length(name)?,
+            name => count_leading(name, |byte| is_word_byte(byte) || *byte == b'.'),
+        };
+        if length == 0 || !self.after(1).iter().take(length).all(|it| matches!(it, 1..0x80)) {
+            return Err(syntax_error("a variable needs a name of ASCII characters"));
+        }
+        self.push(TokenKind::UserVariable, 1 + length)
+    }
+
+    fn read_dot(&mut self) -> Result<(), OpaqueReason> {
+        let touches =
+            self.tokens.list.last().is_some_and(|it| it.end as usize == self.tokens.sql.len());
+        let follows_name = match self.last_kind() {
+            TokenKind::Name => true,
+            TokenKind::Word => {
+                !self.tokens.names.last().is_some_and(|it| super::words::is_reserved(it))
+            }
+            _ => false,
+        };
+        if self.after(1).first().is_some_and(u8::is_ascii_digit) {
+            // Only an unquoted name makes the digits after its dot a name too.
+            if !(touches && follows_name) {
+                return self.read_number();
+            }
+            if self.tokens.sql.last() == Some(&b'`') {
+                return Err(syntax_error("a name that starts with a digit needs backticks"));
+            }
+        }
+        // MariaDB reads `.name` as a table of the default database.
+        match follows_name {
+            true => self.push(TokenKind::Symbol(b'.'), 1),
+            false => Err(syntax_error("a dot must follow a name")),
+        }
+    }
+
+    fn read_number(&mut self) -> Result<(), OpaqueReason> {
+        let digits_at = |at: usize| count_leading(self.after(at), u8::is_ascii_digit);
+        let whole = digits_at(0);
+        let mut end = whole;
+        if self.after(end).starts_with(b".") {
+            end += 1 + digits_at(end + 1);
+        }
+        end += match self.after(end) {
+            [b'e' | b'E', b'0'..=b'9', ..] => 1 + digits_at(end + 1),
+            [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => 2 + digits_at(end + 2),
+            _ => 0,
+        };
+        let word = count_leading(self.rest, is_word_byte);
+        let is_in_base =
+            |test: fn(&u8) -> bool| word > 2 && count_leading(self.after(2), test) == word - 2;
+        match self.rest {
+            [b'0', b'x', ..] if is_in_base(u8::is_ascii_hexdigit) => end = word,
+            [b'0', b'b', ..] if is_in_base(|it| matches!(it, b'0' | b'1')) => end = word,
+            _ if end == whole && word > whole => return self.read_word(),
+            _ => {}
+        }
+        // MySQL drops `1.e` before a dot or a parenthesis, so `db 1.e.t` would name a table.
+        if self.after(end).first().is_some_and(|it| is_word_byte(it) || *it == b'.') {
+            return Err(syntax_error("a number must be followed by a space or an operator"));
+        }
+        self.push(TokenKind::Number, end)
+    }
+
+    fn read_word(&mut self) -> Result<(), OpaqueReason> {
+        let length = count_leading(self.rest, is_word_byte);
+        let is_qualifier = matches!(self.after(length), [b'.', next, ..] if is_word_byte(next));
+        let is_name = is_qualifier || self.last_kind() == TokenKind::Symbol(b'.');
+        self.push_identifier(if is_name { TokenKind::Name } else { TokenKind::Word }, length)
+    }
+
+    fn read_symbol(&mut self, symbol: u8) -> Result<(), OpaqueReason> {
+        let position = self.tokens.list.len();
+        match symbol {
+            b'(' if self.open.len() == NESTING_MAX => {
+                return Err(OpaqueReason::Limit(format!("{NESTING_MAX} nested parentheses")));
+            }
+            b'(' => self.open.push(position),
+            b')' => {
+                let opener = self.open.pop().and_then(|at| self.tokens.list.get_mut(at));
+                opener.ok_or_else(|| syntax_error("a parenthesis was not opened"))?.link =
+                    position as u32;
+            }
+            // With the space that replaces a comment, `--` would start another comment.
+            b'-' if self.tokens.sql.last() == Some(&b'-') => self.tokens.sql.push(b' '),
+            _ => {}
+        }
+        self.push(TokenKind::Symbol(symbol), 1)
+    }
+
+    fn push_identifier(&mut self, kind: TokenKind, length: usize) -> Result<(), OpaqueReason> {
+        let written = self.rest.get(..length).and_then(|it| std::str::from_utf8(it).ok());
+        let Some(written) = written.filter(|it| it.is_ascii() || !self.is_latin1) else {
+            return Err(syntax_error("a name outside ASCII needs the character set utf8mb4"));
+        };
+        if written.contains('\0') {
+            return Err(syntax_error("a name has a NUL byte"));
+        }
+        let name = super::tokens::unquote_name(written);
+        let lowercase = name.chars().map(|it| it.to_ascii_lowercase());
+        self.push(kind, length)?;
+        self.tokens.names.push(lowercase.collect());
+        Ok(())
+    }
+
+    fn push(&mut self, kind: TokenKind, length: usize) -> Result<(), OpaqueReason> {
+        if self.tokens.list.len() == TOKENS_MAX {
+            return Err(OpaqueReason::Limit(format!("{TOKENS_MAX} tokens")));
+        }
+        let (written, Tokens { sql, list, names }) = (self.take(length), &mut self.tokens);
+        let start = sql.len() as u32;
+        sql.extend_from_slice(written);
+        list.push(Token { kind, start, end: sql.len() as u32, link: names.len() as u32 });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MYSQL: ServerVersion = ServerVersion { number: 80_402, is_mariadb: false };
+    const MARIADB: ServerVersion = ServerVersion { number: 101_119, is_mariadb: true };
+
+    fn sent(text: &str, version: ServerVersion) -> String {
+        match tokenize(text.as_bytes(), version, false) {
+            Ok(tokens) => String::from_utf8_lossy(&tokens.sql).into_owned(),
+            Err(reason) => reason.detail().to_owned(),
+        }
+    }
+
+    #[test]
+    fn comments_and_hints_become_one_space() {
+        assert_eq!(sent("a/*+ INDEX(t i) */b # c\nd -- e\rf\ng", MYSQL), "a b  \nd  \ng");
+        assert_eq!(sent("'/* a */' `-- b` \"#\"", MYSQL), "'/* a */' `-- b` \"#\"");
+    }
+
+    #[test]
+    fn removing_a_comment_does_not_start_another() {
+        assert_eq!(sent("1--/**/1", MYSQL), "1- - 1");
+    }
+
+    #[test]
+    fn executable_comments_follow_the_version_of_the_server() {
+        let text = "/*!a*/ /*!50503 b*/ /*!80000 c*/ /*M!100100 d*/ /*!999999 '*/";
+        let words = |version| sent(text, version).split_whitespace().collect::<String>();
+        assert_eq!((words(MYSQL).as_str(), words(MARIADB).as_str()), ("abc", "abd"));
+    }
+
+    #[test]
+    fn input_that_servers_read_differently_is_refused() {
+        let texts = [
+            "FROM db 1.e.t",
+            "1e5from t",
+            "1.5union",
+            "FROM .t",
+            "FROM.`t`",
+            "`t`.1a",
+            "\\N",
+            "{oj t}",
+            "[a]",
+            "$$a$$",
+            "a\0",
+            "/*! /*! a */ */",
+            "/*! a",
+            "/* a",
+            "'a\\'",
+            "(",
+            ")",
+            "@é",
+        ];
+        for text in texts {
+            assert!(sent(text, MARIADB).starts_with("syntax error"), "{text}");
+        }
+        assert!(tokenize(b"SELECT a\xa0FROM t", MYSQL, true).is_err());
+        assert!(tokenize(b"SELECT `\xe2`", MYSQL, false).is_err());
+        assert!(tokenize(b"SELECT _binary'\xe2\0'", MYSQL, false).is_ok());
+    }
+
+    #[test]
+    fn words_that_touch_a_dot_are_not_keywords() {
+        let tokens = tokenize(b"from.where t.1e2 1abc 0x1F .5", MYSQL, false).expect("valid");
+        let kinds: Vec<_> = tokens.list.iter().map(|it| it.kind).collect();
+        let (name, dot, number) = (TokenKind::Name, TokenKind::Symbol(b'.'), TokenKind::Number);
+        assert_eq!(kinds, [name, dot, name, name, dot, name, TokenKind::Word, number, number]);
+    }
+
+    proptest! {
+        #[test]
+        fn the_sql_that_is_sent_has_the_same_tokens(text in r#"(/\*!?|\*/|--|[-a1e.@#'"`\\ \n*/()]){0,16}"#) {
+            if let Ok(first) = tokenize(text.as_bytes(), MYSQL, false) {
+                let second = tokenize(&first.sql, MYSQL, false).expect("still valid");
+                let shape = |it: &Tokens| it.list.iter().map(|it| (it.kind, it.start, it.end)).collect::<Vec<_>>();
+                prop_assert_eq!((shape(&first), &first.sql), (shape(&second), &second.sql));
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Tests the facts that policy decides on.
+
+use writ_model::facts::WriteExtent::{Bounded, Everything, Filtered};
+use writ_model::{RelationUse, StatementFacts};
+
+use crate::shop::analyze_in_shop;
+
+fn facts(sql: &str) -> StatementFacts {
+    analyze_in_shop(sql.as_bytes(), false).facts
+}
+
+fn describe<'a>(uses: impl IntoIterator<Item = &'a RelationUse>) -> String {
+    let mut all: Vec<_> = uses
+        .into_iter()
+        .map(|it| format!("{}({})", it.name, Vec::from_iter(it.columns.clone()).join(",")))
+        .collect();
+    all.sort();
+    all.join(" ")
+}
+
+#[test]
+fn statements_list_the_columns_that_they_read_and_write() {
+    for (sql, reads, writes) in [
+        ("SELECT count(*) FROM people", "people()", ""),
+        (
+            "SELECT o.* FROM orders o JOIN people p ON p.id = o.id",
+            "orders(code,id,total) people(id)",
+            "",
+        ),
+        ("SELECT EXTRACT(DAY FROM total) FROM orders", "orders(total)", ""),
+        ("SELECT 1 /*!50000 FROM people WHERE SSN */", "people(ssn)", ""),
+        ("SELECT 1 /*!999999 FROM people */", "", ""),
+        ("SELECT code FROM codes", "codes(code) people(ssn)", ""),
+        ("INSERT INTO orders (id) SELECT id FROM people", "people(id)", "orders(id)"),
+        (
+            "UPDATE orders o, people p SET o.total = p.id",
+            "orders(total) people(id)",
+            "orders(total)",
+        ),
+        ("DELETE FROM orders WHERE id = 1", "orders(id)", "lines() orders()"),
+    ] {
+        let facts = facts(sql);
+        assert_eq!(
+            (&*describe(&facts.reads), &*describe(&facts.writes), facts.opaque.len()),
+            (reads, writes, 0),
+            "{sql}"
+        );
+    }
+}
+
+#[test]
+fn only_equality_with_a_key_of_the_same_type_bounds_a_change() {
+    for (condition, extent) in [
+        ("id = 1", Bounded),
+        ("id IN (1, ?) AND total > 0", Bounded),
+        ("code = 'a'", Bounded),
+        ("code = ?", Filtered),
+        ("id = 1 OR total = 2", Filtered),
+        ("id > 1", Filtered),
+        ("code = 0", Everything),
+        ("id = 1 || TRUE", Everything),
+        ("id = 1 OR 1 = 1", Everything),
+        ("id = id", Everything),
+    ] {
+        assert_eq!(
+            facts(&format!("UPDATE orders SET total = 0 WHERE {condition}")).extent,
+            extent,
+            "{condition}"
+        );
+    }
+}
+
+#[test]
+fn statements_that_are_not_listed_are_opaque() {
+    for sql in [
+        "SELECT 1; SELECT 2",
+        "SELECT * FROM unknown",
+        "SELECT * FROM mysql.user",
+        "SELECT upper('a stored function has this name')",
+        "SELECT load_file('/etc/passwd')",
+        "SELECT 1 INTO OUTFILE '/tmp/x'",
+        "WITH people AS (SELECT 1) SELECT * FROM people",
+        "INSERT INTO log VALUES (1)",
+        "CALL anything()",
+        "EXECUTE IMMEDIATE 'SELECT 1'",
+        "HANDLER people OPEN",
+        "SET GLOBAL general_log = 1",
+        "SET optimizer_trace = 'enabled=on'",
+        "CREATE TABLE t (n int) ENGINE = FEDERATED",
+        "CREATE TEMPORARY TABLE people (n int)",
+        "CREATE TRIGGER t BEFORE INSERT ON orders FOR EACH ROW SET @n = 1",
+    ] {
+        assert!(!facts(sql).opaque.is_empty(), "{sql}");
+    }
+}
+
+#[test]
+fn a_change_to_a_table_without_transactions_cannot_be_counted() {
+    assert!(facts("DELETE FROM log WHERE n > 1").uncounted_changes);
+    assert!(!facts("DELETE FROM people WHERE id > 1").uncounted_changes);
+}

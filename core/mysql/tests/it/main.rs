@@ -1,0 +1,5 @@
+//! Tests of the analysis and the masking of MySQL statements. `tests/mysql` runs the results on real servers.
+
+mod facts;
+mod masking;
+mod shop;
